@@ -117,8 +117,15 @@ impl Keyspace {
     }
 
     /// The same, for who has been near it.
+    #[inline]
     pub fn peek_at(&self, hint: Hint, key: &[u8]) -> Option<Entry<'_>> {
-        let spot = self.look_at(hint, key).ok()?;
+        if let Some(spot) = self.hinted(hint) {
+            let entry = self.page(spot).entry(spot.slot);
+            if entry.key() == key {
+                return Some(entry);
+            }
+        }
+        let spot = self.find(hint.hash, key).ok()?;
         Some(self.page(spot).entry(spot.slot))
     }
 
@@ -252,16 +259,22 @@ impl Keyspace {
     }
 
     fn put(&mut self, hint: Hint, key: DataRef<'_>, data: DataRef<'_>, end: Option<u64>) {
+        let (clock, used) = (self.clock, self.using());
+        let found = self.look_at(hint, key.slice());
+        if let Ok(Spot { branch, page, slot }) = found
+            && self.branches[branch].pages[page].overwrite(slot, data.slice(), end, &used)
+        {
+            return;
+        }
         if self.branches.is_empty() {
             self.insert_branch(0, 0, Branch::new(Page::default()));
             self.lists = self.list_bytes();
         }
-        let (spot, old) = match self.look_at(hint, key.slice()) {
+        let (spot, old) = match found {
             Ok(spot) => (spot, Some(self.page(spot).entry(spot.slot))),
             Err(spot) => (spot, None),
         };
         let old = old.map(|entry| (entry.data().len(), entry.expires_ms));
-        let (clock, used) = (self.clock, self.using());
         let page = &mut self.branches[spot.branch].pages[spot.page];
         let before = page.memory();
         match old {
@@ -320,12 +333,17 @@ impl Keyspace {
     }
 
     /// Where a key stands, or would. Nothing else has the same key, so it is where it is found.
+    #[inline]
     fn look_at(&self, hint: Hint, key: &[u8]) -> Result<Spot, Spot> {
-        let stands = |spot: &Spot| {
-            let page = self.branches.get(spot.branch).and_then(|branch| branch.pages.get(spot.page));
-            page.is_some_and(|page| spot.slot < page.count() && page.key(spot.slot) == key)
-        };
-        hint.spot.filter(stands).map_or_else(|| self.find(hint.hash, key), Ok)
+        let stands = |spot: &Spot| self.page(*spot).key(spot.slot) == key;
+        self.hinted(hint).filter(stands).map_or_else(|| self.find(hint.hash, key), Ok)
+    }
+
+    /// The spot of a hint, if any key stands there.
+    #[inline]
+    fn hinted(&self, hint: Hint) -> Option<Spot> {
+        let spot = hint.spot?;
+        (spot.slot < self.branches.get(spot.branch)?.pages.get(spot.page)?.count()).then_some(spot)
     }
 
     /// The same, by its hash alone.

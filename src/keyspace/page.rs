@@ -5,7 +5,6 @@
 //! nothing is ever left unused but the end, and the piece grows by an eighth or a quarter, as allocators round it anyway.
 
 use std::cmp::Ordering;
-use std::hint::black_box;
 
 use bytes::Bytes;
 
@@ -14,6 +13,7 @@ use super::entry::{Entry, held};
 use super::place::{Hash, partition_point};
 use super::record::{self, Part, Record};
 use crate::messages::chain::{DataRef, Value};
+use crate::types::near;
 
 /// More entries than these, and a page is split.
 const MOST: usize = 64;
@@ -115,14 +115,19 @@ impl Page {
         Err(partition_point(first..next, |slot| self.order(slot, hash, key, hash_of) == Ordering::Less))
     }
 
-    /// Reads something of each cache line that the slots lie in.
+    /// Brings the slots near.
+    #[inline]
     pub fn approach(&self) {
-        self.buffer[..self.records()].chunks(64).for_each(|line| {
-            black_box(line[0]);
-        });
+        near::front(&*self.buffer, self.records());
+    }
+
+    /// The same with all records.
+    pub fn approach_all(&self) {
+        near::front(&*self.buffer, self.used.into());
     }
 
     /// Where a key with this hash would stand, or one beside it.
+    #[inline]
     pub fn near(&self, hash: u64) -> usize {
         self.first_at(upper(hash))
     }
@@ -139,11 +144,12 @@ impl Page {
 
     #[inline]
     fn first_at(&self, upper: u32) -> usize {
-        partition_point(0..self.count(), |slot| self.upper(slot) < upper)
+        let (slots, _) = self.buffer[..self.records()].as_chunks::<SLOT>();
+        slots.partition_point(|[a, b, c, d, ..]| u32::from_le_bytes([*a, *b, *c, *d]) < upper)
     }
 
     /// An entry.
-    #[inline]
+    #[inline(always)]
     pub fn entry(&self, slot: usize) -> Entry<'_> {
         let Record { key, value, expires_ms, .. } = self.record(slot);
         Entry { key: self.held(key), value: self.held(value), expires_ms }
@@ -156,6 +162,7 @@ impl Page {
     }
 
     /// An entry as it is written.
+    #[inline(always)]
     pub fn record(&self, slot: usize) -> Record<'_> {
         Record::read(self.bytes(slot))
     }
@@ -218,6 +225,29 @@ impl Page {
         let record = Record { access: rest.0, key, value, expires_ms: rest.1 };
         let gap = self.resize(slot, old_len, record.len());
         record.write(gap);
+    }
+
+    /// Writes a value over one that is as long and ends when this does, if this slot has such: then nothing else changes.
+    #[inline]
+    pub fn overwrite(
+        &mut self,
+        slot: usize,
+        value: &[u8],
+        end: Option<u64>,
+        used: impl FnOnce(Access) -> Access,
+    ) -> bool {
+        let span = self.span(slot);
+        let bytes = &mut self.buffer[span];
+        let Record { access, value: Part::Inside(old), expires_ms, .. } = Record::read(bytes) else {
+            return false;
+        };
+        if old.len() != value.len() || expires_ms != end {
+            return false;
+        }
+        record::set_access(bytes, used(access));
+        let from = bytes.len() - value.len();
+        bytes[from..].copy_from_slice(value);
+        true
     }
 
     /// Sets when the entry in a slot ends.
@@ -376,9 +406,14 @@ impl Page {
     /// The bytes of a record.
     #[inline]
     pub fn bytes(&self, slot: usize) -> &[u8] {
+        &self.buffer[self.span(slot)]
+    }
+
+    #[inline(always)]
+    fn span(&self, slot: usize) -> std::ops::Range<usize> {
         let base = self.records();
         let until = if slot + 1 < self.count() { base + self.offset(slot + 1) } else { self.used.into() };
-        &self.buffer[base + self.offset(slot)..until]
+        base + self.offset(slot)..until
     }
 
     /// Makes room for a new record before a slot.

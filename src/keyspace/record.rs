@@ -33,7 +33,7 @@ pub(super) struct Record<'a> {
 
 impl<'a> Record<'a> {
     /// Reads the record that begins here.
-    #[inline]
+    #[inline(always)]
     pub fn read(bytes: &'a [u8]) -> Self {
         let flags = bytes[0];
         let access = access(bytes);

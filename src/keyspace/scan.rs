@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, digest_of, place};
-use crate::messages::chain::{Contents, Value};
+use crate::messages::chain::{ChangeRef, Contents, Value};
 
 /// A step of a scan.
 #[derive(Clone, Debug, PartialEq)]
@@ -149,6 +149,13 @@ impl Keyspace {
         let access = page.access(spot.slot);
         let (idle, frequency) = (access.idle(self.clock), access.frequency(self.clock));
         Sample { entry: page.entry(spot.slot), idle, frequency, bytes: page.bytes_of(spot.slot) }
+    }
+
+    /// What makes the same out of an empty one.
+    pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
+        let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.approach_all());
+        let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot)));
+        entries.map(|entry| ChangeRef::Put(entry.key(), entry.value, entry.expires_ms))
     }
 
     /// All entries.

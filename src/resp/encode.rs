@@ -71,9 +71,14 @@ fn all(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut) {
 
 fn bulk(kind: u8, bytes: &[u8], out: &mut BytesMut) {
     out.reserve(bytes.len() + 16);
-    head(kind, bytes.len() as i64, out);
-    out.put_slice(bytes);
-    out.put_slice(b"\r\n");
+    match bytes.len() {
+        length @ 10..100 => {
+            out.extend_from_slice(&[kind, b'0' + length as u8 / 10, b'0' + length as u8 % 10, b'\r', b'\n'])
+        }
+        length => head(kind, length as i64, out),
+    }
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// One line of text. A line break in it would be taken for its end, so it becomes a blank.

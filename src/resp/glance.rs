@@ -24,6 +24,7 @@ impl<'a> Glance<'a> {
 
 /// The command that the input begins with, if it is whole, short, and written as clients' libraries write it. None says
 /// nothing about the input: that is for the [`Parser`](super::Parser), which takes the same command to be the same.
+#[inline]
 pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
     let (count, mut at) = number(input, 0, b'*')?;
     if !(1..=WORDS).contains(&count) {
@@ -53,6 +54,7 @@ pub fn glance_along<'a>(input: &'a [u8], name: &str, most: usize) -> Option<(Vec
 }
 
 /// The word that begins here, and where the next one does.
+#[inline(always)]
 fn word(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let (length, start) = number(input, at, b'$')?;
     let end = start + length;
@@ -63,18 +65,25 @@ fn word(input: &[u8], at: usize) -> Option<(&[u8], usize)> {
 }
 
 /// The number in the line that begins here with this sign, and where the next line begins. Five digits are enough.
+#[inline(always)]
 fn number(input: &[u8], at: usize, sign: u8) -> Option<(usize, usize)> {
-    let line = input.get(at..)?;
-    if *line.first()? != sign {
-        return None;
+    match *input.get(at..)? {
+        [first, ..] if first != sign => None,
+        [_, ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((usize::from(ones - b'0'), at + 4)),
+        [_, tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((usize::from((tens - b'0') * 10 + (ones - b'0')), at + 5))
+        }
+        _ => long_number(input, at),
     }
-    let digits = line[1..].iter().take(6).position(|byte| *byte == b'\r')?;
+}
+
+/// The same behind the right sign, for any number of digits.
+fn long_number(input: &[u8], at: usize) -> Option<(usize, usize)> {
+    let line = &input[at..];
+    let digits = line.get(1..)?.iter().take(6).position(|byte| *byte == b'\r')?;
     if *line.get(digits + 2)? != b'\n' {
         return None;
     }
-    let number = match &line[1..=digits] {
-        [digit @ b'0'..=b'9'] => usize::from(digit - b'0'),
-        digits => usize::try_from(integer(digits)?).ok()?,
-    };
+    let number = usize::try_from(integer(&line[1..=digits])?).ok()?;
     Some((number, at + digits + 3))
 }

@@ -5,6 +5,7 @@
 
 mod eviction;
 mod ids;
+pub mod near;
 mod slot;
 pub mod span;
 mod time;

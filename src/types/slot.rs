@@ -47,7 +47,7 @@ impl RangeId {
 }
 
 fn tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
     match key[open + 1..].iter().position(|byte| *byte == b'}') {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
         _ => key,
