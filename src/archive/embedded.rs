@@ -5,7 +5,8 @@
 //! a *tail*, its pieces of the log. [`Archive::compact`] folds tails into their bases before they outgrow them, so reading a copy never
 //! takes much more than its size. This is a log-structured merge (O'Neil et al. 1996) of two levels, a tree for each range.
 //!
-//! What is small, as when somebody waits for each write, is noted beside the store first (`pad`), with one sync.
+//! What is small, as when somebody waits for each write, is noted beside the store first (`pad`), with one sync. The changes of what is large
+//! lie beside it for good (`annex`).
 //!
 //! Whatever is read has a checksum: a byte that is not what was written costs one range, until that begins anew, and no other (two bytes of
 //! the pad may cost all).
@@ -16,9 +17,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use redb::backends::FileBackend;
 use redb::{Database, StorageError};
 
 use super::{Archive, ArchiveError, Volume};
@@ -28,18 +28,22 @@ use crate::messages::chain::Change;
 use crate::messages::changes;
 use crate::types::{Epoch, RangeId};
 
+mod annex;
+mod beside;
 mod fold;
 mod held;
 mod newest;
+mod noted;
 mod opened;
 mod pad;
 mod store;
 #[cfg(test)]
 mod tests;
 
+use beside::Beside;
 use held::Held;
 use opened::Opened;
-use store::{Fault, Opener, PadFile, Reading};
+use store::{Fault, Files, Opener, Readers, Reading};
 
 /// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest.
 const CACHE_BYTES: usize = 16 << 20;
@@ -65,6 +69,8 @@ struct Sizes {
     pad: usize,
     /// What changes more is not noted there, but goes to the store at once.
     note: usize,
+    /// What changes more lies in the annex, which is worth one more sync then.
+    annex: usize,
 }
 
 /// Sheets and pieces fill a page of the store, with what it notes beside them.
@@ -78,6 +84,7 @@ const USUAL: Sizes = Sizes {
     sweep: 1024,
     pad: 1 << 20,
     note: 32 << 10,
+    annex: 64 << 10,
 };
 
 /// An archive in a directory. No other process can open it meanwhile.
@@ -85,6 +92,7 @@ pub struct Embedded {
     place: String,
     open: Opener,
     sizes: Sizes,
+    readers: Readers,
     /// None after it failed.
     opened: Mutex<Option<Opened>>,
 }
@@ -96,26 +104,27 @@ impl Embedded {
     /// The pad's, beside it.
     pub const PAD: &str = "archive.pad";
 
+    /// That of the annex.
+    pub const ANNEX: &str = "archive.annex";
+
     /// Opens the archive in a directory, or makes both.
     ///
     /// # Errors
     /// When the directory cannot be used, or what it holds cannot be believed.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
-        let pad = directory.join(Self::PAD);
-        let made_or_found =
-            |path: &Path| File::options().read(true).write(true).create(true).truncate(false).open(path);
+        let (pad, annex) = (directory.join(Self::PAD), directory.join(Self::ANNEX));
         // The file's name must be as lasting as its content.
         let made = fs::create_dir_all(directory)
-            .and_then(|()| made_or_found(&path).and(made_or_found(&pad)))
-            .and_then(|_| File::open(directory)?.sync_all());
+            .and_then(|()| [&path, &pad, &annex].into_iter().try_for_each(|path| Beside::open(path).map(drop)))
+            .and_then(|()| File::open(directory)?.sync_all());
         made.map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
         let made = path.clone();
         let open = move || {
-            // The store has a lock: whoever opens it has the pad to itself.
             let store = Database::builder().set_cache_size(CACHE_BYTES).create(&made)?;
-            let pad = made_or_found(&pad).map_err(StorageError::Io)?;
-            Ok((store, Some(Box::new(FileBackend::new(pad)?) as PadFile)))
+            let pad = Beside::open_direct(&pad).map_err(StorageError::Io)?;
+            let annex = Beside::open(&annex).map_err(StorageError::Io)?;
+            Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
         };
         match Self::over(place.clone(), USUAL, Box::new(open)) {
             // Who ended while it made its first archive has kept nothing in it.
@@ -134,7 +143,7 @@ impl Embedded {
     }
 
     fn over(place: String, sizes: Sizes, open: Opener) -> Result<Self, ArchiveError> {
-        let archive = Self { place, open, sizes, opened: Mutex::new(None) };
+        let archive = Self { place, open, sizes, readers: Readers::default(), opened: Mutex::new(None) };
         let what = "its pages contradict each other".into();
         let ruined = ArchiveError::Ruined { place: archive.place.clone(), what };
         doubt::doubting(&ruined, || archive.with(|_| Ok(()))).unwrap_or(Err(ruined.clone()))?;
@@ -148,8 +157,8 @@ impl Embedded {
         let done = match &mut *opened {
             Some(opened) => work(opened),
             None => {
-                let (store, pad) = store::open(&self.place, &self.open)?;
-                Opened::new(store, pad, self.sizes).and_then(|new| work(opened.insert(new)))
+                let files = store::open(&self.place, &self.open)?;
+                Opened::new(files, self.readers.clone(), self.sizes).and_then(|new| work(opened.insert(new)))
             }
         };
         done.map_err(|fault| match fault {
@@ -197,13 +206,13 @@ impl Archive for Embedded {
 
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
         self.settled(|opened| {
-            Ok(opened.ranges().iter().filter_map(|(range, held)| Some((*range, held.copy?))).collect())
+            Ok(opened.ranges().iter().filter_map(|(range, held)| Some((range, held.copy?))).collect())
         })
     }
 
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
         let (held, reading) = self.settled(|opened| {
-            let held = opened.ranges().get(&range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
+            let held = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
             Ok((held.clone(), opened.reading()?))
         })?;
         self.read_held(range, &held, &reading, each)
@@ -218,7 +227,8 @@ impl Archive for Embedded {
     }
 
     fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError> {
-        let ranges: Vec<RangeId> = self.settled(|opened| Ok(opened.ranges().keys().copied().collect()))?;
+        let ranges: Vec<RangeId> =
+            self.settled(|opened| Ok(opened.ranges().iter().map(|(range, _)| range).collect()))?;
         let mut damaged = Vec::new();
         for range in ranges {
             match self.read(range, &mut |_| ()) {
@@ -234,7 +244,10 @@ impl Archive for Embedded {
     fn volume(&self) -> Volume {
         let length = |file| Path::new(&self.place).join(file).metadata().map_or(0, |file| file.len());
         let unfolded = self.with(|opened| Ok(opened.unfolded()));
-        Volume { stored: length(Self::FILE) + length(Self::PAD), unfolded: unfolded.unwrap_or_default() }
+        Volume {
+            stored: length(Self::FILE) + length(Self::PAD) + length(Self::ANNEX),
+            unfolded: unfolded.unwrap_or_default(),
+        }
     }
 }
 

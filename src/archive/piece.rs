@@ -11,7 +11,8 @@ use crate::messages::chain::Change;
 use crate::messages::changes;
 use crate::types::RangeId;
 
-const CHECKSUM: usize = 8;
+/// How many bytes a piece has beside its changes.
+pub const CHECKSUM: usize = 8;
 
 /// Where a piece is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct Place {
 pub struct Sheets {
     /// How long a sheet becomes, but for a single change that is longer.
     limit: usize,
+    /// From this length on nothing is added to a piece.
+    longest: usize,
     next: u64,
     full: Vec<(u64, Vec<u8>)>,
     open: Vec<u8>,
@@ -41,8 +44,13 @@ pub struct Sheets {
 impl Sheets {
     /// Begins with a sheet of this number.
     pub fn new(first: u64, limit: usize) -> Self {
-        let range = RangeId(0);
-        Self { limit, next: first, full: Vec::new(), open: Vec::new(), range, piece: 0, pieces: Vec::new() }
+        Self { limit, ..Self::one(first, usize::MAX, Vec::new()) }
+    }
+
+    /// A single sheet, however long it becomes, in this memory, which is empty. Its pieces are about as long as that.
+    pub fn one(number: u64, longest: usize, open: Vec<u8>) -> Self {
+        let (limit, range) = (usize::MAX, RangeId(0));
+        Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Vec::new() }
     }
 
     /// What comes now is of this range. Gives the pieces that were written of the one before.
@@ -91,6 +99,8 @@ impl Sheets {
         if self.open.len() + most > self.limit {
             self.close();
             self.open.reserve_exact(most.max(self.limit));
+        } else if self.open.len() - self.piece >= self.longest {
+            self.close_piece();
         }
         if self.open.len() == self.piece {
             self.open.extend_from_slice(&[0; CHECKSUM]);

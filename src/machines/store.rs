@@ -20,6 +20,8 @@ mod terms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::BytesMut;
+
 use crate::keyspace::Keyspace;
 use crate::machines::Machine;
 use crate::machines::chain::{Around, Asked, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, place_in};
@@ -29,7 +31,7 @@ use crate::messages::chain::Change;
 use crate::messages::changes::Changes;
 use crate::messages::client::Request;
 use crate::messages::ownership::{Chain, ReplicationMode};
-use crate::types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version};
+use crate::types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
 pub use at_once::{GROUP, Way};
 pub use recall::Lookup;
 use recall::{Salvage, Unread};
@@ -60,6 +62,8 @@ pub struct Store {
     unread: Unread,
     /// Ranges that nobody holds any more, which a shared archive was asked for.
     salvages: BTreeMap<RangeId, Salvage>,
+    /// Memory for the changes that the archive is told next.
+    told: BytesMut,
 }
 
 impl Machine for Store {
@@ -174,6 +178,7 @@ impl Store {
             alarms: BTreeSet::new(),
             unread: Unread::default(),
             salvages: BTreeMap::new(),
+            told: BytesMut::new(),
         }
     }
 
@@ -477,14 +482,20 @@ impl Store {
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
-        for range in changed {
+        let mut shared = std::mem::take(&mut self.told);
+        records.reserve(changed.len());
+        for (place, range) in changed.iter().copied().enumerate() {
+            let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
+            ahead(2).into_iter().for_each(near::all);
+            ahead(1).into_iter().for_each(Holding::approach_untold);
             // What was given up since is told of as gone.
             let Some(holding) = self.holding_mut(range) else { continue };
             summed += holding.sum_up();
-            let (record, place) = holding.tell_archive();
+            let (record, place) = holding.tell_archive(&mut shared);
             copies.push((range, place));
             records.push(record);
         }
+        self.told = shared;
         let number = self.around.keeping.hand_over(copies, summed);
         effects.push(Effect::Archive { number, records });
     }

@@ -7,10 +7,11 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::messages::chain::{Change, ChangeRef, DataRef, Value};
+use crate::types::near;
 
 /// From here on a value is shared rather than copied.
 pub const LARGE: usize = 4 << 10;
@@ -18,8 +19,8 @@ pub const LARGE: usize = 4 << 10;
 /// So much is written in one piece of memory.
 const FULL: usize = 64 << 10;
 
-/// More than was asked for, so that one more does not need as much again.
-const ROOM: usize = 256;
+/// No more memory is kept for the next changes when some were taken.
+const KEPT: usize = 4 << 10;
 
 /// From here on a key or a value has memory of its own when it is read: who keeps it would keep the whole piece otherwise.
 const LONG: usize = 512;
@@ -39,21 +40,68 @@ pub struct Changes {
     parts: Vec<Part>,
     /// The newest small ones, behind all parts. They are here and not among these, for to follow one more pointer with each takes as long
     /// as to write it.
-    text: Vec<u8>,
+    text: BytesMut,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Part {
     /// Many, as their bytes.
-    Small(Vec<u8>),
+    Small(BytesMut),
     Large(Change),
 }
 
+/// Some whole changes, where they lie.
+#[derive(Clone, Copy, Debug)]
+pub enum Text<'a> {
+    /// Any number, as their bytes.
+    Small(&'a [u8]),
+    /// One, which is not copied before it has to be.
+    Large(&'a Change),
+}
+
+impl<'a> Text<'a> {
+    /// How many bytes they take at most.
+    pub fn most_bytes(self) -> usize {
+        match self {
+            Self::Small(text) => text.len(),
+            Self::Large(change) => most_bytes(change.into()),
+        }
+    }
+
+    /// Their bytes.
+    pub fn written(self) -> Cow<'a, [u8]> {
+        match self {
+            Self::Small(text) => Cow::Borrowed(text),
+            Self::Large(change) => Cow::Owned(written(change)),
+        }
+    }
+}
+
 impl Changes {
-    /// None yet, with memory for so many bytes of small ones: who knows about how many will come need not find more again and again.
-    pub fn with_room(bytes: usize) -> Self {
-        let room = if bytes > 0 { bytes.min(FULL) + ROOM } else { 0 };
-        Self { text: Vec::with_capacity(room), ..Self::default() }
+    /// Takes all of them. A few are copied into memory that they share with others, and their own stays here for the next: so neither is
+    /// found anew each time, nor given back by another thread.
+    pub fn take(&mut self, shared: &mut BytesMut) -> Self {
+        if self.text.capacity() > KEPT || !self.parts.is_empty() {
+            return std::mem::take(self);
+        }
+        if shared.capacity() < self.text.len() {
+            *shared = BytesMut::with_capacity(FULL);
+        }
+        shared.extend_from_slice(&self.text);
+        self.text.clear();
+        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text: shared.split() }
+    }
+
+    /// Brings near where the next one will lie.
+    #[inline]
+    pub fn approach(&self) {
+        near::behind(&self.text);
+    }
+
+    /// Brings near those that are copied when they are taken.
+    #[inline]
+    pub fn approach_all(&self) {
+        near::front(&*self.text, self.text.len().min(KEPT));
     }
 
     /// Adds one behind the others.
@@ -69,31 +117,18 @@ impl Changes {
         }
     }
 
-    /// Adds all of these behind the others.
-    pub fn extend(&mut self, more: &Self) {
-        if more.is_anew {
-            *self = Self { is_anew: true, ..Self::default() };
-        }
-        for part in &more.parts {
-            match part {
-                Part::Large(change) => self.push_large(change.clone()),
-                Part::Small(text) => self.open().extend_from_slice(text),
-            }
-        }
-        self.open().extend_from_slice(&more.text);
-    }
-
     fn push_large(&mut self, change: Change) {
         self.close();
         self.parts.push(Part::Large(change));
     }
 
     /// The memory that the next small one goes to.
-    fn open(&mut self) -> &mut Vec<u8> {
+    #[inline]
+    fn open(&mut self) -> &mut BytesMut {
         if self.text.len() >= FULL {
             self.close();
             // Who has filled one fills the next.
-            self.text = Vec::with_capacity(FULL + LARGE);
+            self.text = BytesMut::with_capacity(FULL + LARGE);
         }
         &mut self.text
     }
@@ -109,27 +144,23 @@ impl Changes {
         self.is_anew
     }
 
-    /// Whether there are none, nor memory for them.
-    pub fn is_empty(&self) -> bool {
-        !self.is_anew && self.parts.is_empty() && self.text.capacity() == 0
-    }
-
     /// How many bytes they are, about.
     pub fn bytes(&self) -> usize {
-        let of_part = |part: &Part| match part {
-            Part::Small(text) => text.len(),
-            Part::Large(change) => most_bytes(change.into()),
-        };
-        self.parts.iter().map(of_part).sum::<usize>() + self.text.len()
+        self.texts().map(Text::most_bytes).sum()
     }
 
-    /// Their bytes in a few pieces, each of whole changes; without what says that nothing counts that was before.
-    pub fn written(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+    /// All in a few pieces; without what says that nothing counts that was before.
+    pub fn texts(&self) -> impl Iterator<Item = Text<'_>> {
         let parts = self.parts.iter().map(|part| match part {
-            Part::Small(text) => Cow::Borrowed(&text[..]),
-            Part::Large(change) => Cow::Owned(written(change)),
+            Part::Small(text) => Text::Small(text),
+            Part::Large(change) => Text::Large(change),
         });
-        parts.chain((!self.text.is_empty()).then_some(Cow::Borrowed(&self.text[..])))
+        parts.chain((!self.text.is_empty()).then_some(Text::Small(&self.text)))
+    }
+
+    /// The same as bytes.
+    pub fn written(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        self.texts().map(Text::written)
     }
 
     /// Each of them.
@@ -170,7 +201,16 @@ pub fn most_bytes(change: ChangeRef<'_>) -> usize {
 }
 
 /// Appends a change.
-pub fn put_change(text: &mut impl for<'b> Extend<&'b u8>, change: ChangeRef<'_>) {
+pub fn put_change(text: &mut impl BufMut, change: ChangeRef<'_>) {
+    // Nearly all are such.
+    if let ChangeRef::Put(key, data, None) = change
+        && key.len() < 0x80
+    {
+        text.put_slice(&[PUT, key.len() as u8]);
+        text.put_slice(key);
+        put_number(text, data.slice().len() as u64);
+        return text.put_slice(data.slice());
+    }
     let (kind, parts, end): (u8, [&[u8]; 2], Option<u64>) = match change {
         ChangeRef::Put(key, data, None) => (PUT, [key, data.slice()], None),
         ChangeRef::Put(key, data, end) => (PUT_WITH_END, [key, data.slice()], end),
@@ -179,10 +219,10 @@ pub fn put_change(text: &mut impl for<'b> Extend<&'b u8>, change: ChangeRef<'_>)
         ChangeRef::Expire(key, end) => (END, [key, &[]], end),
         ChangeRef::Clear => (CLEAR, [&[], &[]], None),
     };
-    text.extend(&[kind]);
+    text.put_u8(kind);
     for part in &parts[..count_of_parts(kind)] {
         put_number(text, part.len() as u64);
-        text.extend(*part);
+        text.put_slice(part);
     }
     if let Some(end) = end {
         put_number(text, end);
@@ -198,12 +238,12 @@ fn count_of_parts(kind: u8) -> usize {
 }
 
 /// Appends a number, seven bits a byte, the lowest first.
-pub fn put_number(text: &mut impl for<'b> Extend<&'b u8>, mut number: u64) {
+pub fn put_number(text: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
-        text.extend(&[number as u8 | 0x80]);
+        text.put_u8(number as u8 | 0x80);
         number >>= 7;
     }
-    text.extend(&[number as u8]);
+    text.put_u8(number as u8);
 }
 
 /// How many of these bytes, which are changes, are whole ones that fit into so much room. One at least, be there room or not.
@@ -376,9 +416,13 @@ mod tests {
             let since = &changes[last.map_or(0, |last| last + 1)..];
             prop_assert_eq!(packed.is_anew(), last.is_some());
             prop_assert_eq!(packed.iter().collect::<Vec<_>>(), &changes[last.unwrap_or(0)..]);
-            let (one, other) = changes.split_at(changes.len() / 2);
-            let mut both = Changes::from(one.to_vec());
-            both.extend(&Changes::from(other.to_vec()));
+            let (mut gathered, mut shared) = (Changes::default(), BytesMut::new());
+            let taken = changes.chunks(7).map(|some| {
+                some.iter().for_each(|change| gathered.push(change));
+                gathered.take(&mut shared)
+            });
+            let taken: Vec<Changes> = taken.collect();
+            let both = Changes::from(taken.iter().flat_map(Changes::iter).collect::<Vec<_>>());
             prop_assert_eq!(both.is_anew(), packed.is_anew());
             let texts = |changes: &Changes| changes.written().map(Cow::into_owned).collect::<Vec<_>>().concat();
             prop_assert_eq!(texts(&both), texts(&packed));

@@ -9,7 +9,7 @@
 
 use std::slice::Iter;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::messages::chain::{Change, ChangeRef, Recipe, Write};
@@ -173,7 +173,7 @@ impl<'a> WriteRef<'a> {
 }
 
 /// Appends a write to others. `epochs`: by how much its epoch is higher than that of the one before.
-pub fn put_write(text: &mut impl for<'b> Extend<&'b u8>, epochs: u64, write: WriteRef<'_>) {
+pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     put_number(text, epochs);
     match write {
         _ if write.is_apart() => put_number(text, 0),

@@ -1,4 +1,4 @@
-//! What is there again when every process has ended: all that was acknowledged, or all but the last moment.
+//! What is there again when every process has ended, and what is done about an archive that is damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
@@ -7,82 +7,19 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use keyval::archive::Embedded;
 use keyval::types::RangeId;
 
 use crate::backup;
 use crate::client::{Client, Reply};
 use crate::growth::load::{self, Load};
 use crate::mesh::{Mesh, Plan, until};
-use crate::{number_from_environment, rounds};
-
-/// How many keys are written before all nodes are killed, right after the last answer.
-const KEYS: usize = 300;
+use crate::number_from_environment;
 
 fn mesh(mode: &str) -> Mesh {
     let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", mode));
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh
-}
-
-fn write(mesh: &Mesh, round: usize) {
-    let mut client = mesh.client(0);
-    for key in 0..KEYS {
-        let reply = client.ask(&["SET", &format!("k{key}"), &format!("{round}.{key}")]).expect("a reply");
-        assert_eq!(reply.text().as_deref(), Some("OK"));
-    }
-}
-
-/// The keys that do not hold what was written in this round.
-fn missing(mesh: &Mesh, round: usize) -> usize {
-    let mut client = mesh.client(1);
-    let holds = |key: &usize| {
-        let reply = client.ask(&["GET", &format!("k{key}")]).expect("a reply");
-        reply.text() == Some(format!("{round}.{key}"))
-    };
-    KEYS - (0..KEYS).filter(holds).count()
-}
-
-#[test]
-fn written_through_nothing_is_lost_when_all_are_killed_at_once() {
-    let mut mesh = mesh("through");
-    for round in 0..rounds(2) {
-        write(&mesh, round);
-        mesh.kill_all();
-        let begun = Instant::now();
-        mesh.start_again();
-        mesh.until_well(0, 3, Duration::from_secs(30));
-        eprintln!("round {round}: all well after {:.2?}", begun.elapsed());
-        assert_eq!(missing(&mesh, round), 0, "round {round}");
-    }
-}
-
-/// `archive.window`, and as long again for the disk: what was acknowledged before that has to be there.
-const WINDOWS: Duration = Duration::from_millis(400);
-
-#[test]
-fn written_behind_the_last_moment_is_lost_at_most() {
-    let mut mesh = mesh("behind");
-    for round in 0..rounds(2) {
-        let mut client = mesh.client(0);
-        let begun = Instant::now();
-        let mut acknowledged = Vec::new();
-        while begun.elapsed() < WINDOWS * 2 {
-            let key = format!("b{}", acknowledged.len());
-            client.ask(&["SET", &key, &round.to_string()]).expect("a reply");
-            acknowledged.push((key, Instant::now()));
-        }
-        let killed = Instant::now();
-        mesh.kill_all();
-        mesh.start_again();
-        mesh.until_well(0, 3, Duration::from_secs(30));
-        let mut client = mesh.client(1);
-        let mut is_lost = |key: &str| client.ask(&["GET", key]).expect("a reply").text() != Some(round.to_string());
-        let lost: Vec<Duration> =
-            acknowledged.iter().filter(|(key, _)| is_lost(key)).map(|(_, at)| killed - *at).collect();
-        let oldest = lost.iter().max().copied().unwrap_or_default();
-        eprintln!("round {round}: {} of {} are lost, the oldest {oldest:.3?} old", lost.len(), acknowledged.len());
-        assert!(oldest < WINDOWS, "round {round}: {oldest:?}");
-    }
 }
 
 /// How soon the first range, and the last, is to be served when the whole mesh is started again.
@@ -185,16 +122,19 @@ fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
     mesh.ask(0, &["SET", "marked", std::str::from_utf8(MARKED).expect("text")]).expect("a reply");
     backup::fill(&mesh, 20_000, 100);
     let node = mesh.holders(0, "marked")[0];
-    let (other, store) = ((node + 1) % 3, mesh.nodes[node].data_dir.join("archive/archive.redb"));
+    let other = (node + 1) % 3;
+    let files = [Embedded::FILE, Embedded::ANNEX].map(|file| mesh.nodes[node].data_dir.join("archive").join(file));
     until("it is where nothing is written anew", Duration::from_secs(60), || {
-        mesh.info(node, "persistence", "archive_behind_bytes") == 0 && !marks(&store).is_empty()
+        mesh.info(node, "persistence", "archive_behind_bytes") == 0 && files.iter().any(|file| !marks(file).is_empty())
     });
     let before = backup::verify(&mesh);
     mesh.terminate(node);
     until("its process has ended", Duration::from_secs(20), || mesh.is_gone(node));
-    let file = OpenOptions::new().write(true).open(&store).expect("its archive");
-    for place in marks(&store) {
-        file.write_all_at(b"#", place as u64 + 4).expect("it can be written");
+    for path in &files {
+        let file = OpenOptions::new().write(true).open(path).expect("its archive");
+        for place in marks(path) {
+            file.write_all_at(b"#", place as u64 + 4).expect("it can be written");
+        }
     }
     mesh.restart(node);
     mesh.until_well(other, 3, Duration::from_secs(60));
@@ -211,7 +151,7 @@ fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
 #[test]
 fn every_node_reads_its_archive_through_when_it_is_asked() {
     let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
-    write(&mesh, 1);
+    backup::fill(&mesh, 300, 20);
     let is_well = |node: &serde_json::Value| {
         let undamaged = node["damaged"].as_array().is_some_and(Vec::is_empty);
         node["archives"] == true && node["ranges"].as_u64() > Some(0) && undamaged

@@ -15,6 +15,7 @@ mod cut_link;
 mod failover;
 mod front_door;
 mod growth;
+mod kill_all_holders;
 #[path = "../../examples/leader.rs"]
 #[allow(dead_code, reason = "the example has a main of its own")]
 mod leader;

@@ -4,7 +4,7 @@
 //! copy was when it was last folded stands in an entry of its own; the news since then, heard again in order, give what it is now.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Index, RangeInclusive};
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ const LOG_TO_COPIES: u64 = 4;
 const WHILE_BUSY: u64 = 4;
 
 /// How many bits of a sheet's number say which it is in its append.
-const SHEET_BITS: u32 = 24;
+pub const SHEET_BITS: u32 = 24;
 
 /// The number of an append's first sheet.
 pub fn first_sheet(append: u64) -> u64 {
@@ -115,10 +115,45 @@ pub enum Waste {
     Bases(RangeInclusive<u64>),
 }
 
+/// What is held of each range that was ever heard of. By their numbers, for each record looks for its own.
+#[derive(Debug, Default)]
+pub struct Ranges(Vec<Option<Held>>);
+
+impl Ranges {
+    pub fn get(&self, range: RangeId) -> Option<&Held> {
+        self.0.get(usize::from(range.0))?.as_ref()
+    }
+
+    /// The same, to be changed; it has been heard of then.
+    pub fn entry(&mut self, range: RangeId) -> &mut Held {
+        let place = usize::from(range.0);
+        if self.0.len() <= place {
+            self.0.resize(place + 1, None);
+        }
+        self.0[place].get_or_insert_with(|| Held::without_beginning(range))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (RangeId, &Held)> {
+        self.0.iter().enumerate().filter_map(|(place, held)| Some((RangeId(place as u16), held.as_ref()?)))
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &Held> {
+        self.0.iter().flatten()
+    }
+}
+
+impl Index<RangeId> for Ranges {
+    type Output = Held;
+
+    fn index(&self, range: RangeId) -> &Held {
+        self.get(range).expect("it was heard of")
+    }
+}
+
 /// All copies.
 #[derive(Debug, Default)]
 pub struct Copies {
-    pub ranges: BTreeMap<RangeId, Held>,
+    pub ranges: Ranges,
     pub waste: VecDeque<Waste>,
     appends: BTreeMap<u64, Append>,
     appended: u64,
@@ -133,7 +168,7 @@ impl Copies {
         self.appends.insert(append, Append { needed: 1, before: self.appended });
         self.appended += bytes;
         for News { range, anew, fence, copy, pieces } in news {
-            let held = self.ranges.entry(range).or_insert_with(|| Held::without_beginning(range));
+            let held = self.ranges.entry(range);
             if append <= held.folded {
                 continue;
             }
@@ -156,7 +191,7 @@ impl Copies {
 
     /// What is lost of a range, if anything is: changes of it mean nothing until it begins anew.
     pub fn damage(&self, range: RangeId) -> Option<String> {
-        match self.ranges.get(&range) {
+        match self.ranges.get(range) {
             Some(held) => held.damage.clone(),
             None => self.lacks.then(|| "its beginning may be lost".into()),
         }
@@ -166,7 +201,7 @@ impl Copies {
     pub fn miss(&mut self, append: u64) {
         let mut needed = false;
         self.lacks = true;
-        for held in self.ranges.values_mut().filter(|held| held.folded < append) {
+        for held in self.ranges.0.iter_mut().flatten().filter(|held| held.folded < append) {
             held.damage = Some(format!("what append {append:x} changed in it cannot be read"));
             needed = true;
         }
@@ -185,16 +220,15 @@ impl Copies {
         let late = self.appends.iter().take_while(|(_, append)| self.appended - append.before > most).last();
         let is_late = |held: &Held| late.is_some_and(|(last, _)| append_of(held.tail[0].sheet) <= *last);
         let foldable = self.ranges.iter().filter(|(_, held)| held.damage.is_none() && !held.tail.is_empty());
-        let (outgrown, others): (Vec<_>, Vec<_>) =
-            foldable.partition(|(_, held)| held.tail_bytes > held.bytes().max(sizes.tail) * times);
-        let mut others: Vec<_> = others.into_iter().filter(|(_, held)| is_late(held)).collect();
-        others.sort_by_key(|(_, held)| held.tail[0].sheet);
-        outgrown.into_iter().chain(others).map(|(range, _)| *range).collect()
+        let is_outgrown = |held: &Held| held.tail_bytes > held.bytes().max(sizes.tail) * times;
+        let mut ripe: Vec<_> = foldable.filter(|(_, held)| is_outgrown(held) || is_late(held)).collect();
+        ripe.sort_by_key(|(_, held)| (!is_outgrown(held)).then_some(held.tail[0].sheet));
+        ripe.into_iter().map(|(range, _)| range).collect()
     }
 
     /// Takes for what it is a base that is on disk now, and contains as many pieces of the tail.
     pub fn settle(&mut self, range: RangeId, base: Base, pieces: usize) {
-        let Some(held) = self.ranges.get_mut(&range) else { return };
+        let held = self.ranges.entry(range);
         held.folded = held.folded_with(pieces);
         if held.base.first < held.base.end {
             self.waste.push_back(Waste::Bases(held.base.first..=held.base.end - 1));
@@ -210,7 +244,7 @@ impl Copies {
 
 impl Held {
     /// Of a range that is heard of for the first time: that it begins should be the next that is said of it.
-    pub fn without_beginning(range: RangeId) -> Self {
+    fn without_beginning(range: RangeId) -> Self {
         let first = *bases(range).start();
         let damage = Some("its beginning is missing".into());
         Self { base: Base::before(first), damage, ..Self::default() }

@@ -3,8 +3,6 @@
 //! What is known of copies is changed once it is on disk, and not before. So after a failure nothing has to be taken back: the store is opened
 //! again, and its news are heard anew, with what stands in the pad.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use bytes::Bytes;
 use rand::RngCore;
 use rand::rngs::OsRng;
@@ -13,15 +11,24 @@ use redb::{Database, ReadableDatabase, ReadableTable, Table, WriteTransaction};
 use super::super::ArchiveError;
 use super::super::piece::{self, Sheets};
 use super::Sizes;
+use super::annex::{self, Annex};
 use super::fold::Fold;
-use super::held::{BASE_NUMBERS, Base, Copies, Held, News, Waste, append_of, bases, first_sheet, sheets};
+use super::held::{BASE_NUMBERS, Base, Copies, Held, News, Ranges, Waste, append_of, bases, first_sheet, sheets};
+use super::noted::{self, Fences, Line, Noted, Word};
 use super::pad::{Note, Pad};
-use super::store::{self, BASES, ENTRIES, Fault, LOG, META, PadFile, Reading};
+use super::store::{self, BASES, ENTRIES, Fault, Files, LOG, META, PadFile, Readers, Reading};
 use crate::messages::archive::Record;
+use crate::messages::changes::Text;
 use crate::types::{Epoch, RangeId};
 
 /// News belong to no range.
 const NEWS: RangeId = RangeId(u16::MAX);
+
+/// The memory of a sheet is kept for the next, up to so much.
+const SPARE: usize = 2 << 20;
+
+/// While clients are busy, fewer appends than these are not worth a transaction that deletes them.
+const FEW: usize = 8;
 
 /// The store, and what it holds.
 #[derive(Debug)]
@@ -38,25 +45,48 @@ pub struct Opened {
     /// The sum of what is there, as META has it.
     there: u64,
     pad: Option<Pad>,
-    /// What stands in the pad, together for each range.
-    noted: BTreeMap<RangeId, Vec<Record>>,
+    noted: Noted,
+    annex: Annex,
+    readers: Readers,
+    /// Memory for the next sheet of the annex.
+    spare: Vec<u8>,
+    /// Whether nothing was stored since there was last nothing to fold that could not wait.
+    is_tidy: bool,
+    /// Whether the disk may be full: it was just opened, as after each failure, or the annex has refused something.
+    is_pressed: bool,
 }
 
 impl Opened {
     /// Reads what is known of the copies, but not the copies.
-    pub fn new(store: Database, pad: Option<PadFile>, sizes: Sizes) -> Result<Self, Fault> {
-        let (copies, noted) = (Copies::default(), BTreeMap::new());
-        let (fold, unfinished) = (None, None);
-        let mut opened = Self { store, sizes, copies, next: 1, fold, unfinished, there: 0, pad: None, noted };
+    pub fn new(Files { store, pad, annex }: Files, readers: Readers, sizes: Sizes) -> Result<Self, Fault> {
+        let mut opened = Self {
+            store,
+            sizes,
+            copies: Copies::default(),
+            next: 1,
+            fold: None,
+            unfinished: None,
+            there: 0,
+            pad: None,
+            noted: Noted::default(),
+            annex: Annex::new(annex),
+            readers,
+            spare: Vec::new(),
+            is_tidy: false,
+            is_pressed: true,
+        };
         let damaged = opened.read_entries()?;
         opened.read_news()?;
         let there = opened.store.begin_read()?.open_table(META)?.get("there")?.map(|there| there.value());
         if there.is_some_and(|there| there != opened.there) {
             return Err(ruined("something that was kept is not found"));
         }
+        if !opened.annex.is_whole().map_err(redb::Error::Io)? {
+            return Err(ruined("archive.annex, which belongs to it, is not there, or is cut off"));
+        }
         for (range, what) in damaged {
             // What came later cannot heal it: that may be older than the entry was.
-            opened.copies.ranges.entry(range).or_default().damage = Some(what);
+            opened.copies.ranges.entry(range).damage = Some(what);
         }
         if let Some(pad) = pad {
             opened.read_pad(pad)?;
@@ -65,33 +95,63 @@ impl Opened {
     }
 
     /// Each range, but for what stands in the pad.
-    pub fn ranges(&self) -> &BTreeMap<RangeId, Held> {
+    pub fn ranges(&self) -> &Ranges {
         &self.copies.ranges
     }
 
     /// How many bytes of changes are not in a base yet.
     pub fn unfolded(&self) -> u64 {
-        let noted = self.noted.values().flatten().map(|record| record.changes.bytes() as u64);
-        self.copies.ranges.values().map(|held| held.tail_bytes).chain(noted).sum()
+        self.copies.ranges.values().map(|held| held.tail_bytes).sum::<u64>() + self.noted.bytes() as u64
     }
 
     /// The store as it is now.
     pub fn reading(&self) -> Result<Reading, Fault> {
-        Reading::new(&self.store)
+        Reading::new(&self.store, self.annex.file(), self.readers.clone())
     }
 
-    /// Writes all of these, which were let in, or none.
+    /// The store takes all that stands in the pad and these behind it, which were let in. If that fails it is opened again, and reads the pad.
     fn put(&mut self, records: &[Record]) -> Result<(), Fault> {
-        let (mut before, mut sheets) = (BTreeMap::new(), Sheets::new(first_sheet(self.next) + 2, self.sizes.sheet));
-        let news = records.iter().map(|record| self.write(record, &mut before, &mut sheets)).collect();
-        sheets.close();
-        self.log(news, sheets.take_full())
+        let mut noted = std::mem::take(&mut self.noted);
+        let mut lines: Vec<Line<'_>> = noted.lines().chain(records.iter().flat_map(noted::lines)).collect();
+        if !lines.is_sorted_by_key(|(word, _)| word.range) {
+            lines.sort_by_cached_key(|(word, _)| word.range);
+        }
+        let mut sheets = Sheets::new(first_sheet(self.next) + 2, self.sizes.sheet);
+        let news = self.put_apart(&lines).unwrap_or_else(|| self.write_all(&lines, &mut sheets));
+        self.log(news, sheets.take_full())?;
+        noted.clear();
+        self.noted = noted;
+        Ok(())
+    }
+
+    /// Makes their changes stable in the annex. None: they are for the store, which may have room where the disk has none.
+    fn put_apart(&mut self, lines: &[Line<'_>]) -> Option<Vec<News>> {
+        let most = lines.iter().map(|(_, text)| piece::CHECKSUM + text.most_bytes()).sum();
+        if most <= self.sizes.annex || self.readers.are_there() {
+            return None;
+        }
+        let number = self.annex.find_room(self.next, most)?;
+        self.spare.clear();
+        self.spare.reserve(most + annex::BLOCK as usize);
+        let mut sheets = Sheets::one(number, self.sizes.piece, std::mem::take(&mut self.spare));
+        let news = self.write_all(lines, &mut sheets);
+        let (_, mut text) = sheets.take_full().pop()?;
+        if self.annex.write(number, &mut text).is_err() {
+            self.is_pressed = true;
+            // What is wrong with the disk is said when the store fails as well.
+            let _ = self.annex.shorten();
+            return None;
+        }
+        if text.capacity() <= SPARE {
+            self.spare = text;
+        }
+        Some(news)
     }
 
     /// Takes nothing of a range from below this epoch.
     pub fn fence(&mut self, range: RangeId, epoch: Epoch) -> Result<(), Fault> {
         self.settle()?;
-        let held = self.copies.ranges.get(&range);
+        let held = self.copies.ranges.get(range);
         if held.is_some_and(|held| epoch <= held.fence) {
             return Ok(());
         }
@@ -99,29 +159,46 @@ impl Opened {
         self.log(vec![News { range, anew, fence: epoch, copy, pieces: Vec::new() }], Vec::new())
     }
 
-    /// What a record says, with its changes in the sheets. Before it each range had a fence, and was nothing or something.
-    fn write(&self, record: &Record, before: &mut BTreeMap<RangeId, (Epoch, bool)>, sheets: &mut Sheets) -> News {
-        let Record { range, copy, changes } = record;
-        let held = || self.copies.ranges.get(range).map_or((Epoch(0), true), |held| (held.fence, held.is_nothing()));
-        let (fence, nothing) = before.entry(*range).or_insert_with(held);
-        if let Some(copy) = copy {
-            *fence = copy.epoch;
+    /// What lines come to that are in the order of their ranges, with the changes that still count in the sheets.
+    fn write_all(&self, lines: &[Line<'_>], sheets: &mut Sheets) -> Vec<News> {
+        let ranges = lines.chunk_by(|(one, _), (next, _)| one.range == next.range);
+        let mut news = Vec::with_capacity(ranges.clone().count());
+        news.extend(ranges.map(|lines| self.write(lines, sheets)));
+        sheets.close();
+        news
+    }
+
+    /// The same for one range.
+    fn write(&self, lines: &[Line<'_>], sheets: &mut Sheets) -> News {
+        let Word { range, copy, .. } = lines[lines.len() - 1].0;
+        let held = self.copies.ranges.get(range);
+        let newest = lines.iter().rev().find_map(|(word, _)| word.copy);
+        let fence = newest.map(|copy| copy.epoch).or(held.map(|held| held.fence)).unwrap_or_default();
+        let begun = lines.iter().rposition(|(word, _)| word.begins);
+        sheets.turn_to(range);
+        lines[begun.unwrap_or(0)..].iter().for_each(|(_, text)| match text {
+            Text::Small(some) => sheets.push_written(some),
+            Text::Large(change) => sheets.push(change),
+        });
+        let anew = begun.is_some() || held.is_none_or(Held::is_nothing);
+        News { range, anew, fence, copy, pieces: sheets.turn_to(range) }
+    }
+
+    /// The store has these news, which take so many bytes.
+    fn hear(&mut self, append: u64, bytes: usize, news: Vec<News>) {
+        let mut pieces = news.iter().flat_map(|news| &news.pieces);
+        let changes: u64 = pieces.clone().map(|piece| u64::from(piece.length)).sum();
+        if let Some(last) = pieces.next_back() {
+            self.annex.hold(*last);
         }
-        let anew = changes.is_anew() || copy.is_none() || *nothing;
-        *nothing = copy.is_none();
-        sheets.turn_to(*range);
-        // Nothing matters of a copy that is gone.
-        if copy.is_some() {
-            changes.written().for_each(|some| sheets.push_written(&some));
-        }
-        News { range: *range, anew, fence: *fence, copy: *copy, pieces: sheets.turn_to(*range) }
+        self.copies.hear(append, changes + 2 * bytes as u64 + 256, news);
+        self.is_tidy = false;
     }
 
     fn log(&mut self, news: Vec<News>, sheets: Vec<(u64, Vec<u8>)>) -> Result<(), Fault> {
         let (append, first) = (self.next, first_sheet(self.next));
         let mut text = piece::begin();
         news.iter().for_each(|news| news.write(&mut text, append));
-        let bytes = sheets.iter().map(|(_, sheet)| sheet.len() + 64).sum::<usize>() + 2 * text.len() + 256;
         let healed: Vec<&News> = news.iter().filter(|news| news.anew && self.is_damaged(news.range)).collect();
         let mut there = self.there.wrapping_add(first);
         store::change(&self.store, |transaction| {
@@ -135,7 +212,7 @@ impl Opened {
                 log.insert(number, sheet.as_slice())?;
             }
             for news in &healed {
-                let held = &self.copies.ranges[&news.range];
+                let held = &self.copies.ranges[news.range];
                 let empty = Base::before(held.base.end);
                 let entry = Held { folded: append - 1, ..held.clone() };
                 there = there.wrapping_add(put_entry(transaction, news.range, &entry, empty, 0)?);
@@ -145,7 +222,7 @@ impl Opened {
             self.pad.as_ref().map_or(Ok(()), |pad| put_noted(&mut meta, pad.next()))
         })?;
         self.there = there;
-        self.copies.hear(append, bytes as u64, news);
+        self.hear(append, text.len(), news);
         if let Some(pad) = &mut self.pad {
             pad.take();
         }
@@ -154,7 +231,7 @@ impl Opened {
     }
 
     fn is_damaged(&self, range: RangeId) -> bool {
-        self.copies.ranges.get(&range).is_some_and(|held| held.damage.is_some())
+        self.copies.ranges.get(range).is_some_and(|held| held.damage.is_some())
     }
 }
 
@@ -162,70 +239,43 @@ impl Opened {
 impl Opened {
     /// Makes all of these stable, or none.
     pub fn append(&mut self, records: &[Record]) -> Result<(), Fault> {
-        self.let_in(records)?;
+        let fences = self.let_in(records)?;
         let bytes = records.iter().map(|record| record.changes.bytes()).sum::<usize>();
         if let Some(pad) = self.pad.as_mut().filter(|_| bytes <= self.sizes.note) {
             let note = Note::of(records);
             // Where it cannot be noted, a transaction takes its number: half of it may stand there.
             if pad.has_room(note.said()) && pad.write(note).is_ok() {
-                records.iter().for_each(|record| self.note(record));
+                self.noted.add(records);
+                self.noted.fences.extend(fences);
                 return Ok(());
             }
         }
-        self.take(records)
-    }
-
-    /// Keeps in mind what stands in the pad now: of one copy that changed many times, all together.
-    fn note(&mut self, record: &Record) {
-        let known = self.noted.entry(record.range).or_default();
-        match known.last_mut().filter(|last| last.copy.is_some() && record.copy.is_some()) {
-            Some(last) => {
-                last.changes.extend(&record.changes);
-                last.copy = record.copy;
-            }
-            None => known.push(record.clone()),
-        }
+        self.put(records)
     }
 
     /// The store takes all that stands in the pad.
     pub fn settle(&mut self) -> Result<(), Fault> {
-        if self.noted.is_empty() { Ok(()) } else { self.take(&[]) }
+        if self.noted.is_empty() { Ok(()) } else { self.put(&[]) }
     }
 
-    /// The same with these behind it.
-    fn take(&mut self, records: &[Record]) -> Result<(), Fault> {
-        if self.noted.is_empty() {
-            return self.put(records);
-        }
-        let mut all: Vec<Record> = std::mem::take(&mut self.noted).into_values().flatten().collect();
-        all.extend_from_slice(records);
-        // If that fails the store is opened again, and reads the pad.
-        self.put(&all)
-    }
-
-    /// Whether these are as new as the fences say, and change no copy that is lost.
-    fn let_in(&self, records: &[Record]) -> Result<(), Fault> {
-        let (mut fences, mut begun) = (BTreeMap::new(), BTreeSet::new());
-        let begins = |record: &Record| record.copy.is_none() || record.changes.is_anew();
-        for record in records {
-            let range = record.range;
-            let noted = || self.noted.get(&range).into_iter().flatten();
-            if begins(record) || noted().any(begins) {
-                begun.insert(range);
-            }
-            if let Some(what) = self.copies.damage(range).filter(|_| !begun.contains(&range)) {
+    /// Whether these are as new as the fences say, and change no copy that is lost. Gives what they change of that.
+    fn let_in(&self, records: &[Record]) -> Result<Fences, Fault> {
+        let mut fences = Fences::new();
+        for Word { range, copy, begins } in records.iter().map(Word::of) {
+            let newer = fences.get(&range).or_else(|| self.noted.fences.get(&range)).copied();
+            if let Some(what) = self.copies.damage(range).filter(|_| !begins && newer.is_none()) {
                 return Err(store::damaged(range, what));
             }
-            let Some(copy) = record.copy else { continue };
-            let stored = || self.copies.ranges.get(&range).map_or(Epoch(0), |held| held.fence);
-            let known = || noted().filter_map(|record| Some(record.copy?.epoch)).max().unwrap_or_else(stored);
-            let fence = fences.get(&range).copied().unwrap_or_else(known);
-            if copy.epoch < fence {
-                return Err(Fault::Refused(ArchiveError::Fenced { range, fence, epoch: copy.epoch }));
+            let fence = newer.or(self.copies.ranges.get(range).map(|held| held.fence)).unwrap_or_default();
+            let epoch = copy.map_or(fence, |copy| copy.epoch);
+            if epoch < fence {
+                return Err(Fault::Refused(ArchiveError::Fenced { range, fence, epoch }));
             }
-            fences.insert(range, copy.epoch);
+            if begins || epoch > fence {
+                fences.insert(range, epoch);
+            }
         }
-        Ok(())
+        Ok(fences)
     }
 
     /// Takes what was noted when the store was last open.
@@ -243,7 +293,7 @@ impl Opened {
             let (pad, notes) = opened.ok_or_else(alien)?;
             self.pad = Some(pad);
             let Some(records) = notes.records else { return self.miss() };
-            records.iter().for_each(|record| self.note(record));
+            self.noted.add(&records);
             return self.settle();
         }
         if noted.or(again).is_some() {
@@ -305,7 +355,7 @@ impl Opened {
                 self.copies.waste.push_back(Waste::Bases(*bases(range).start()..=held.base.first - 1));
             }
             self.next = self.next.max(held.folded + 1);
-            self.copies.ranges.insert(range, held);
+            *self.copies.ranges.entry(range) = held;
         }
         Ok(damaged)
     }
@@ -332,13 +382,10 @@ impl Opened {
             for number in [first, first + 1] {
                 let Some(sealed) = log.get(number)? else { continue };
                 let text = piece::unseal(sealed.value(), NEWS, number).map(Bytes::copy_from_slice);
-                news = news.or_else(|| News::read_all(text.ok()?, append));
+                news = news.or_else(|| Some((sealed.value().len(), News::read_all(text.ok()?, append)?)));
             }
             match news {
-                Some(news) => {
-                    let bytes = news.iter().flat_map(|news| &news.pieces).map(|piece| u64::from(piece.length)).sum();
-                    self.copies.hear(append, bytes, news);
-                }
+                Some((bytes, news)) => self.hear(append, bytes, news),
                 None => self.copies.miss(append),
             }
         }
@@ -352,17 +399,28 @@ impl Opened {
     pub fn compact(&mut self, busy: bool) -> Result<bool, Fault> {
         if !busy {
             self.settle()?;
+        } else if self.is_tidy {
+            return Ok(false);
         }
-        let mut abandoned = self.fold.take_if(|fold| !fold.is_of(&self.copies.ranges[&fold.range])).is_some();
+        let more = self.step(busy)?;
+        self.is_tidy = !more;
+        if !more && (std::mem::take(&mut self.is_pressed) || !busy) && !self.readers.are_there() {
+            self.annex.shorten().map_err(redb::Error::Io)?;
+        }
+        Ok(more)
+    }
+
+    fn step(&mut self, busy: bool) -> Result<bool, Fault> {
+        let mut abandoned = self.fold.take_if(|fold| !fold.is_of(&self.copies.ranges[fold.range])).is_some();
         let mut ripe = self.copies.ripe(&self.sizes, busy).into_iter();
-        if !(abandoned || self.is_under_way() || ripe.len() > 0) {
+        if !(abandoned || self.is_under_way(busy) || ripe.len() > 0) {
             return Ok(false);
         }
         let reading = self.reading()?;
         let (mut budget, mut done, mut damage) = (self.sizes.step, Vec::<Fold>::new(), None);
         while budget > 0 && damage.is_none() {
             let mut others = ripe.by_ref().filter(|range| done.iter().all(|fold| fold.range != *range));
-            let next = || others.next().map(|range| Fold::new(range, &self.copies.ranges[&range], &self.sizes));
+            let next = || others.next().map(|range| Fold::new(range, &self.copies.ranges[range], &self.sizes));
             let Some(mut fold) = self.fold.take().or_else(next) else { break };
             match fold.step(&reading, &mut budget) {
                 Ok(true) => done.push(fold),
@@ -376,14 +434,19 @@ impl Opened {
         if let Some((range, error)) = damage {
             // Said once; it is left alone until it begins anew.
             let what = if let ArchiveError::Damaged { what, .. } = &error { what.clone() } else { error.to_string() };
-            self.copies.ranges.entry(range).or_default().damage = Some(what);
+            self.copies.ranges.entry(range).damage = Some(what);
+            // What is noted says that it is not lost: the store knows better, once it has heard that.
+            self.settle()?;
             return Err(Fault::Refused(error));
         }
-        Ok(self.is_under_way() || !self.copies.ripe(&self.sizes, busy).is_empty())
+        Ok(self.is_under_way(busy) || !self.copies.ripe(&self.sizes, busy).is_empty())
     }
 
-    fn is_under_way(&self) -> bool {
-        self.fold.is_some() || !self.copies.waste.is_empty()
+    fn is_under_way(&self, busy: bool) -> bool {
+        let waste = &self.copies.waste;
+        let can_wait =
+            busy && !self.is_pressed && waste.len() < FEW && waste.iter().all(|waste| matches!(waste, Waste::Log(_)));
+        self.fold.is_some() || !(waste.is_empty() || can_wait)
     }
 
     fn keep(&mut self, abandoned: bool, mut done: Vec<Fold>) -> Result<(), Fault> {
@@ -404,7 +467,7 @@ impl Opened {
                 None => drop(meta.remove("folding")?),
             }
             for fold in &done {
-                let held = &self.copies.ranges[&fold.range];
+                let held = &self.copies.ranges[fold.range];
                 there = there.wrapping_add(put_entry(transaction, fold.range, held, fold.new, fold.pieces())?);
             }
             let mut log = transaction.open_table(LOG)?;
@@ -426,7 +489,11 @@ impl Opened {
         })?;
         self.there = there;
         self.unfinished = unfinished;
-        self.copies.waste.drain(..swept);
+        for waste in self.copies.waste.drain(..swept) {
+            if let Waste::Log(numbers) = waste {
+                self.annex.free(append_of(*numbers.start()));
+            }
+        }
         done.iter().for_each(|fold| self.copies.settle(fold.range, fold.new, fold.pieces()));
         Ok(())
     }

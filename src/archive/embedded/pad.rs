@@ -185,9 +185,8 @@ impl Note {
         for Record { range, copy, changes } in records {
             put_number(&mut text, u64::from(range.0) << 1 | u64::from(changes.is_anew()));
             put_copy(&mut text, *copy);
-            let parts: Vec<_> = changes.written().collect();
-            put_number(&mut text, parts.iter().map(|part| part.len() as u64).sum());
-            parts.iter().for_each(|part| text.extend_from_slice(part));
+            put_number(&mut text, changes.written().map(|part| part.len() as u64).sum());
+            changes.written().for_each(|part| text.extend_from_slice(&part));
         }
         Self(text)
     }

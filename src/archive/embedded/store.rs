@@ -6,6 +6,7 @@
 
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use redb::{
@@ -15,11 +16,12 @@ use redb::{
 
 use super::super::ArchiveError;
 use super::super::piece::{self, Place};
+use super::annex;
 use super::held::BASE_NUMBERS;
 use crate::types::RangeId;
 
-/// The form of what is written here. The one before it had no pad; in the one before that the keys of a base were in their own order.
-const FORMAT: u64 = 4;
+/// The form of what is written here. The fourth had no annex, the third no pad; in the second the keys of a base were in their own order.
+const FORMAT: u64 = 5;
 
 /// The first form: without a sum of what must be there.
 const WITHOUT_SUM: u64 = 1;
@@ -32,14 +34,22 @@ pub const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 pub const ENTRIES: TableDefinition<u16, &[u8]> = TableDefinition::new("entries");
 /// Pieces of bases.
 pub const BASES: TableDefinition<u64, &[u8]> = TableDefinition::new("bases");
-/// What was appended since, in the order in which it came: for each append its news, twice, and its sheets.
+/// What was appended since, in the order in which it came: for each append its news, twice, and its sheets, unless the annex has them.
 pub const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 
 /// The file of the pad, as it is written and read.
 pub type PadFile = Box<dyn StorageBackend>;
 
-/// Opens both files. Without a pad each append is a transaction.
-pub type Opener = Box<dyn Fn() -> Result<(Database, Option<PadFile>), DatabaseError> + Send + Sync>;
+/// The files of an archive, open.
+pub struct Files {
+    pub store: Database,
+    /// Without it each append is a transaction.
+    pub pad: Option<PadFile>,
+    pub annex: Arc<dyn StorageBackend>,
+}
+
+/// Opens them.
+pub type Opener = Box<dyn Fn() -> Result<Files, DatabaseError> + Send + Sync>;
 
 /// What an entry adds to the sum of what is there. The library finds a value by keys that it does not check: where one of them is
 /// damaged, others are not found either, and a copy would be taken for whole without its newest writes. (An append adds the number of
@@ -67,12 +77,26 @@ impl<E: Into<redb::Error>> From<E> for Fault {
 pub struct Reading {
     bases: ReadOnlyTable<u64, &'static [u8]>,
     log: ReadOnlyTable<u64, &'static [u8]>,
+    annex: Arc<dyn StorageBackend>,
+    /// Counts this one among them.
+    _readers: Readers,
+}
+
+/// Those who read. The annex keeps no older states, so it is left as it is while there are any, even where the store was opened again meanwhile.
+#[derive(Clone, Debug, Default)]
+pub struct Readers(Arc<()>);
+
+impl Readers {
+    /// Whether anybody has this but the archive and its open store.
+    pub fn are_there(&self) -> bool {
+        Arc::strong_count(&self.0) > 2
+    }
 }
 
 impl Reading {
-    pub fn new(store: &Database) -> Result<Self, Fault> {
+    pub fn new(store: &Database, annex: Arc<dyn StorageBackend>, readers: Readers) -> Result<Self, Fault> {
         let transaction = store.begin_read()?;
-        Ok(Self { bases: transaction.open_table(BASES)?, log: transaction.open_table(LOG)? })
+        Ok(Self { bases: transaction.open_table(BASES)?, log: transaction.open_table(LOG)?, annex, _readers: readers })
     }
 
     /// What was appended at a place: changes as they are written.
@@ -82,6 +106,15 @@ impl Reading {
             return Ok(Bytes::new());
         }
         let damaged = |what: &str| damaged(range, format!("sheet {number:x} of the log {what}"));
+        if let Some(start) = annex::start_of(number) {
+            let mut piece = vec![0; length as usize];
+            match self.annex.read(start + u64::from(from), &mut piece) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(damaged("is cut off")),
+                read => read.map_err(redb::Error::Io)?,
+            }
+            piece::unseal(&piece, range, number).map_err(|what| damaged(&what))?;
+            return Ok(Bytes::from(piece).slice(piece::CHECKSUM..));
+        }
         let sheet = self.log.get(number)?.ok_or_else(|| damaged("is missing"))?;
         let piece = sheet.value().get(from as usize..).and_then(|piece| piece.get(..length as usize));
         let piece = piece.ok_or_else(|| damaged("is cut off"))?;
@@ -133,9 +166,9 @@ pub fn sweep(
 ///
 /// # Errors
 /// When it cannot be used. Each says what to do.
-pub fn open(place: &str, open: &Opener) -> Result<(Database, Option<PadFile>), ArchiveError> {
-    let (store, pad) = open().map_err(|error| open_error(place, error))?;
-    let found = change(&store, |transaction| {
+pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
+    let files = open().map_err(|error| open_error(place, error))?;
+    let found = change(&files.store, |transaction| {
         let mut meta = transaction.open_table(META)?;
         let found = meta.get("format")?.map(|format| format.value());
         if found.is_none_or(is_known) {
@@ -157,7 +190,7 @@ pub fn open(place: &str, open: &Opener) -> Result<(Database, Option<PadFile>), A
         Ok(Some(found)) if !is_known(found) => {
             Err(ArchiveError::OtherFormat { place: place.into(), found, known: FORMAT })
         }
-        Ok(_) => Ok((store, pad)),
+        Ok(_) => Ok(files),
         Err(Fault::Store(error)) => Err(store_error(place, &error)),
         Err(Fault::Refused(error)) => Err(error),
     }

@@ -13,39 +13,62 @@ use super::*;
 use crate::io::disk::Disk;
 use crate::messages::chain::Value;
 
+mod annex;
+
 /// So little at a time that a few keys show what millions do. The pad has room for five notes.
-const SMALL: Sizes =
-    Sizes { sheet: 150, piece: 200, tail: 300, fold: 100, log: 1000, step: 400, sweep: 3, pad: 10 << 12, note: 300 };
+const SMALL: Sizes = Sizes {
+    sheet: 150,
+    piece: 200,
+    tail: 300,
+    fold: 100,
+    log: 1000,
+    step: 400,
+    sweep: 3,
+    pad: 10 << 12,
+    note: 300,
+    annex: 250,
+};
 
 impl Disk {
-    /// Without a pad.
+    /// The store alone has all.
     fn open(&self) -> Result<Embedded, ArchiveError> {
         let disk = self.clone();
-        let open = move || Ok((Database::builder().create_with_backend(disk.clone())?, None));
-        Embedded::over("made up".into(), SMALL, Box::new(open))
+        let open = move || {
+            let store = Database::builder().create_with_backend(disk.clone())?;
+            Ok(store::Files { store, pad: None, annex: Arc::new(Disk::default()) })
+        };
+        Embedded::over("made up".into(), Sizes { annex: usize::MAX, ..SMALL }, Box::new(open))
     }
 }
 
-/// Both files of an archive.
-#[derive(Debug, Default)]
+/// The files of an archive.
+#[derive(Clone, Debug, Default)]
 struct Files {
     store: Disk,
     pad: Disk,
+    annex: Disk,
 }
 
 impl Files {
     fn open(&self) -> Result<Embedded, ArchiveError> {
-        let (store, pad) = (self.store.clone(), self.pad.clone());
+        let Self { store, pad, annex } = self.clone();
         let open = move || {
             let store = Database::builder().create_with_backend(store.clone())?;
-            Ok((store, Some(Box::new(pad.clone()) as PadFile)))
+            Ok(store::Files { store, pad: Some(Box::new(pad.clone())), annex: Arc::new(annex.clone()) })
         };
         Embedded::over("made up".into(), SMALL, Box::new(open))
     }
 
     fn after_power_loss(&self, random: &mut ChaCha8Rng) -> Self {
         let store = self.store.after_power_loss(random);
-        Self { pad: self.pad.after_power_loss(random).beside(&store), store }
+        let [pad, annex] = [&self.pad, &self.annex].map(|file| file.after_power_loss(random).beside(&store));
+        Self { store, pad, annex }
+    }
+
+    /// Others, that have the same.
+    fn copied(&self) -> Self {
+        let [store, pad, annex] = [&self.store, &self.pad, &self.annex].map(|file| Disk::with(file.bytes()));
+        Self { store, pad, annex }
     }
 }
 
@@ -130,7 +153,7 @@ fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
     for seed in 0..200 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
         let (mut files, mut known, mut under_way) = (Files::default(), Vec::new(), Vec::new());
-        files.pad = files.pad.beside(&files.store);
+        (files.pad, files.annex) = (files.pad.beside(&files.store), files.annex.beside(&files.store));
         for life in 0..6 {
             files.store.lose_power_after(random.gen_range(0..if life == 0 { 10 } else { 150 }));
             match files.open().and_then(|archive| Ok((contents(&archive)?, archive))) {
@@ -389,7 +412,7 @@ fn keys_with_one_hash_are_folded_like_others() {
 /// As an archive was written before its keys were in the order of their hashes.
 fn write_as_before(disk: &Disk) {
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
-    let reading = Reading::new(&store).expect("works");
+    let reading = Reading::new(&store, Arc::new(Disk::default()), Readers::default()).expect("works");
     let transaction = store.begin_write().expect("works");
     let mut entries = transaction.open_table(store::ENTRIES).expect("there");
     let mut bases = transaction.open_table(store::BASES).expect("there");
@@ -452,7 +475,7 @@ fn another_form_is_left_alone() {
     transaction.commit().expect("works");
     drop(store);
     let error = disk.open().expect_err("it cannot be read");
-    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 4 });
+    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 5 });
 }
 
 /// An archive whose last appends stand in the pad, and what it holds.
@@ -464,16 +487,16 @@ fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
         archive.append(&[A, B].map(|range| record(range, copy(1, n), &[put("a", "new")]))).expect("works");
     }
     drop(archive);
-    let copy = Files { store: Disk::with(files.store.bytes()), pad: Disk::with(files.pad.bytes()) };
+    let copy = files.copied();
     contents(&copy.open().expect("opens")).expect("works")
 }
 
 #[test]
 fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
     let files = Files::default();
-    let (held, store, pad) = (noted(&files), files.store.bytes(), files.pad.bytes());
+    let (held, pad) = (noted(&files), files.pad.bytes());
     assert_eq!((held[&A].0, &held[&A].1[&b"a"[..]].data[..]), (copy(1, 5), &b"new"[..]));
-    let open = |pad: Vec<u8>| Files { store: Disk::with(store.clone()), pad: Disk::with(pad) }.open();
+    let open = |pad: Vec<u8>| Files { pad: Disk::with(pad), ..files.copied() }.open();
     let written: Vec<usize> = (0..pad.len()).filter(|place| pad[*place] != 0).collect();
     let (mut last, mut lost) = (0, 0);
     for place in written {
@@ -502,7 +525,7 @@ fn an_archive_without_its_pad_is_not_believed_and_has_it_again_when_it_is_put_ba
     let files = Files::default();
     let held = noted(&files);
     for pad in [Disk::default(), Disk::with(vec![0; SMALL.pad])] {
-        let files = Files { store: Disk::with(files.store.bytes()), pad };
+        let files = Files { pad, ..files.copied() };
         assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })));
         assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })), "nothing was changed");
     }
@@ -518,7 +541,7 @@ fn what_is_lost_is_not_added_to_until_it_begins_anew() {
     for place in [2 << 12, 3 << 12] {
         pad[place + 30] ^= 1;
     }
-    let archive = Files { store: files.store, pad: Disk::with(pad) }.open().expect("opens");
+    let archive = Files { pad: Disk::with(pad), ..files }.open().expect("opens");
     let change = |range, sequence, changes: &[Change]| archive.append(&[record(range, copy(1, sequence), changes)]);
     for range in [A, B, RangeId(7)] {
         assert!(matches!(change(range, 7, &[put("a", "newer")]), Err(ArchiveError::Damaged { .. })), "{range}");

@@ -14,13 +14,15 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::keyspace::{Keyspace, Portion};
+use bytes::BytesMut;
+
+use crate::keyspace::Keyspace;
 use crate::machines::chain::{Context, Holding, Limits};
 use crate::messages::archive::{Archived, Record};
-use crate::messages::chain::{Change, ChangeRef};
+use crate::messages::chain::ChangeRef;
 use crate::messages::changes::Changes;
 use crate::messages::ownership::{Holder, Standing};
-use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp};
+use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
 /// So much is handed over before its time has come, so that no record is very large.
 const GATHERED: usize = 1 << 20;
@@ -49,7 +51,7 @@ pub enum Archiving {
 /// What a store has to tell its archive, and what is on its way there.
 #[derive(Clone, Debug, Default)]
 pub(in crate::machines) struct Keeping {
-    /// Ranges that changed since they were last told of, in the order in which they did.
+    /// Ranges that changed since they were last told of.
     changed: Vec<RangeId>,
     /// Ranges of which nothing is held any more.
     gone: Vec<RangeId>,
@@ -82,8 +84,6 @@ pub(in crate::machines) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tape {
     changes: Changes,
-    /// How many bytes of them there were the last time: about as many will come.
-    usual: usize,
     /// Bytes of all that was told since the copy last began, these included.
     told: usize,
     is_noted: bool,
@@ -133,6 +133,8 @@ impl Keeping {
             return None;
         }
         self.due = None;
+        // So all who deal with them go through their memory in its order.
+        self.changed.sort_unstable();
         Some((std::mem::take(&mut self.gone), std::mem::take(&mut self.changed)))
     }
 
@@ -214,9 +216,6 @@ impl Holding {
         let bytes = CHANGE_BYTES + change.data_bytes();
         self.tape.told += bytes;
         ctx.around.keeping.gathered += bytes;
-        if self.tape.changes.is_empty() {
-            self.tape.changes = Changes::with_room(self.tape.usual);
-        }
         self.tape.changes.push(change);
         self.note(ctx);
     }
@@ -271,20 +270,20 @@ impl Holding {
 
     /// What makes the copy out of nothing, as the archive is told it.
     fn all_told(&self) -> Changes {
-        let (mut changes, mut after) = (Changes::default(), None);
-        changes.push(&Change::Clear);
-        loop {
-            let Portion { entries, last } = self.keyspace.chunk(after.as_ref(), GATHERED);
-            after = entries.last().map(|(key, _)| key.clone()).or(after);
-            entries.into_iter().for_each(|(key, value)| changes.push(&Change::Put(key, value)));
-            if last {
-                return changes;
-            }
-        }
+        let mut changes = Changes::default();
+        changes.push(ChangeRef::Clear);
+        self.keyspace.as_changes().for_each(|change| changes.push(change));
+        changes
     }
 
-    /// What has to be told of this copy.
-    pub fn tell_archive(&mut self) -> (Record, Place) {
+    /// Brings near what is told next.
+    pub fn approach_untold(&self) {
+        near::all(&self.chain.epoch);
+        self.tape.changes.approach_all();
+    }
+
+    /// What has to be told of this copy. `shared`: memory for all that is told at this time.
+    pub fn tell_archive(&mut self, shared: &mut BytesMut) -> (Record, Place) {
         self.tape.is_noted = false;
         let copy = Archived {
             epoch: self.chain.epoch,
@@ -292,8 +291,7 @@ impl Holding {
             applied: self.applied,
             whole: self.whole,
         };
-        let changes = std::mem::take(&mut self.tape.changes);
-        self.tape.usual = changes.bytes();
+        let changes = self.tape.changes.take(shared);
         let record = Record { range: self.range, copy: Some(copy), changes };
         (record, Place { copy: self.tape.copy, sequence: self.applied.sequence })
     }

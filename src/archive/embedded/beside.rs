@@ -1,0 +1,69 @@
+//! The files beside the store, on a real disk. They have no lock of their own: who has opened the store has them to itself.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+
+use redb::StorageBackend;
+use rustix::fs::OFlags;
+
+/// What goes past the system's cache begins at a multiple of this in memory.
+const ALIGNMENT: usize = 4 << 10;
+
+/// One of them.
+#[derive(Debug)]
+pub struct Beside {
+    file: File,
+    /// The same, past the system's cache.
+    direct: Option<File>,
+}
+
+impl Beside {
+    /// Opens it, or makes it.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        Ok(Self { file, direct: None })
+    }
+
+    /// The same for one that is synced after each few blocks, and hardly ever read: the system's cache would be a detour. Where the file
+    /// system knows no other way, that is taken all the same.
+    pub fn open_direct(path: &Path) -> io::Result<Self> {
+        let cached = Self::open(path)?;
+        let direct = File::options().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path).ok();
+        Ok(Self { direct, ..cached })
+    }
+}
+
+impl StorageBackend for Beside {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(out, offset)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if let Some(direct) = &self.direct {
+            let mut aligned = Vec::<u8>::with_capacity(data.len() + ALIGNMENT);
+            let start = aligned.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+            aligned.resize(start, 0);
+            aligned.extend_from_slice(data);
+            match direct.write_all_at(&aligned[start..], offset) {
+                // The blocks of this disk are larger.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                written => return written,
+            }
+        }
+        self.file.write_all_at(data, offset)
+    }
+}
