@@ -330,7 +330,8 @@ fn enlist(node: &Arc<Node>, control: &Thread, threads: Vec<Thread>, archive: Opt
 fn archiving(settings: &ArchiveSettings) -> store::Archiving {
     match settings.mode {
         ArchiveMode::Off => store::Archiving::Off,
-        ArchiveMode::Behind => store::Archiving::Behind(settings.window),
+        // The rest of the window is for the disk.
+        ArchiveMode::Behind => store::Archiving::Behind(settings.window / 3 * 2),
         ArchiveMode::Through => store::Archiving::Through,
     }
 }
