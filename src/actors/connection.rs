@@ -17,7 +17,10 @@ use crate::messages::peer::{Lane, PeerMessage};
 use crate::types::{Incarnation, NodeId};
 use crate::wire::frame::{self, FrameError, Frames};
 
-/// A read buffer begins so small, and is given back when it has grown and is empty again.
+/// A read buffer begins with so much, and is given back when it has grown and is empty again.
+const FIRST: usize = 16 << 10;
+
+/// No less is read at a time.
 const SMALL: usize = 4 << 10;
 
 /// Room for this is made whatever has come.
@@ -112,15 +115,18 @@ async fn read(
     back: &Arc<Outbox>,
     last: &Heard,
 ) -> Ended {
+    let mut has_grown = false;
     loop {
         if let Err(ended) = hear(&mut buffer, party, postroom, back).await {
             return ended;
         }
-        if buffer.is_empty() {
-            buffer = BytesMut::new();
+        // The same memory again is near.
+        if buffer.is_empty() && (std::mem::take(&mut has_grown) || !buffer.try_reclaim(FIRST)) {
+            buffer = BytesMut::with_capacity(FIRST);
         }
         let wanting = Frames::of(party.lane).wanting(&buffer);
         make_room(&mut buffer, wanting);
+        has_grown |= buffer.capacity() > USUAL;
         match reader.read_buf(&mut buffer).await {
             Ok(0) => return Ended::Closed,
             Ok(_) => last.again(postroom.now()),

@@ -20,7 +20,10 @@ const SPAN: Duration = Duration::from_millis(1);
 /// So many speak in a span that two or more of them do while a thread looks away.
 const MANY: u32 = 24;
 
-/// How long it does. The system adds its timer slack, 50 us where nobody has changed that.
+/// So many speak in a span that one who speaks is seldom the only one in that turn.
+const SEVERAL: u32 = 6;
+
+/// How long a thread looks away. The system adds its timer slack, 50 us where nobody has changed that.
 const MOMENT: Duration = Duration::from_micros(20);
 
 /// Those who speak to one thread.
@@ -34,6 +37,8 @@ struct Turns {
     spoke: Cell<u32>,
     /// Whether they were many in the one before.
     many: Cell<bool>,
+    /// Or several, at least.
+    several: Cell<bool>,
 }
 
 thread_local! {
@@ -54,6 +59,11 @@ impl Spoke {
 /// Whether many speak to this thread these days.
 pub fn are_many() -> bool {
     TURNS.with(|turns| turns.many.get())
+}
+
+/// Whether several do: then it is worth while to do for all of a turn together what each would do alone.
+pub fn are_several() -> bool {
+    TURNS.with(|turns| turns.several.get())
 }
 
 /// What a worker's actors run on.
@@ -81,6 +91,7 @@ impl Turns {
         let took = now.since(self.begun.get());
         if took >= SPAN {
             let most = u128::from(MANY) * took.as_nanos() / SPAN.as_nanos();
+            self.several.set(self.spoke.get() >= SEVERAL);
             self.many.set(u128::from(self.spoke.take()) >= most);
             self.span.update(|span| span.wrapping_add(1) % u32::MAX);
             self.begun.set(now);

@@ -20,8 +20,9 @@ use crate::actors::archivist::{self, Told};
 use crate::actors::node::Node;
 use crate::actors::post::{deliver, step_all};
 use crate::actors::store::{Batch, Settle};
+use crate::actors::turns;
 use crate::actors::waiting::{Asked, Asker, Waiting};
-use crate::machines::store::{Effect, GROUP, Input, Store};
+use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::PeerMessage;
@@ -46,6 +47,10 @@ pub struct Worker {
     effects: Cell<Vec<Effect>>,
     /// The store's actor was called and has not heard it yet.
     called: Cell<bool>,
+    /// The machine's deadline as its actor saw it last: the timer fires no later.
+    wound: Cell<Option<Instant>>,
+    /// To keys that sessions will ask for when it is their turn again.
+    expected: RefCell<Vec<Option<Way>>>,
     /// For a session that reads, and one that writes: so one that has nothing to say needs neither.
     buffers: [Cell<BytesMut>; 2],
 }
@@ -72,6 +77,8 @@ impl Worker {
             store: RefCell::new(store),
             effects: Cell::default(),
             called: Cell::new(false),
+            wound: Cell::default(),
+            expected: RefCell::default(),
             buffers: Default::default(),
         });
         WORKERS.with_borrow_mut(|workers| {
@@ -99,20 +106,18 @@ impl Worker {
     /// Tells the machine what came on this thread, and carries out what follows. Its actor, which has its timer, is called when
     /// that has to be set earlier.
     pub fn tell(&self, inputs: impl IntoIterator<Item = Input>) {
-        let before = self.store().deadline();
         self.step(inputs);
-        self.follow_up(before);
+        self.follow_up();
     }
 
     /// The same for what members of chains say, of whom many may speak at once.
     pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: Vec<ChainFrame>) {
-        let before = self.store().deadline();
         let mut frames = frames.into_iter();
         while !frames.as_slice().is_empty() {
             self.store().approach_frames(frames.as_slice());
             self.step(frames.by_ref().take(GROUP).map(|frame| Input::Peer { from, incarnation, frame }));
         }
-        self.follow_up(before);
+        self.follow_up();
     }
 
     fn step(&self, inputs: impl IntoIterator<Item = Input>) {
@@ -122,10 +127,9 @@ impl Worker {
         self.effects.set(effects);
     }
 
-    /// `before`: the machine's deadline before it was told.
-    fn follow_up(&self, before: Option<Instant>) {
+    fn follow_up(&self) {
         self.answer_all();
-        let after = self.store().deadline();
+        let (before, after) = (self.wound.get(), self.store().deadline());
         if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
             self.call();
         }
@@ -138,8 +142,27 @@ impl Worker {
         self.waiting.answer_all();
     }
 
+    /// A session will ask for this key once others have been heard. False: it is not of this store.
+    pub fn expect(&self, key: &[u8], writes: bool) -> bool {
+        let Some(way) = self.store().way(key, writes) else { return false };
+        self.expected.borrow_mut().push(Some(way));
+        true
+    }
+
+    /// Brings near all keys that are expected, together.
+    pub fn approach_expected(&self) {
+        let mut expected = self.expected.borrow_mut();
+        expected.chunks_mut(GROUP).for_each(|ways| self.store().approach(ways));
+        expected.clear();
+    }
+
+    /// Has ranges settled in which a session had writes numbered: now, or, where others may have some as well, after these.
+    pub fn settle(&self) {
+        if turns::are_several() { self.call() } else { self.tell([Input::Timer]) }
+    }
+
     /// Has the store's actor look at the machine, unless it was called and has not heard it yet.
-    pub fn call(&self) {
+    fn call(&self) {
         if !self.called.replace(true) {
             deliver(&self.node.crew().stores[self.number], Settle);
         }
@@ -230,6 +253,7 @@ impl Machine for Shared {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.0.store.borrow().deadline()
+        self.0.wound.set(self.0.store.borrow().deadline());
+        self.0.wound.get()
     }
 }

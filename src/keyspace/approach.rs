@@ -5,17 +5,24 @@
 //! they come close together. So the way is gone for all keys at once, for nothing but that what lies on it is near when it is
 //! asked for (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use std::hint::black_box;
-
 use super::branch::{Branch, last_by};
 use super::page::Page;
-use super::{Keyspace, Spot};
+use super::{Keyspace, Spot, place};
+use crate::types::near;
 
 /// Where to look for a key first. It may stand elsewhere by now: whoever looks there compares the key.
 #[derive(Clone, Copy, Debug)]
 pub struct Hint {
     pub(super) hash: u64,
     pub(super) spot: Option<Spot>,
+}
+
+impl Hint {
+    /// What is known of a key before any keyspace is looked at.
+    #[inline]
+    pub fn of(key: &[u8]) -> Self {
+        Self { hash: place::hash(key), spot: None }
+    }
 }
 
 /// On the way to a key.
@@ -29,9 +36,15 @@ pub struct Approach<'a> {
 }
 
 impl<'a> Approach<'a> {
-    /// The steps, to be taken in this order. Little is done in each, for a processor looks only so far ahead.
-    pub const STEPS: [fn(&mut Self); 5] =
-        [Self::reach_branch, Self::reach_page, Self::reach_slots, Self::reach_slot, Self::reach_record];
+    /// Goes the way for all of these. Each step reads what the one before has asked for, and asks for what the next will read.
+    #[inline]
+    pub fn go(group: &mut [Option<Self>]) {
+        group.iter_mut().flatten().for_each(Self::reach_branch);
+        group.iter_mut().flatten().for_each(Self::reach_pages);
+        group.iter_mut().flatten().for_each(Self::reach_page);
+        group.iter_mut().flatten().for_each(Self::reach_slots);
+        group.iter_mut().flatten().for_each(Self::reach_record);
+    }
 
     /// Reads nothing of the keyspace yet.
     pub fn new(keyspace: &'a Keyspace, hint: Hint) -> Self {
@@ -43,35 +56,38 @@ impl<'a> Approach<'a> {
         Hint { hash: self.hash, spot: self.page.map(|_| self.spot) }
     }
 
+    #[inline]
     fn reach_branch(&mut self) {
         let Keyspace { branches, lows, .. } = self.keyspace;
         self.spot.branch = last_by(lows, self.hash, |_| true);
         self.branch = branches.get(self.spot.branch);
-        black_box(self.branch.map(|branch| branch.due));
+        self.branch.into_iter().for_each(near::all);
     }
 
+    #[inline]
+    fn reach_pages(&mut self) {
+        self.branch.into_iter().for_each(Branch::approach);
+    }
+
+    #[inline]
     fn reach_page(&mut self) {
         let Some(branch) = self.branch else { return };
         self.spot.page = branch.near(self.hash);
         self.page = Some(&branch.pages[self.spot.page]);
-        black_box(self.page.map(Page::count));
+        self.page.into_iter().for_each(near::all);
     }
 
+    #[inline]
     fn reach_slots(&mut self) {
         self.page.into_iter().for_each(Page::approach);
     }
 
-    fn reach_slot(&mut self) {
+    #[inline]
+    fn reach_record(&mut self) {
         let Some(page) = self.page else { return };
         self.spot.slot = page.near(self.hash);
-    }
-
-    fn reach_record(&mut self) {
-        if let Some(page) = self.page
-            && self.spot.slot < page.count()
-        {
-            let record = page.bytes(self.spot.slot);
-            black_box((record.first().copied(), record.last().copied()));
+        if self.spot.slot < page.count() {
+            near::all(page.bytes(self.spot.slot));
         }
     }
 }

@@ -3,10 +3,9 @@
 //! A key belongs to the last page that begins at its hash or before. Where keys of one hash fill several pages, all of these
 //! begin at it, and their first keys tell. The first page takes what comes before it, too.
 
-use std::hint::black_box;
-
 use super::page::Page;
 use super::place::{Hash, partition_point};
+use crate::types::near;
 
 /// More pages than these, and a branch is split.
 const MOST: usize = 256;
@@ -46,13 +45,21 @@ impl Branch {
     /// The page of a key.
     pub fn locate(&self, hash: u64, key: &[u8], hash_of: Hash) -> usize {
         // Needed next, and mostly near the one that will be found: read beside the hashes rather than after them.
-        black_box(self.pages[0].count());
+        near::all(&self.pages[0]);
         last_by(&self.lows, hash, |page| self.pages[page].begins_by(hash, key, hash_of))
     }
 
+    /// Brings near what a search for a page reads first: of a few, all.
+    #[inline]
+    pub fn approach(&self) {
+        let quarter = self.lows.len() / 4;
+        (1..4).for_each(|part| near::all(&self.lows[part * quarter]));
+    }
+
     /// The page of a key with this hash, or one beside it.
+    #[inline]
     pub fn near(&self, hash: u64) -> usize {
-        last_by(&self.lows, hash, |_| true)
+        self.lows.partition_point(|low| *low <= hash).saturating_sub(1)
     }
 
     /// Whether its first entry stands at this place or before it.
@@ -184,6 +191,7 @@ impl Branch {
 }
 
 /// The last that begins by a hash; of those that begin at it, the last whose first key does, too. The first, if none does.
+#[inline]
 pub(super) fn last_by(lows: &[u64], hash: u64, begins_by: impl Fn(usize) -> bool) -> usize {
     if lows.len() < 2 {
         return 0;

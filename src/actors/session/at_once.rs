@@ -5,9 +5,12 @@
 //! other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
 //! store before a later one, and what the machines guarantee holds for both ways.
 
+use std::ops::Range;
+
 use actix::{AsyncContext, Context};
 
 use super::{COMMANDS, Session, UNREAD};
+use crate::actors::turns;
 use crate::actors::waiting::{Asked, Asker};
 use crate::actors::worker::Use;
 use crate::commands::{Ask, Brief, brief};
@@ -18,6 +21,9 @@ use crate::types::{Now, Slot};
 
 /// Room for replies comes in steps of so much.
 const REPLIES: usize = 512;
+
+/// A longer command is not copied for the sake of approaching its key with others.
+const SHORT: usize = 2 << 10;
 
 /// What of the input was dealt with.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,41 +45,54 @@ struct Group<'a> {
     /// With how many bytes of the input each takes.
     seen: [Option<(Brief<'a>, usize)>; GROUP],
     ways: [Option<Way>; GROUP],
-    taken: usize,
+    /// Which of them are still to come.
+    left: Range<usize>,
+    /// They were approached with those of other sessions.
+    is_near: bool,
 }
 
 impl<'a> Group<'a> {
     /// The command that the input begins with, which is where the last one ended.
+    #[inline]
     fn next(&mut self, input: &'a [u8], store: &Store, now: Now) -> Option<(Brief<'a>, usize, Way)> {
-        if self.taken == GROUP || self.taken == 0 {
-            self.look(input, now);
-            let briefs = || self.seen.iter().map_while(|seen| seen.as_ref().map(|(brief, _)| brief));
-            if self.seen[1].is_some() {
-                let mut writes = [false; GROUP];
-                writes.iter_mut().zip(briefs()).for_each(|(writes, brief)| *writes = brief.ask != Ask::Get);
-                store.approach(briefs().map(|brief| brief.key), writes, &mut self.ways);
-            } else {
-                self.ways[0] = briefs().next().and_then(|brief| store.way(brief.key));
-            }
+        if self.left.is_empty() {
+            self.look(input, store, now);
         }
-        self.taken += 1;
-        let (brief, length) = self.seen[self.taken - 1]?;
-        Some((brief, length, self.ways[self.taken - 1]?))
+        let place = self.left.next()?;
+        let (brief, length) = self.seen[place]?;
+        Some((brief, length, self.ways[place]?))
     }
 
-    fn look(&mut self, input: &'a [u8], now: Now) {
-        *self = Self::default();
-        let mut at = 0;
-        for place in &mut self.seen {
-            let Some(glance) = resp::glance(&input[at..]) else { break };
-            let Some(brief) = brief(glance.words(), now.wall_ms) else { break };
-            at += glance.length;
-            *place = Some((brief, glance.length));
+    /// Sees commands up to the first that is not to be answered here.
+    fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now) {
+        let mut count = 0;
+        while count < GROUP
+            && let Some(glance) = resp::glance(input)
+            && let Some(brief) = brief(glance.words(), now.wall_ms)
+            && let Some(way) = store.way(brief.key, brief.ask != Ask::Get)
+        {
+            (self.seen[count], self.ways[count]) = (Some((brief, glance.length)), Some(way));
+            input = &input[glance.length..];
+            count += 1;
         }
+        if !self.is_near {
+            store.approach(&mut self.ways[..count]);
+        }
+        self.left = 0..count;
     }
 }
 
 impl Session {
+    /// Where several clients send one command each, their keys are approached together as those of one batch are: all are read first, and
+    /// carried out then. Says whether this input is such, and has to wait for that.
+    pub(super) fn announce(&self, input: &[u8]) -> bool {
+        if input.len() > SHORT || !turns::are_several() || !self.speaker.is_known() {
+            return false;
+        }
+        let Some(glance) = resp::glance(input).filter(|glance| glance.length == input.len()) else { return false };
+        matches!(glance.words(), [_, key, rest @ ..] if self.worker.expect(key, !rest.is_empty()))
+    }
+
     /// Deals with the commands at the front of the input. `now` was read after the input.
     pub(super) fn carry_out_at_once(&mut self, input: &[u8], now: Now, context: &mut Context<Self>) -> Done {
         let mut done = Done::default();
@@ -87,12 +106,11 @@ impl Session {
         let (protocol, here) = (self.speaker.protocol(), self.speaker.reads_here());
         let (ticket, mut numbered) = (worker.waiting.next_ticket(), 0);
         let mut store = worker.store();
-        let mut group = Group::default();
-        while self.output.len() < UNREAD && self.batch.len() < COMMANDS {
+        let mut group = Group { is_near: self.announced, ..Group::default() };
+        while done.bytes < input.len() && self.output.len() < UNREAD && self.batch.len() < COMMANDS {
             let rest = &input[done.bytes..];
             let Some((brief, length, way)) = group.next(rest, &store, now) else {
                 let Some(length) = self.read_many(rest, &mut store, now) else { break };
-                group = Group::default();
                 done.add(length);
                 continue;
             };
@@ -129,7 +147,7 @@ impl Session {
             worker.waiting.enter(ticket, Asked { asker, places: None, left: numbered });
         }
         if unsettled {
-            worker.call();
+            worker.settle();
         }
         done
     }
@@ -151,7 +169,8 @@ impl Session {
         resp::encode_array(keys.len(), &mut self.output);
         for keys in keys.chunks(GROUP) {
             let mut ways = [None; GROUP];
-            store.approach(keys.iter().copied(), [false; GROUP], &mut ways);
+            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false));
+            store.approach(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 let Some(entry) = way.and_then(|way| store.get_at_once(now, way, key, here)) else {
                     self.output.truncate(before);

@@ -10,24 +10,23 @@
 
 mod at_once;
 mod batch;
+mod reading;
 mod running;
 mod shelf;
 
 use std::cell::RefCell;
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
-use bytes::{Buf, BufMut, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::task::yield_now;
+use bytes::{Buf, BytesMut};
+use tokio::io::AsyncWrite;
 
 use crate::actors::clients::Client;
-use crate::actors::connection::make_room;
 use crate::actors::door::{Answers, Door, Submit};
 use crate::actors::gateway::{Ended, Gateway};
 use crate::actors::node::Node;
@@ -43,15 +42,13 @@ use crate::resp::{Parser, ProtocolError};
 use crate::types::Now;
 use at_once::Done;
 use batch::Batch;
+use reading::Reading;
 use running::Speaker;
 pub use shelf::Shelf;
 
 /// So many commands, or requests to ranges, are one batch at most: what a client that asks for large values and does not
 /// read them has us hold.
 const COMMANDS: usize = 256;
-
-/// A read takes at most so much.
-const READ: usize = 64 << 10;
 
 /// Nothing more is read while so much waits to be written.
 const UNREAD: usize = 256 << 10;
@@ -118,6 +115,8 @@ pub struct Session {
     answered: bool,
     /// The same, where they were answered when they were read, and others are heard first.
     heard: Option<Now>,
+    /// The input is one command, which has waited until others were heard.
+    announced: bool,
     /// A future waits for the client to read on.
     draining: bool,
     /// No more commands are heard.
@@ -159,6 +158,7 @@ impl Session {
             usual: 0,
             answered: false,
             heard: None,
+            announced: false,
             draining: false,
             closing: false,
             deserted: false,
@@ -173,6 +173,7 @@ impl Session {
 
     /// Carries out what has come, as one batch. False: no command is complete yet.
     fn digest(&mut self, context: &mut Context<Self>) -> bool {
+        self.worker.approach_expected();
         let now = self.node.now();
         let input = std::mem::take(&mut self.input);
         let done = self.carry_out_at_once(&input, now, context);
@@ -184,10 +185,19 @@ impl Session {
         self.digest_rest(done, now, context)
     }
 
-    /// The same, of what lies in a buffer that others need, too, where nothing came before.
+    /// The same, of all the input where it lies in a buffer that others need, too.
     fn digest_from(&mut self, buffer: &[u8], context: &mut Context<Self>) -> bool {
+        self.input.clear();
+        if self.announce(buffer) {
+            self.input.extend_from_slice(buffer);
+            (self.announced, self.unparsed) = (true, true);
+            return true;
+        }
         let now = self.node.now();
         let done = self.carry_out_at_once(buffer, now, context);
+        if done.bytes > 0 {
+            self.parser.begin_anew();
+        }
         self.input.extend_from_slice(&buffer[done.bytes..]);
         self.digest_rest(done, now, context)
     }
@@ -207,7 +217,8 @@ impl Session {
         }
         self.submit(context);
         // Where many speak, all are heard before the first is told: who is told first is still awake for the next.
-        if turns::are_many() && self.batch.is_done() && self.output.len() <= BRIEF {
+        let has_waited = std::mem::take(&mut self.announced);
+        if !has_waited && turns::are_many() && self.batch.is_done() && self.output.len() <= BRIEF {
             self.heard = Some(now);
         } else {
             self.settle_at(now, context);
@@ -336,93 +347,6 @@ impl Session {
     }
 }
 
-/// Reads as long as the session hears.
-struct Reading(Reader);
-
-impl ActorFuture<Session> for Reading {
-    type Output = ();
-
-    fn poll(
-        mut self: Pin<&mut Self>,
-        session: &mut Session,
-        context: &mut Context<Session>,
-        task: &mut Task<'_>,
-    ) -> Poll<()> {
-        // The others of this thread have their turn after one buffer of commands, or some parts of a long one.
-        let mut had_turn = false;
-        for _ in 0..16 {
-            // It is told when the others have been heard, and before more is read.
-            if session.heard.is_some() {
-                task.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            if session.unparsed && session.hears() {
-                if had_turn {
-                    break;
-                }
-                had_turn = session.digest(context);
-                continue;
-            }
-            if !session.hears() && session.writer.is_some() {
-                return Poll::Pending;
-            }
-            let Poll::Ready(read) = self.0.poll_read_ready(task) else { return Poll::Pending };
-            if had_turn {
-                break;
-            }
-            let goodbye = session.writer.is_none();
-            // Where a command has begun, the rest of it is read behind it; else into a buffer that serves all of this thread.
-            let mut buffer = match session.input.is_empty() {
-                true => session.worker.borrow(Use::Input, READ),
-                false => std::mem::take(&mut session.input),
-            };
-            let begun = buffer.len();
-            if begun > 0 {
-                let wanting = session.parser.wanting(&buffer);
-                make_room(&mut buffer, wanting);
-            }
-            let read = match read {
-                Ok(()) => pin!(self.0.read_buf(&mut (&mut buffer).limit(READ))).poll(task),
-                Err(error) => Poll::Ready(Err(error)),
-            };
-            if begun > 0 {
-                session.input = buffer;
-            } else {
-                if let Poll::Ready(Ok(1..)) = read
-                    && !goodbye
-                {
-                    had_turn = session.digest_from(&buffer, context);
-                }
-                session.worker.give_back(Use::Input, buffer);
-            }
-            let Poll::Ready(read) = read else { return Poll::Pending };
-            match read {
-                Ok(0) | Err(_) if goodbye => {
-                    context.stop();
-                    return Poll::Ready(());
-                }
-                Ok(_) if goodbye => session.input.clear(),
-                // The client has said all it wanted; it may still read.
-                Ok(0) => {
-                    session.closing = true;
-                    session.deserted = true;
-                    session.settle(context);
-                    return Poll::Ready(());
-                }
-                Ok(_) if begun > 0 => had_turn = session.digest(context),
-                Ok(_) => {}
-                Err(_) => {
-                    context.stop();
-                    return Poll::Ready(());
-                }
-            }
-        }
-        // Not before the thread has looked who else speaks: of many who never stop each would have many turns until then.
-        let _ = pin!(yield_now()).poll(task);
-        Poll::Pending
-    }
-}
-
 /// Writes what became known, once all messages that waited have been heard: one write for all of them.
 struct Settling;
 
@@ -533,7 +457,7 @@ impl Handler<Overdue> for Session {
 
     fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
         // It has spoken since, and is about to be answered.
-        if self.heard.is_some() {
+        if self.heard.is_some() || self.announced && self.hears() {
             return;
         }
         match self.output.len() + self.batch.known() {

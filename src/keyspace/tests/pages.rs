@@ -137,8 +137,9 @@ proptest! {
     ) {
         let (mut keyspace, mut model) = built(HASHES[hash], &first);
         let near = |key: &Bytes| {
-            let mut approach = Approach::new(&keyspace, keyspace.hint(key));
-            Approach::STEPS.iter().for_each(|step| step(&mut approach));
+            let mut group = [Some(Approach::new(&keyspace, keyspace.hint(key)))];
+            Approach::go(&mut group);
+            let approach = group[0].expect("it was there");
             approach.hint()
         };
         let keys: Vec<Bytes> = (0..400).map(key).collect();

@@ -5,21 +5,23 @@
 //! few of the same questions are left, and what is asked and answered can stay in the buffers of the connection: nothing is
 //! allocated. Whenever one of the questions is answered otherwise, nothing has happened, and the command goes the long way.
 
-use std::hint::black_box;
+use std::collections::VecDeque;
+use std::mem::offset_of;
 
 use bytes::Bytes;
 
 use crate::commands::{self, Ask, Brief};
-use crate::keyspace::{Approach, Entry, Hint};
+use crate::keyspace::{Entry, Hint};
 use crate::machines::chain::memory::seconds;
 use crate::machines::chain::queue::{Asked, Fate};
 use crate::machines::chain::{Context, Holding};
-use crate::messages::chain::{ChainMessage, ChangeRef, DataRef};
+use crate::messages::chain::{ChangeRef, DataRef};
 use crate::messages::changes::LARGE;
 use crate::messages::client::Reply;
 use crate::messages::writes::WriteRef;
 use crate::planted::{self, Bug};
 use crate::resp;
+use crate::types::near;
 
 /// What the client of a write that is done is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +60,7 @@ impl Holding {
             return Err(asked);
         }
         let Some(brief) = commands::brief_of(&asked.request.words, ctx.now.wall_ms) else { return Err(asked) };
-        let hint = self.hint(brief.key);
+        let hint = Hint::of(brief.key);
         let reply = match brief.ask {
             Ask::Get => match self.get_at_once(hint, brief.key, false, ctx) {
                 Some(entry) => entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data())),
@@ -74,45 +76,39 @@ impl Holding {
         Ok(())
     }
 
-    /// What is looked at of a range before its keys: see [`Approach`]. `writes`: a write is noted for other members, too.
-    pub fn approach(&self, hint: Hint, writes: bool) -> Approach<'_> {
-        black_box((self.right, self.clean, self.queue.held(), self.keyspace.len()));
-        if writes && !self.sole {
-            self.approach_others();
-            self.backlog.approach();
+    /// Brings near what a read looks at of this record, or a write that `is_shared` with others, or not. Nothing of it is read for that.
+    #[inline]
+    pub fn approach(&self, writes: bool, is_shared: bool) {
+        match (writes, is_shared) {
+            (false, _) => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<Asked>>()),
+            (true, false) => near::front(self, offset_of!(Self, predecessor)),
+            (true, true) => near::all(self),
         }
-        Approach::new(&self.keyspace, hint)
     }
 
-    /// The same before another member says something: with the key that is written, if one is.
-    pub fn approach_frame(&self, message: &ChainMessage) -> Option<Approach<'_>> {
-        black_box((self.right, self.clean, self.queue.held()));
-        self.approach_others();
-        self.dirty.approach();
-        let ChainMessage::Forward { previous, writes } = message else {
-            self.queue.approach();
-            return None;
-        };
+    /// After that, for a write that others hear of: the lists in which it is noted.
+    #[inline]
+    pub fn approach_lists(&self) {
+        near::all(&self.chain.epoch);
         self.backlog.approach();
-        let (_, first) = writes.behind(*previous).next()?;
-        let key = first.changes().next()?.key()?;
-        Some(Approach::new(&self.keyspace, self.hint(key)))
+        self.dirty.approach();
+        if self.heads() {
+            self.queue.approach();
+        }
     }
 
-    /// Reads of this record what is looked at for the sake of other members: it lies in a dozen places of memory.
-    fn approach_others(&self) {
-        let (before, behind) = (self.predecessor.as_ref(), self.successor.as_ref());
-        black_box(before.map(|it| (it.life, it.acknowledged, it.streaming)));
-        black_box(behind.map(|it| (it.life, it.acked, it.stream.is_some())));
-        black_box((self.chain.epoch, self.backlog.last(), self.followed_until, self.alarm));
-    }
-
-    /// Where to look for a key that nobody has been near.
-    pub fn hint(&self, key: &[u8]) -> Hint {
-        self.keyspace.hint(key)
+    /// And after that: the oldest write, which may go; `is_new`: and where one more will lie.
+    #[inline]
+    pub fn approach_ends(&self, is_new: bool) {
+        self.backlog.approach_base();
+        if is_new {
+            self.backlog.approach_end();
+            self.tape.approach();
+        }
     }
 
     /// What a key holds, if the client may be told so at this instant; `here`: by any member that serves.
+    #[inline]
     pub fn get_at_once(&mut self, hint: Hint, key: &[u8], here: bool, ctx: &Context) -> Option<Option<Entry<'_>>> {
         // G11: the leases are looked at for the instant of this step, at which the value is read, too.
         let tells = self.answers(ctx) || here && self.is_read(ctx);

@@ -1,7 +1,6 @@
 //! Recent writes with their stamps: what can be sent again to who missed them, and which keys are dirty.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::hint::black_box;
 use std::ops::RangeInclusive;
 
 use twox_hash::XxHash3_64;
@@ -9,7 +8,7 @@ use twox_hash::XxHash3_64;
 use crate::messages::chain::{ChangeRef, Recipe, Write};
 use crate::messages::writes::{WriteRef, Writes, put_write};
 use crate::planted::{self, Bug};
-use crate::types::{Epoch, Sequence, Stamp};
+use crate::types::{Epoch, Sequence, Stamp, near};
 
 /// What a write costs over its bytes.
 const WRITE_BYTES: usize = size_of::<u32>();
@@ -112,7 +111,7 @@ impl Backlog {
                 first: stamp.sequence,
                 before: self.total,
                 text: Vec::with_capacity(room),
-                ends: Vec::new(),
+                ends: Vec::with_capacity(room / needed),
                 apart: None,
             });
         }
@@ -187,9 +186,25 @@ impl Backlog {
         self.bytes() < bytes || self.bytes_after(sequence) < bytes
     }
 
-    /// Reads where the next write will lie, so that it is near.
+    /// Brings near the newest piece, and the oldest.
+    #[inline]
     pub fn approach(&self) {
-        black_box(self.pieces.back().map(|piece| (piece.text.last().copied(), piece.ends.last().copied())));
+        self.pieces.back().into_iter().chain(self.pieces.front()).for_each(near::all);
+    }
+
+    /// After that: where the next write will lie.
+    #[inline]
+    pub fn approach_end(&self) {
+        let Some(piece) = self.pieces.back() else { return };
+        near::behind(&piece.text);
+        piece.ends.last().into_iter().for_each(near::all);
+    }
+
+    /// Or what is known of the write that goes next.
+    #[inline]
+    pub fn approach_base(&self) {
+        let end = self.pieces.front().and_then(|piece| piece.ends.get(piece.count_until(self.base.sequence)));
+        end.into_iter().for_each(near::all);
     }
 
     /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
@@ -276,6 +291,7 @@ impl Dirty {
                 self.keys.remove(&hash);
             }
         }
+        near::rewind(&mut self.written);
         if self.written.is_empty() && self.written.capacity() > MANY {
             self.written = VecDeque::new();
         }
@@ -293,9 +309,10 @@ impl Dirty {
         }
     }
 
-    /// Reads what becomes clean next, so that it is near.
+    /// Brings near what becomes clean next, or where it will lie.
+    #[inline]
     pub fn approach(&self) {
-        black_box(self.written.front().copied());
+        near::first(&self.written);
     }
 }
 

@@ -95,6 +95,13 @@ pub(super) struct Tape {
     was_level: bool,
 }
 
+impl Tape {
+    /// Brings near where the next change will lie.
+    pub fn approach(&self) {
+        self.changes.approach();
+    }
+}
+
 impl Keeping {
     /// Whether the archive is so far behind that writes have to wait for it.
     pub fn is_full(&self, limits: &Limits) -> bool {

@@ -21,11 +21,13 @@ pub(super) struct Right {
 impl Holding {
     /// G11: whether this node may answer at this instant: first of its chain, Serving, not released, past its quiet time,
     /// with a lease of every giver. To be asked after the value was read.
+    #[inline]
     pub(super) fn answers(&mut self, ctx: &Context) -> bool {
         self.heads() && !self.is_released() && self.has_right(ctx)
     }
 
     /// Whether this node is past its quiet time, and has a lease of every giver.
+    #[inline]
     pub(super) fn has_right(&mut self, ctx: &Context) -> bool {
         if self.right.round != Some(ctx.around.round) {
             let until = self.lease_until(ctx.around);
@@ -62,6 +64,7 @@ impl Holding {
     }
 
     /// The end of the shortest lease of all that are needed.
+    #[inline(never)]
     fn lease_until(&self, around: &Around) -> Instant {
         // G24: past this instant this node has surely not heard a commander for so long that it may be given up.
         let mut until = around.leases.silent_after.unwrap_or(Instant(u64::MAX));

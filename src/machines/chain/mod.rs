@@ -101,7 +101,7 @@ impl Parking {
 
 /// What this node holds of one range, and what it is in its chain. Its fields lie in memory as they stand here.
 #[derive(Clone, Debug)]
-#[repr(C)]
+#[repr(C, align(64))]
 pub(super) struct Holding {
     // What every command looks at comes first: few cache lines of a thousand ranges are near when they are asked for.
     right: Right,

@@ -11,14 +11,13 @@
 //! not be soon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hint::black_box;
 use std::time::Duration;
 
 use crate::machines::chain::{Around, Context, Holding};
 use crate::messages::client::{NotApplied, Outcome, Reply, Request};
 use crate::planted::{self, Bug};
 use crate::sites::{self, Site};
-use crate::types::{Epoch, Instant, NodeId, Sequence};
+use crate::types::{Epoch, Instant, NodeId, Sequence, near};
 
 /// A command of a batch.
 #[derive(Clone, Debug)]
@@ -58,7 +57,9 @@ pub(in crate::machines) enum Fate {
     Read,
 }
 
+/// What is held comes first in memory: every command looks at it.
 #[derive(Clone, Debug, Default)]
+#[repr(C)]
 pub(super) struct Queue {
     held: VecDeque<Asked>,
     /// Whose commands are held, and how many of each.
@@ -169,9 +170,10 @@ impl Queue {
         Some(asked)
     }
 
-    /// Reads the answer that is given next, so that it is near.
+    /// Brings near the answer that is given next, or where it will lie.
+    #[inline]
     pub fn approach(&self) {
-        black_box(self.answers.front().map(|answer| answer.sequence));
+        near::first(&self.answers);
     }
 
     /// Whether one more answer may wait.
@@ -202,6 +204,7 @@ impl Queue {
             ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
         }
         if self.answers.is_empty() {
+            near::rewind(&mut self.answers);
             self.answers_until = None;
         }
     }

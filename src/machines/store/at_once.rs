@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crate::commands::{Ask, Brief};
 use crate::keyspace::{Approach, Entry, Hint};
-use crate::machines::chain::{Asked, Context, Written};
+use crate::machines::chain::{Archiving, Asked, Context, Holding, Written};
 use crate::machines::store::Store;
-use crate::messages::chain::ChainFrame;
+use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::client::Request;
 use crate::types::Now;
 
@@ -19,35 +19,32 @@ pub struct Way {
     /// Of the range, among those of the store.
     place: usize,
     hint: Hint,
+    /// Whether it is written, and others hear of that.
+    is_shared: bool,
 }
 
 impl Store {
-    /// The way to a key; none if this store does not hold its range.
-    pub fn way(&self, key: &[u8]) -> Option<Way> {
+    /// The way to a key, which is to be written or not; none if this store does not hold its range.
+    #[inline]
+    pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
         let place = self.place(self.range_of(key)?)?;
-        let hint = self.holdings[place].as_ref()?.hint(key);
-        Some(Way { place, hint })
+        let is_shared = writes && (self.around.factor > 1 || self.limits.archiving != Archiving::Off);
+        self.holdings[place].as_ref()?.approach(writes, is_shared);
+        Some(Way { place, hint: Hint::of(key), is_shared })
     }
 
-    /// These keys will be asked for next, all of them: brings near what that takes ([`Approach`]), and says the way to each.
-    /// `writes`: whether each is written.
-    pub fn approach<'a>(
-        &self,
-        keys: impl Iterator<Item = &'a [u8]>,
-        writes: [bool; GROUP],
-        ways: &mut [Option<Way>; GROUP],
-    ) {
-        for (way, key) in ways.iter_mut().zip(keys) {
-            *way = self.way(key);
+    /// These will be gone next, all of them, [`GROUP`] at most: brings near what lies on them ([`Approach`]).
+    pub fn approach(&self, ways: &mut [Option<Way>]) {
+        let holding = |way: &Way| self.holdings[way.place].as_deref();
+        let shared = || ways.iter().flatten().filter(|way| way.is_shared).filter_map(holding);
+        shared().for_each(Holding::approach_lists);
+        let group = &mut [None; GROUP][..ways.len()];
+        for (approach, way) in group.iter_mut().zip(&*ways) {
+            *approach = way.as_ref().and_then(|way| Some(Approach::new(holding(way)?.keyspace(), way.hint)));
         }
-        let mut group: [Option<Approach<'_>>; GROUP] = std::array::from_fn(|place| {
-            let way = ways[place]?;
-            Some(self.holdings[way.place].as_ref()?.approach(way.hint, writes[place]))
-        });
-        for step in Approach::STEPS {
-            group.iter_mut().flatten().for_each(step);
-        }
-        for (way, approach) in ways.iter_mut().zip(&group) {
+        Approach::go(group);
+        shared().for_each(|holding| holding.approach_ends(true));
+        for (way, approach) in ways.iter_mut().zip(group) {
             if let (Some(way), Some(approach)) = (way, approach) {
                 way.hint = approach.hint();
             }
@@ -56,17 +53,22 @@ impl Store {
 
     /// Members of chains say these next: the same for what that takes, as far as they go together.
     pub fn approach_frames(&self, frames: &[ChainFrame]) {
-        let mut group = [None; GROUP];
-        for (approach, frame) in group.iter_mut().zip(frames) {
-            *approach = self.holding(frame.range).and_then(|holding| holding.approach_frame(&frame.message));
+        let count = frames.len().min(GROUP);
+        let (holdings, group) = (&mut [None; GROUP][..count], &mut [None; GROUP][..count]);
+        for (place, frame) in frames[..count].iter().enumerate() {
+            let Some(holding) = self.holding(frame.range) else { continue };
+            holding.approach(true, true);
+            group[place] = first_key(&frame.message).map(|key| Approach::new(holding.keyspace(), Hint::of(key)));
+            holdings[place] = Some((holding, group[place].is_some()));
         }
-        for step in Approach::STEPS {
-            group.iter_mut().flatten().for_each(step);
-        }
+        holdings.iter().flatten().for_each(|(holding, _)| holding.approach_lists());
+        Approach::go(group);
+        holdings.iter().flatten().for_each(|(holding, is_new)| holding.approach_ends(*is_new));
     }
 
     /// `GET key` for a session of this thread: what the key holds, if the client may be told so now. None: nothing is known, and
     /// it is to be asked by [`Input::Batch`](super::Input::Batch), like all other commands. `here`: this client is answered though another node heads the range.
+    #[inline]
     pub fn get_at_once(&mut self, now: Now, way: Way, key: &[u8], here: bool) -> Option<Option<Entry<'_>>> {
         let ctx = Context { now, around: &mut self.around, effects: &mut Vec::new(), expected: 1 };
         self.holdings[way.place].as_deref_mut()?.get_at_once(way.hint, key, here, &ctx)
@@ -107,4 +109,11 @@ impl Store {
     pub fn go_the_long_way(&mut self) {
         self.around.long_way = true;
     }
+}
+
+/// The first key that is written by what a member says.
+fn first_key(message: &ChainMessage) -> Option<&[u8]> {
+    let ChainMessage::Forward { previous, writes } = message else { return None };
+    let (_, first) = writes.behind(*previous).next()?;
+    first.changes().next()?.key()
 }

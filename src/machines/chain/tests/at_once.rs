@@ -104,7 +104,7 @@ fn a_session_is_told_what_a_batch_would_be_told() {
             let mut other = world.clone();
             other.nodes.values_mut().for_each(|node| node.store.go_the_long_way());
             let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-            let way = store.way(key.as_bytes()).expect("its range is held");
+            let way = store.way(key.as_bytes(), true).expect("its range is held");
             let command = match random.gen_range(0..10) {
                 0..5 => format!("GET {key}"),
                 5..8 => format!("SET {key} {value}"),
@@ -155,7 +155,7 @@ fn what_a_session_wrote_goes_in_its_time() {
         let key = keys().remove(0);
         let now = world.now_of(A);
         let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-        let way = store.way(key.as_bytes()).expect("its range is held");
+        let way = store.way(key.as_bytes(), true).expect("its range is held");
         let brief = brief(&[b"SET", key.as_bytes(), b"v", b"PX", b"40"], now.wall_ms).expect("one of them");
         assert_ne!(store.write_at_once(now, way, &brief, (world.tickets, 0)), Written::No);
         assert!(store.is_unsettled(), "who asks has to see that somebody settles it");

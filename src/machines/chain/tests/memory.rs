@@ -174,7 +174,7 @@ fn play(policy: Eviction) -> (f64, f64) {
         let name = format!("key:{key:08}");
         let now = world.now_of(A);
         let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-        let way = store.way(name.as_bytes()).expect("its range is held");
+        let way = store.way(name.as_bytes(), true).expect("its range is held");
         let is_there = store.get_at_once(now, way, name.as_bytes(), false).expect("it may answer").is_some();
         if !is_there {
             while store.write_at_once(now, way, &set(&name, &[b'v'; 64]), (0, 0)) == Written::No {
@@ -256,7 +256,7 @@ fn both_ways_obey() {
     for number in 0..4_000 {
         let (key, now) = (format!("k{number}"), world.now_of(A));
         let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-        let way = store.way(key.as_bytes()).expect("its range is held");
+        let way = store.way(key.as_bytes(), true).expect("its range is held");
         if random.gen_bool(0.5) && store.write_at_once(now, way, &set(&key, &[b'v'; 90]), (number, 0)) != Written::No {
             written.insert(number);
         }
