@@ -112,6 +112,11 @@ pub(super) fn all() -> Vec<Goal> {
         Goal::new("memory beyond key and value, bytes a key, at 5 million", AtMost(32.0), |it| overhead(it, false)),
         Goal::new("the same with expiry", AtMost(40.0), |it| overhead(it, true)),
         Goal::new("longest wait while a table grows to 10 million keys, ms", AtMost(2.0), longest),
+        Goal::new(
+            "of these the longest that comes at the same number of keys in every round, ms",
+            AtMost(2.0),
+            recurring,
+        ),
         Goal::new("a drone joins, unthrottled, MB/s", AtLeast(200.0), moved),
         Goal::new("the same at the default budget: p99 of clients, to the one before", AtMost(2.0), noticed),
         Goal::new("an idle connection, bytes", AtMost(8_192.0), idle),
@@ -162,6 +167,11 @@ fn longest(results: &Results) -> Option<Measured> {
     let keys = ours.clone().map(|stall| stall.keys).max()?;
     let spread = Spread::of(ours.map(|stall| stall.longest_us / 1e3).collect());
     Some(Measured { figure: spread.median, ends: Some((spread.least, spread.most)), remark: at_keys(keys, 10_000_000) })
+}
+
+fn recurring(results: &Results) -> Option<Measured> {
+    let last = results.stalls.iter().rfind(|stall| stall.peer == "keyval")?;
+    Some(Measured { figure: last.recurring_us? / 1e3, ends: None, remark: at_keys(last.keys, 10_000_000) })
 }
 
 fn moved(results: &Results) -> Option<Measured> {

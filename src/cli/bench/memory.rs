@@ -34,9 +34,10 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     }
     let most = counts.last().copied().unwrap_or_default();
     if stage.wants("memory stall") {
-        for _ in 0..if stage.quick { 1 } else { stage.rounds.min(3) } {
+        for _ in 0..if stage.quick { 1 } else { stage.rounds.min(5) } {
             each_peer(results, |peer, results| {
-                let stall = stall(stage, peer, most, &results.cores)?;
+                let before = results.stalls.iter().rfind(|stall| stall.peer == peer.name);
+                let stall = stall(stage, peer, most, before, &results.cores)?;
                 results.stalls.push(stall);
                 Ok(())
             })?;
@@ -127,8 +128,8 @@ impl Filling<'_> {
     }
 }
 
-/// How long GETs take while so many keys are written, by two connections with batches of 16.
-fn stall(stage: &Stage, peer: &Peer, keys: u32, cores: &Cores) -> Result<Stall, String> {
+/// How long GETs take while so many keys are written, by two connections with batches of 16. `before`: what this peer had in the last round.
+fn stall(stage: &Stage, peer: &Peer, keys: u32, before: Option<&Stall>, cores: &Cores) -> Result<Stall, String> {
     stage.progress(format_args!("{}: waits while {keys} keys are written", peer.name))?;
     let (door, dialect) = (peer.doors[0].clone(), Dialect::resp(64, u32::MAX));
     let write = |count, connections, probe| Load {
@@ -142,6 +143,9 @@ fn stall(stage: &Stage, peer: &Peer, keys: u32, cores: &Cores) -> Result<Stall, 
     let probe = Probe { door: door.clone(), dialect: dialect.clone(), order: Order::one(Verb::Get, 0) };
     let seen = write(keys, 2, Some(probe)).run_through(&peer.cpu, cores)?;
     let us = |percentile| seen.probe.value_at_percentile(percentile) as f64 / 1e3;
+    let mut recurring = seen.longest.clone();
+    let earlier = before.into_iter().flat_map(|before| &before.recurring);
+    recurring.iter_mut().zip(earlier).for_each(|(wait, earlier)| *wait = (*wait).min(*earlier));
     let stall = Stall {
         peer: peer.name.clone(),
         keys: u64::from(keys),
@@ -150,6 +154,8 @@ fn stall(stage: &Stage, peer: &Peer, keys: u32, cores: &Cores) -> Result<Stall, 
         p50_us: us(50.0),
         p99_us: us(99.0),
         longest_us: seen.probe.max() as f64 / 1e3,
+        recurring_us: before.and(recurring.iter().max()).map(|wait| *wait as f64 / 1e3),
+        recurring,
     };
     stage.say(format_args!(
         "{}: while {keys} keys were written at {:.0}/s, {} GETs took {:.0} us (p50), {:.0} us (p99), {:.0} us at most",

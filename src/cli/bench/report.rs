@@ -259,9 +259,19 @@ fn of_stalls(results: &Results) -> String {
         let figures = [it.rate, it.asked as f64, it.p50_us, it.p99_us, it.longest_us];
         let mut row = vec![it.peer.clone(), it.keys.to_string()];
         row.extend(figures.map(|figure| format!("{figure:.0}")));
+        row.push(it.recurring_us.map(|wait| format!("{wait:.0}")).unwrap_or_default());
         row
     };
-    let head = ["", "keys", "writes a second", "GETs", "p50, µs", "p99, µs", "longest, µs"];
+    let head = [
+        "",
+        "keys",
+        "writes a second",
+        "GETs",
+        "p50, µs",
+        "p99, µs",
+        "longest, µs",
+        "longest in every round so far, µs",
+    ];
     table("Waits while the table grows", &head, results.stalls.iter().map(row).collect())
 }
 

@@ -149,6 +149,12 @@ pub(super) struct Stall {
     pub(super) p50_us: f64,
     pub(super) p99_us: f64,
     pub(super) longest_us: f64,
+    /// The longest wait of a write that came at the same number of keys in this round and in all before: what growth causes does, what else
+    /// the machine does does not. None in a first round.
+    pub(super) recurring_us: Option<f64>,
+    /// The same for each thousand keys, in nanoseconds.
+    #[serde(skip)]
+    pub(super) recurring: Vec<u64>,
 }
 
 /// A drone joins.

@@ -74,6 +74,8 @@ pub(super) struct Seen {
     pub(super) client_cpu: Duration,
     pub(super) latency: Histogram<u64>,
     pub(super) probe: Histogram<u64>,
+    /// The longest wait within each thousand commands, in nanoseconds: one thread's after the other's.
+    pub(super) longest: Vec<u64>,
 }
 
 /// When a run ends.
@@ -154,10 +156,12 @@ impl Load {
                 client_cpu: mine,
                 latency: thread::histogram(),
                 probe: thread::histogram(),
+                longest: Vec::new(),
             };
             for worker in workers {
                 let part = worker.join().map_err(|_| "the load's thread has ended by panic".to_owned())??;
                 seen.commands += part.commands;
+                seen.longest.extend(part.longest);
                 seen.latency.add(&part.latency).expect("of one form");
                 seen.probe.add(&part.probe).expect("of one form");
             }

@@ -20,6 +20,9 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Between two questions of the probe.
 const PROBE: Duration = Duration::from_millis(1);
 
+/// The longest wait is noted of each so many commands.
+const STRETCH: u64 = 1_000;
+
 /// The probe among the connections' numbers.
 const IT: u64 = u64::MAX;
 
@@ -28,6 +31,7 @@ pub(super) struct Part {
     pub(super) commands: u64,
     pub(super) latency: Histogram<u64>,
     pub(super) probe: Histogram<u64>,
+    pub(super) longest: Vec<u64>,
 }
 
 /// Of nanoseconds up to a minute, to a part in a thousand or so.
@@ -84,7 +88,7 @@ impl<'a> Thread<'a> {
             busy: 0,
             probing,
             shared: vec![0; SHARED],
-            part: Part { commands: 0, latency: histogram(), probe: histogram() },
+            part: Part { commands: 0, latency: histogram(), probe: histogram(), longest: Vec::new() },
         })
     }
 
@@ -139,6 +143,9 @@ impl<'a> Thread<'a> {
             self.part.commands += count as u64;
             let waited = connection.said.elapsed().as_nanos() as u64;
             self.part.latency.saturating_record_n(waited, count as u64);
+            let stretch = (self.part.commands / STRETCH) as usize;
+            self.part.longest.resize(stretch + 1, 0);
+            self.part.longest[stretch] = self.part.longest[stretch].max(waited);
         }
         if done {
             self.busy -= 1;
