@@ -366,7 +366,11 @@ impl Archivist {
 
     /// A piece of it. Says whether there is more to do.
     fn save_space(&self, busy: bool) -> bool {
-        self.archive.compact(busy).unwrap_or_else(|error| {
+        // A disk that stands still does so here as well, and all that waits to be written waits behind it.
+        self.node.archive_works(Some(self.node.now().instant));
+        let compacted = self.archive.compact(busy);
+        self.node.archive_works(None);
+        compacted.unwrap_or_else(|error| {
             if let ArchiveError::Damaged { range, .. } = error {
                 tracing::error!("{error}; it is written anew");
                 keep_anew(&self.node, range);

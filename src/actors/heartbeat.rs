@@ -69,10 +69,12 @@ impl Heartbeat {
             .chain(self.node.ailing_archive(patience))
             .chain(self.node.ailing_journal())
             .collect();
+        let mut all = self.desk.machine().others_ailing(now);
+        all.insert(self.node.me.id, ailing.clone());
+        self.node.show_ailing(all);
         // The wording has the time in it: it is said anew when the number of ailing workers changes.
         if ailing.len() != self.ailing.len() {
             self.ailing = ailing.clone();
-            self.node.ails(ailing.clone());
             self.tell(Input::Ailing(ailing), context);
         }
         for store in &self.node.crew().stores {

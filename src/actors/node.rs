@@ -137,7 +137,7 @@ pub struct Node {
     pub checks: AtomicBool,
     /// How many threads read its archive now.
     pub readers: AtomicUsize,
-    ailing: Mutex<Vec<String>>,
+    ailing: Mutex<BTreeMap<NodeId, Vec<String>>>,
     archivist: OnceLock<Mutex<Sender<Told>>>,
     archive: OnceLock<Arc<dyn Archive>>,
     /// Why the archive does not work now.
@@ -236,13 +236,13 @@ impl Node {
         self.election.get()
     }
 
-    /// This does not work in this process now.
-    pub fn ails(&self, ailing: Vec<String>) {
+    /// This does not work, here and in other nodes.
+    pub fn show_ailing(&self, ailing: BTreeMap<NodeId, Vec<String>>) {
         *self.ailing.lock().unwrap_or_else(PoisonError::into_inner) = ailing;
     }
 
-    /// What does not work in this process; empty when all is well.
-    pub fn ailing(&self) -> Vec<String> {
+    /// What does not work in which node, as far as this one hears of it.
+    pub fn ailing(&self) -> BTreeMap<NodeId, Vec<String>> {
         self.ailing.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

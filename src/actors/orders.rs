@@ -1,7 +1,6 @@
 //! Operators' commands, `MESH ...`: most are told from what this node knows, orders wait for the commander, and who watches
 //! waits for something to happen.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
@@ -47,18 +46,13 @@ pub fn mesh(node: &Arc<Node>, words: &[Bytes]) -> Answer {
 pub fn with_view<T>(node: &Node, tell: impl FnOnce(&mesh::View<'_>) -> T) -> T {
     let published = node.adopted();
     let chronicle = node.chronicle.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut ailing = BTreeMap::new();
-    let own = node.ailing();
-    if !own.is_empty() {
-        ailing.insert(node.me.id, own);
-    }
     let asking: &[String] = if node.mesh().is_none() { &node.settings.mesh.join } else { &[] };
     tell(&mesh::View {
         now: node.now(),
         me: &node.me,
         published: published.as_deref(),
         leases: None,
-        ailing: &ailing,
+        ailing: &node.ailing(),
         progress: node.progress(),
         full: &node.full(),
         evicts: node.settings.memory.policy.evicts(),

@@ -37,6 +37,11 @@ impl<M: Machine> Desk<M> {
     pub fn new(machine: M) -> Self {
         Self { machine, effects: Vec::new(), timer: None }
     }
+
+    /// To be looked at.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
 }
 
 /// An actor around one machine.

@@ -85,7 +85,7 @@ pub fn ails(node: &Node) -> Vec<String> {
     if published.commander.is_none() {
         ails.push("no commander is known".into());
     }
-    ails.extend(node.ailing());
+    ails.extend(node.ailing().remove(&node.me.id).unwrap_or_default());
     ails
 }
 

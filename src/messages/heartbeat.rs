@@ -61,6 +61,9 @@ pub struct Beacon {
     /// How full the sender's memory is, in thousandths of what it may hold; 0 where nothing bounds it.
     #[serde(default)]
     pub filled: u16,
+    /// What some others have said that does not work in them; from the commander.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others_ailing: Vec<(NodeId, Vec<String>)>,
 }
 
 /// How far the moves of ranges have come, since they began or since this commander took them over.

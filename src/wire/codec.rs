@@ -276,6 +276,7 @@ mod tests {
             streamed: 9,
             progress: None,
             filled: 1_013,
+            others_ailing: vec![(NodeId(2), vec!["archive".into()])],
         };
         survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
             progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),

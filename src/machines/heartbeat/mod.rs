@@ -30,6 +30,7 @@ use crate::messages::ownership::MeshSettings;
 use crate::sites::{self, Site};
 use crate::types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
+mod ailing;
 mod facts;
 mod filled;
 mod giving;
@@ -358,6 +359,7 @@ impl Heartbeat {
             streamed: self.streamed,
             progress: self.progress.filter(|_| self.reign.is_some()),
             filled: self.filled.level(),
+            others_ailing: self.ailing_to_say_on(now),
         };
         effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(beacon.clone()))));
     }
@@ -402,6 +404,7 @@ impl Heartbeat {
         peer.asked = Some((beacon.ask, now));
         peer.version = beacon.version;
         peer.ailing.clone_from(&beacon.ailing);
+        peer.others_ailing.clone_from(&beacon.others_ailing);
         self.hear_filled(from.0, beacon.filled, effects);
         self.hear_progress(from.0, beacon.streamed, beacon.progress, effects);
         self.grant_as_member(now, from, beacon.ask, effects);

@@ -27,6 +27,8 @@ pub(super) struct Peer {
     pub version: Version,
     /// What does not work in it.
     pub ailing: Vec<String>,
+    /// And in others, as it says.
+    pub others_ailing: Vec<(NodeId, Vec<String>)>,
     /// Bytes of copies that it has streamed, as it last said.
     pub streamed: Option<u64>,
     /// When it last got a beacon out of turn, for it lacked news.
@@ -48,6 +50,7 @@ impl Peer {
             asked: None,
             version: Version(0),
             ailing: Vec::new(),
+            others_ailing: Vec::new(),
             streamed: None,
             told: None,
             gone: false,

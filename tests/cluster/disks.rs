@@ -1,0 +1,132 @@
+//! The archive of a real node on a real file system, which is full, takes no writes, or stands still.
+//!
+//! To mount one takes root; where that cannot be done these stories say so, and are skipped.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use keyval::archive::Embedded;
+
+use crate::client::{Client, Reply};
+use crate::mesh::{Mesh, Plan, until};
+
+/// For so long a disk is bad, at least.
+const BAD: Duration = Duration::from_secs(2);
+
+/// Larger than the room that an archive has in its files already.
+const VALUE: usize = 2 << 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Full,
+    ReadOnly,
+    Stalled,
+}
+
+/// A small file system, mounted at this folder.
+struct Disk(PathBuf);
+
+fn run(line: &[&str], path: &Path) -> bool {
+    Command::new(line[0]).args(&line[1..]).arg(path).output().is_ok_and(|output| output.status.success())
+}
+
+impl Disk {
+    fn mount(image: &Path, folder: PathBuf) -> Option<Self> {
+        File::create(image).and_then(|file| file.set_len(64 << 20)).expect("a file");
+        fs::create_dir_all(&folder).expect("a folder");
+        let mount = ["mount", "-o", "loop", image.to_str().expect("text")];
+        (run(&["mkfs.ext4", "-q"], image) && run(&mount, &folder)).then(|| Self(folder))
+    }
+
+    fn set(&self, fault: Fault, is_bad: bool) {
+        let filler = self.0.join("filler");
+        match fault {
+            Fault::Full if is_bad => {
+                let mut file = File::create(filler).expect("a file");
+                while file.write_all(&[1; 16 << 10]).is_ok() {}
+            }
+            Fault::Full => fs::remove_file(filler).expect("it is there"),
+            // No file system is made read-only while its files are open for writing; these themselves can be.
+            Fault::ReadOnly => {
+                for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
+                    assert!(run(&["chattr", if is_bad { "+i" } else { "-i" }], &self.0.join(file)));
+                }
+            }
+            Fault::Stalled => assert!(run(&["fsfreeze", if is_bad { "-f" } else { "-u" }], &self.0)),
+        }
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        run(&["fsfreeze", "-u"], &self.0);
+        run(&["umount", "--lazy"], &self.0);
+    }
+}
+
+fn set(mesh: &Mesh, key: &str, value: &str) -> String {
+    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("it runs");
+    match client.ask(&["SET", key, value]).expect("a reply") {
+        Reply::Error(error) => error,
+        reply => reply.text().unwrap_or_default(),
+    }
+}
+
+/// With one copy: so what is there after a kill has come from that very disk. `meanwhile`: how the answer begins to who writes while it is bad.
+fn play(mode: &str, meanwhile: &str) {
+    let plan = Plan::of(2, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", mode);
+    let mut mesh = Mesh::of(plan.with("KEYVAL__CLIENT__PARK", "1s").with("KEYVAL__MESH__RANGES", "16"));
+    let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join("node-3/archive")) else {
+        return eprintln!("skipped: no file system can be mounted here");
+    };
+    let node = mesh.add(0);
+    mesh.until_well(0, 3, Duration::from_secs(30));
+    let mut tags = (0..).map(|number| format!("{{{number}}}"));
+    let mut tag = String::new();
+    until("it holds a range", Duration::from_secs(30), || {
+        tag = tags.next().expect("there is no last");
+        mesh.holders(0, &tag) == [node]
+    });
+    let (life, value, mut acknowledged) = (mesh.incarnation(0, node), "v".repeat(VALUE), Vec::new());
+    for fault in [Fault::Full, Fault::ReadOnly, Fault::Stalled] {
+        let (during, after) = (format!("{tag}{fault:?}"), format!("{tag}after {fault:?}"));
+        disk.set(fault, true);
+        let (begun, answer) = (Instant::now(), set(&mesh, &during, &value));
+        assert!(answer.starts_with(meanwhile), "{fault:?}: {answer}");
+        acknowledged.extend((answer == "OK").then_some(during));
+        let says_so = |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
+        until("every node says what ails it", Duration::from_secs(20), || begun.elapsed() > BAD && (0..3).all(says_so));
+        disk.set(fault, false);
+        until("writes go on", Duration::from_secs(20), || set(&mesh, &after, &value) == "OK");
+        acknowledged.push(after);
+        until("the archive has all", Duration::from_secs(20), || {
+            mesh.info(node, "persistence", "archive_behind_bytes") == 0
+        });
+        mesh.until_well(0, 3, Duration::from_secs(30));
+        assert_eq!(
+            (mesh.holders(0, &tag), mesh.incarnation(0, node)),
+            (vec![node], life),
+            "{fault:?}: it was given up"
+        );
+    }
+    mesh.kill(node);
+    until("its process has ended", Duration::from_secs(20), || mesh.is_gone(node));
+    mesh.restart(node);
+    mesh.until_well(0, 3, Duration::from_secs(30));
+    for key in &acknowledged {
+        assert!(mesh.ask(0, &["GET", key]).expect("a reply").text().as_ref() == Some(&value), "{key} is lost");
+    }
+}
+
+#[test]
+fn behind_writes_go_on_and_the_disk_has_them_when_it_works_again() {
+    play("behind", "OK");
+}
+
+#[test]
+fn through_nobody_is_told_ok_for_what_the_disk_does_not_have() {
+    play("through", "UNCERTAIN");
+}
