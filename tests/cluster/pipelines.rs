@@ -115,3 +115,20 @@ fn pipelines_of_all_kinds_are_answered_in_order() {
     mesh.until_well(0, 3, Duration::from_secs(30));
     play_at(&mesh, 2);
 }
+
+/// Such commands wait for each other, so that their keys are approached together.
+#[test]
+fn many_who_send_one_command_each_are_all_answered() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let (mut random, mut model) = (ChaCha8Rng::seed_from_u64(3), Model::default());
+    let mut clients: Vec<_> = (0..60).map(|number| (mesh.client(0), [format!("of:{number}")])).collect();
+    for round in 0..200 {
+        let commands: Vec<_> = clients.iter().map(|(_, keys)| command(&mut random, keys)).collect();
+        for ((client, _), words) in clients.iter_mut().zip(&commands) {
+            client.send(&words.iter().map(String::as_str).collect::<Vec<_>>()).expect("sent");
+        }
+        for ((client, _), words) in clients.iter_mut().zip(&commands) {
+            assert_eq!(client.reply().expect("a reply"), model.answer(words), "round {round}: {words:?}");
+        }
+    }
+}
