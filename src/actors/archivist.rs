@@ -55,6 +55,9 @@ const TOGETHER: usize = 64 << 20;
 /// The longest that one sync is put off so that more have a part in it.
 const LONGEST: Duration = Duration::from_millis(1);
 
+/// A sync that takes less is over before a worker has answered all who waited for the one before.
+const QUICK: Duration = Duration::from_micros(600);
+
 /// After it was put off in vain, so many are not.
 const IN_VAIN: u32 = 16;
 
@@ -231,6 +234,8 @@ impl Group {
 struct Crowd {
     /// Bytes that all of them write, as far as that is known.
     all: usize,
+    /// So many of them are waited for.
+    enough: usize,
     /// How long the next sync is put off for them.
     patience: Duration,
     /// So many more are not put off.
@@ -240,14 +245,16 @@ struct Crowd {
 impl Crowd {
     /// Whether the next sync has about all that it can wait for.
     fn is_there(&self, bytes: usize) -> bool {
-        self.rests > 0 || bytes >= self.all - self.all / 8
+        self.rests > 0 || bytes >= self.enough
     }
 
     /// A group was made stable in so long, and others had come by then. `in_vain`: it was put off, and few came.
     fn learn(&mut self, group: usize, others: usize, took: Duration, in_vain: bool) {
         self.rests = if in_vain { IN_VAIN } else { self.rests.saturating_sub(1) };
         self.all = group + others;
-        self.patience = (took * 3 / 4).min(LONGEST);
+        // Of a quick one some are left out: the worker sees to these meanwhile, and would have nothing to do otherwise.
+        self.enough = self.all * if took < QUICK { 5 } else { 7 } / 8;
+        self.patience = (took * 4).min(LONGEST);
     }
 }
 
@@ -317,10 +324,11 @@ impl Archivist {
     fn gather(&mut self) -> bool {
         let (start, there) = (self.node.now().instant, self.next.bytes);
         while let Some(crowd) = self.crowd.as_ref().filter(|crowd| !crowd.is_there(self.next.bytes)) {
-            if self.node.now().instant.since(start) >= crowd.patience {
+            let left = crowd.patience.checked_sub(self.node.now().instant.since(start));
+            let Some(told) = left.and_then(|left| self.told.recv_timeout(left).ok()) else {
                 return (self.next.bytes - there) * 2 < crowd.all - there;
-            }
-            thread::sleep(crowd.patience / 8); // between looks: each word waited for would wake this thread
+            };
+            self.next.add(told);
             self.listen();
         }
         false
@@ -515,8 +523,10 @@ mod tests {
         // Two halves take turns, until one waits for the other.
         let ms = Duration::from_millis(1);
         crowd.learn(32, 32, ms, false);
-        assert!(!crowd.is_there(32) && crowd.is_there(60));
-        assert_eq!(crowd.patience, ms * 3 / 4);
+        assert!(!crowd.is_there(50) && crowd.is_there(60));
+        crowd.learn(32, 32, ms / 5, false);
+        assert!(!crowd.is_there(32) && crowd.is_there(40));
+        assert_eq!(crowd.patience, ms * 4 / 5);
         crowd.learn(64, 0, ms * 9, false);
         assert!(!crowd.is_there(32) && crowd.is_there(64));
         assert_eq!(crowd.patience, LONGEST);

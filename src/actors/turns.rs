@@ -39,6 +39,8 @@ struct Turns {
     many: Cell<bool>,
     /// Or several, at least.
     several: Cell<bool>,
+    /// Until then the thread does not look away.
+    attentive: Cell<Instant>,
 }
 
 thread_local! {
@@ -66,10 +68,16 @@ pub fn are_several() -> bool {
     TURNS.with(|turns| turns.several.get())
 }
 
+/// This thread expects a word for which many clients may wait, as that of its archive: it does not look away for a while.
+pub fn attend(now: Instant) {
+    TURNS.with(|turns| turns.attentive.set(now + SPAN * 2));
+}
+
 /// What a worker's actors run on.
 pub fn runtime() -> Runtime {
     let look_away = || {
-        if TURNS.with(|turns| turns.are_many(clock::now().instant)) {
+        let now = clock::now().instant;
+        if TURNS.with(|turns| turns.are_many(now) && now >= turns.attentive.get()) {
             thread::sleep(MOMENT); // not a guess: whoever speaks now is heard after it
         }
     };

@@ -211,6 +211,7 @@ impl Worker {
                 deliver(&self.node.crew().ownership, ownership::Input::Recollected { id, copies });
             }
             Effect::Archive { number, records } => {
+                turns::attend(self.node.now().instant);
                 self.node.tell_archivist(Told::Keep { worker: self.number, number, records });
             }
             Effect::Recall(ranges) => archivist::recall(&self.node, self.number, ranges),

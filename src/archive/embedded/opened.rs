@@ -25,7 +25,7 @@ use crate::types::{Epoch, RangeId};
 const NEWS: RangeId = RangeId(u16::MAX);
 
 /// The memory of a sheet is kept for the next, up to so much.
-const SPARE: usize = 2 << 20;
+const SPARE: usize = 4 << 20;
 
 /// While clients are busy, fewer appends than these are not worth a transaction that deletes them.
 const FEW: usize = 8;

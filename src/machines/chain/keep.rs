@@ -25,7 +25,7 @@ use crate::messages::ownership::{Holder, Standing};
 use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
 /// So much is handed over before its time has come, so that no record is very large.
-const GATHERED: usize = 1 << 20;
+const GATHERED: usize = 2 << 20;
 
 /// A copy is summed up when the archive was told so many times of what it holds...
 const TOLD_AGAIN: usize = 3;
