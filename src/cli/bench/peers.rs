@@ -19,8 +19,8 @@ use crate::cli::local::ready;
 use crate::messages::client::Reply;
 use crate::messages::status::Status;
 
-/// How long a server may take until it answers, and a mesh until it is ready.
-const READY: Duration = Duration::from_secs(30);
+/// How long a server may take until it answers, and a mesh until it is ready: its ranges are spread at a pace that spares clients.
+const READY: Duration = Duration::from_secs(120);
 
 /// So long nothing has moved in a mesh that is ready.
 pub(super) const STILL: Duration = Duration::from_millis(1_500);
