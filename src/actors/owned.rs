@@ -148,7 +148,7 @@ pub fn give_up(data_dir: &Path, is_empty: bool) {
 
 /// Removes an archive, but nothing that lies beside it in its folder.
 fn remove(directory: &Path) -> std::io::Result<()> {
-    for file in [OWNER, Embedded::PAD, Embedded::ANNEX, Embedded::FILE] {
+    for file in [OWNER].into_iter().chain(Embedded::FILES) {
         match fs::remove_file(directory.join(file)) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -171,7 +171,7 @@ fn put_aside(directory: &Path, why: &str) -> std::io::Result<()> {
         // A disk of its own stays where it is.
         aside = directory.join(name);
         fs::create_dir(&aside)?;
-        for file in [OWNER, Embedded::PAD, Embedded::ANNEX, Embedded::FILE] {
+        for file in [OWNER].into_iter().chain(Embedded::FILES) {
             match fs::rename(directory.join(file), aside.join(file)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}

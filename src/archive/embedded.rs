@@ -107,6 +107,9 @@ impl Embedded {
     /// That of the annex.
     pub const ANNEX: &str = "archive.annex";
 
+    /// All its files. The store's comes last: who removes them in this order leaves none of the others without it.
+    pub const FILES: [&str; 3] = [Self::PAD, Self::ANNEX, Self::FILE];
+
     /// Opens the archive in a directory, or makes both.
     ///
     /// # Errors
@@ -244,10 +247,7 @@ impl Archive for Embedded {
     fn volume(&self) -> Volume {
         let length = |file| Path::new(&self.place).join(file).metadata().map_or(0, |file| file.len());
         let unfolded = self.with(|opened| Ok(opened.unfolded()));
-        Volume {
-            stored: length(Self::FILE) + length(Self::PAD) + length(Self::ANNEX),
-            unfolded: unfolded.unwrap_or_default(),
-        }
+        Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
     }
 }
 

@@ -51,7 +51,7 @@ impl Disk {
             Fault::Full => fs::remove_file(filler).expect("it is there"),
             // No file system is made read-only while its files are open for writing; these themselves can be.
             Fault::ReadOnly => {
-                for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
+                for file in Embedded::FILES {
                     assert!(run(&["chattr", if is_bad { "+i" } else { "-i" }], &self.0.join(file)));
                 }
             }

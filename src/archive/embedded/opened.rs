@@ -106,7 +106,7 @@ impl Opened {
 
     /// The store as it is now.
     pub fn reading(&self) -> Result<Reading, Fault> {
-        Reading::new(&self.store, self.annex.file(), self.readers.clone())
+        Reading::new(&self.store, self.annex.file(), &self.readers)
     }
 
     /// The store takes all that stands in the pad and these behind it, which were let in. If that fails it is opened again, and reads the pad.

@@ -6,7 +6,7 @@
 
 use std::io;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use redb::{
@@ -79,7 +79,7 @@ pub struct Reading {
     log: ReadOnlyTable<u64, &'static [u8]>,
     annex: Arc<dyn StorageBackend>,
     /// Counts this one among them.
-    _readers: Readers,
+    _reader: Weak<()>,
 }
 
 /// Those who read. The annex keeps no older states, so it is left as it is while there are any, even where the store was opened again meanwhile.
@@ -87,16 +87,26 @@ pub struct Reading {
 pub struct Readers(Arc<()>);
 
 impl Readers {
-    /// Whether anybody has this but the archive and its open store.
+    /// One more, for as long as this is kept.
+    fn enter(&self) -> Weak<()> {
+        Arc::downgrade(&self.0)
+    }
+
+    /// Whether anybody reads.
     pub fn are_there(&self) -> bool {
-        Arc::strong_count(&self.0) > 2
+        Arc::weak_count(&self.0) > 0
     }
 }
 
 impl Reading {
-    pub fn new(store: &Database, annex: Arc<dyn StorageBackend>, readers: Readers) -> Result<Self, Fault> {
+    pub fn new(store: &Database, annex: Arc<dyn StorageBackend>, readers: &Readers) -> Result<Self, Fault> {
         let transaction = store.begin_read()?;
-        Ok(Self { bases: transaction.open_table(BASES)?, log: transaction.open_table(LOG)?, annex, _readers: readers })
+        Ok(Self {
+            bases: transaction.open_table(BASES)?,
+            log: transaction.open_table(LOG)?,
+            annex,
+            _reader: readers.enter(),
+        })
     }
 
     /// What was appended at a place: changes as they are written.

@@ -412,7 +412,7 @@ fn keys_with_one_hash_are_folded_like_others() {
 /// As an archive was written before its keys were in the order of their hashes.
 fn write_as_before(disk: &Disk) {
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
-    let reading = Reading::new(&store, Arc::new(Disk::default()), Readers::default()).expect("works");
+    let reading = Reading::new(&store, Arc::new(Disk::default()), &Readers::default()).expect("works");
     let transaction = store.begin_write().expect("works");
     let mut entries = transaction.open_table(store::ENTRIES).expect("there");
     let mut bases = transaction.open_table(store::BASES).expect("there");
