@@ -18,6 +18,20 @@ fn ailments_are_passed_on_when_they_change() {
     assert_eq!(effects.len(), 1, "the commander says it of itself too");
 }
 
+#[test]
+fn hearsay_of_ailments_yields_to_a_node_s_own_word_and_is_not_said_on() {
+    let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
+    let (full, slow) = (vec!["full".to_owned()], vec!["slow".to_owned()]);
+    let HeartbeatMessage::Beacon(mut sick) = beacon(1) else { unreachable!() };
+    (sick.ailing, sick.others_ailing) = (full.clone(), vec![(ONE, slow.clone()), (THREE, slow.clone())]);
+    node.hear(TWO, HeartbeatMessage::Beacon(sick));
+    assert_eq!(node.machine.others_ailing(node.now), [(TWO, full.clone()), (THREE, slow)].into());
+    assert_eq!(node.machine.ailing_to_say_on(node.now), [(TWO, full.clone())]);
+    node.hear(THREE, beacon(1));
+    assert_eq!(node.machine.others_ailing(node.now), [(TWO, full)].into());
+    assert!(node.machine.others_ailing(node.now + Duration::from_secs(5)).is_empty(), "that was long ago");
+}
+
 // Who speaks to whom
 
 #[test]
