@@ -5,6 +5,10 @@ use bytes::{BufMut, BytesMut};
 use super::Protocol;
 use crate::messages::client::Reply;
 
+/// So much of a value is copied at a time. For more glibc takes `rep movsb`, which is several times slower on AMD's processors where the target
+/// lies a few bytes further into its page than the source: as a large value does behind the length that begins its reply.
+const PIECE: usize = 2 << 10;
+
 /// Appends a reply as the client's protocol writes it.
 pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
     match (reply, protocol) {
@@ -77,7 +81,11 @@ fn bulk(kind: u8, bytes: &[u8], out: &mut BytesMut) {
         }
         length => head(kind, length as i64, out),
     }
-    out.extend_from_slice(bytes);
+    if bytes.len() <= PIECE {
+        out.extend_from_slice(bytes);
+    } else {
+        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    }
     out.extend_from_slice(b"\r\n");
 }
 
