@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 
-use super::record::LONG;
 use crate::messages::chain::{DataRef, Value};
 
 /// A key, and what it holds.
@@ -12,11 +11,6 @@ pub struct Entry<'a> {
     pub(super) value: DataRef<'a>,
     /// Milliseconds since 1970 at which it ends, if it does.
     pub expires_ms: Option<u64>,
-}
-
-/// These bytes, as a page takes them: too many for one have memory of their own.
-pub(super) fn held(bytes: &Bytes) -> DataRef<'_> {
-    if bytes.len() > LONG { DataRef::Alone(bytes) } else { DataRef::Among(bytes) }
 }
 
 impl<'a> Entry<'a> {

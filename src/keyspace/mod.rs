@@ -39,7 +39,6 @@ use access::Access;
 pub use approach::{Approach, Hint};
 use branch::Branch;
 pub use entry::Entry;
-use entry::held;
 use page::Page;
 use place::Hash;
 use record::LONG;
@@ -186,7 +185,7 @@ impl Keyspace {
     pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, end: Option<u64>) {
         if key.len() > LONG || data.slice().len() > LONG {
             let (key, data) = (Bytes::copy_from_slice(key), data.to_bytes());
-            return self.put(hint, held(&key), held(&data), end);
+            return self.put(hint, DataRef::of(&key), DataRef::of(&data), end);
         }
         self.put(hint, DataRef::Among(key), DataRef::Among(data.slice()), end);
     }
@@ -245,6 +244,7 @@ impl Keyspace {
     }
 
     fn forget_page(&mut self, branch: usize, page: usize) {
+        self.branches[branch].pages[page.saturating_sub(1)].approach_all();
         let forgotten = &self.branches[branch].pages[page];
         for slot in 0..forgotten.count() {
             let entry = forgotten.entry(slot);

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::access::Access;
-use super::entry::{Entry, held};
+use super::entry::Entry;
 use super::place::{Hash, partition_point};
 use super::record::{self, Part, Record};
 use crate::messages::chain::{DataRef, Value};
@@ -42,7 +42,7 @@ impl Page {
     pub fn of(entries: &[(u64, &Bytes, &Value)], access: Access) -> (Self, usize) {
         let (mut page, mut records, mut used) = (Self::default(), Vec::new(), 0);
         for (_, key, Value { data, expires_ms }) in entries {
-            let (key, value) = (page.keep(held(key)), page.keep(held(data)));
+            let (key, value) = (page.keep(DataRef::of(key)), page.keep(DataRef::of(data)));
             let record = Record { access, key, value, expires_ms: *expires_ms };
             let more = SLOT + record.len();
             if !records.is_empty() && (records.len() == MOST || used + more > MOST_BYTES) {

@@ -4,9 +4,10 @@
 //! takes six bytes, or eight if somebody chose one after the year 10889.
 
 use super::access::Access;
+use crate::messages::chain::COPIED;
 
 /// What is longer lies outside of a page.
-pub(super) const LONG: usize = 1_024;
+pub(super) const LONG: usize = COPIED;
 
 const ENDS: u8 = 1;
 const ENDS_LATE: u8 = 2;

@@ -165,7 +165,14 @@ impl Keyspace {
 
     fn entries_from(&self, spot: Spot) -> impl Iterator<Item = Entry<'_>> {
         let spots = std::iter::successors(self.settle(spot), |spot| self.settle(Spot { slot: spot.slot + 1, ..*spot }));
-        spots.map(|spot| self.page(spot).entry(spot.slot))
+        spots.map(|spot| {
+            let pages = &self.branches[spot.branch].pages[spot.page..];
+            // Pages that follow each other lie anywhere, so no processor foresees the next.
+            if let (0, [_, next, ..]) = (spot.slot, pages) {
+                next.approach_all();
+            }
+            pages[0].entry(spot.slot)
+        })
     }
 
     fn from(&self, place: u64) -> impl Iterator<Item = (u64, Entry<'_>)> {

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::messages::writes::Writes;
 use crate::types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
+/// Keys and values up to so many bytes are copied by the keyspace that takes them, so they may lie among others until then. Longer ones are
+/// kept where they are, and need memory of their own.
+pub const COPIED: usize = 1_024;
+
 /// One message about one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChainFrame {
@@ -260,6 +264,11 @@ impl PartialEq for DataRef<'_> {
 }
 
 impl<'a> DataRef<'a> {
+    /// These bytes, for who keeps them: up to [`COPIED`] to be copied, more to be shared.
+    pub fn of(bytes: &'a Bytes) -> Self {
+        if bytes.len() > COPIED { Self::Alone(bytes) } else { Self::Among(bytes) }
+    }
+
     /// The bytes.
     pub fn slice(self) -> &'a [u8] {
         match self {

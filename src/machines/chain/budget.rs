@@ -52,7 +52,10 @@ impl Budget {
     pub(super) fn spend(&mut self, now: Instant, bytes: usize, a_second: u64) {
         if self.next <= now {
             let nanos = ((bytes as u128) << self.halved) * 1_000_000_000 / u128::from(a_second.max(1));
-            self.next = now + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+            let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+            // What a timer alone was late by is made up for, or short turns would leave much of the budget unspent.
+            let late = Some(now.since(self.next)).filter(|late| self.called.is_some() && *late <= LATE);
+            self.next = now + (cost - late.unwrap_or_default().min(cost / 2));
         }
     }
 
@@ -135,9 +138,9 @@ mod tests {
             assert!(!budget.may_send(now, RangeId(1), false));
             budget.deadline().expect("it waits").since(now).as_millis()
         };
-        assert_eq!((turn(0), turn(2)), (10, 10));
+        assert_eq!((turn(0), turn(2)), (10, 8), "a timer's delay is made up for");
         assert_eq!((turn(4), turn(9), turn(4), turn(50)), (20, 40, 80, 80));
-        let spans: Vec<u128> = (0..24).map(|_| turn(1)).collect();
+        let spans: Vec<u128> = (0..24).map(|_| 1 + turn(1)).collect();
         assert_eq!((spans[6], spans[7], spans[15], spans[23]), (80, 40, 20, 10));
     }
 

@@ -33,6 +33,9 @@ const WRITES_IN_A_ROW: usize = 4;
 /// How many times faster a range that lacks a copy is streamed than one that merely moves.
 const REPAIR: u64 = 2;
 
+/// A budget is spent in about so many parts a second: clients wait for one part at most, and timers allow no more.
+const TURNS_A_SECOND: u64 = 512;
+
 /// A streaming under way, at its source.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
@@ -200,12 +203,22 @@ impl Holding {
     /// Whether a part of a copy may be sent now: when it is this range's turn, when clients wait for it, and when its joiner would
     /// take it for lost.
     pub(super) fn has_turn(&self, ctx: &mut Context) -> bool {
-        ctx.around.limits.moving.is_none()
-            || self.is_pressed(&ctx.around.limits)
-            || !self.has_copies(ctx)
-            || self.gate.is_some()
+        !self.takes_turns(ctx)
             || self.impatient_at(ctx).is_some_and(|at| at <= ctx.instant())
             || ctx.around.budget.may_send(ctx.instant(), self.range, self.lacks(ctx))
+    }
+
+    /// Whether a budget holds this copy back: there is one, and no client waits for the copy.
+    fn takes_turns(&self, ctx: &Context) -> bool {
+        let limits = &ctx.around.limits;
+        limits.moving.is_some() && !self.is_pressed(limits) && self.has_copies(ctx) && self.gate.is_none()
+    }
+
+    /// Bytes of keys and values for the next part: down to a quarter of a chunk where they take turns.
+    fn part_bytes(&self, ctx: &Context) -> usize {
+        let most = ctx.around.limits.chunk_bytes;
+        let Some(a_second) = self.pace(ctx).filter(|_| self.takes_turns(ctx)) else { return most };
+        usize::try_from(a_second / TURNS_A_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
     }
 
     /// When a joiner that has heard nothing for so long gets a part, whoever's turn it is.
@@ -238,7 +251,7 @@ impl Holding {
     }
 
     fn send_part(&mut self, writes: bool, ctx: &mut Context) {
-        let limit = ctx.around.limits.chunk_bytes;
+        let limit = if writes { ctx.around.limits.chunk_bytes } else { self.part_bytes(ctx) };
         let applied = self.applied;
         let Some(successor) = &mut self.successor else { return };
         let Some(stream) = &mut successor.stream else { return };
@@ -318,7 +331,7 @@ impl Holding {
         self.keyspace.tick(seconds(ctx.now));
         let appended = self.keyspace.append(&entries);
         for (at, (key, value)) in entries.iter().enumerate() {
-            let change = ChangeRef::Put(key, DataRef::Alone(&value.data), value.expires_ms);
+            let change = ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms);
             if at < appended { self.keep(change, ctx) } else { self.apply(change, ctx) }
         }
         if let Some(stamp) = complete {

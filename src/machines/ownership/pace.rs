@@ -24,7 +24,10 @@ const AT_LEAST_A_SECOND: u64 = 16;
 
 /// Each round of steps makes a version of the dictionary, for which every node writes to its disk and looks at its ranges, all at
 /// once. So many moves at least are to be worth one.
-const WORTH: u32 = 4;
+const WORTH: u32 = 6;
+
+/// The same while somebody waits for a node to leave.
+const WORTH_LEAVING: u32 = 4;
 
 /// How many may begin at once after a rest.
 const AT_ONCE: u32 = 16;
@@ -87,9 +90,9 @@ impl Pace {
         may
     }
 
-    /// The time from one round of steps that nobody waits for to the next.
-    pub fn round(&self, beat: Duration) -> Duration {
-        self.step().map_or(beat / 2, |step| beat.max(step * WORTH))
+    /// The time from one round of steps that nobody waits for to the next. `leaving`: a node is to leave.
+    pub fn round(&self, beat: Duration, leaving: bool) -> Duration {
+        self.step().map_or(beat / 2, |step| beat.max(step * if leaving { WORTH_LEAVING } else { WORTH }))
     }
 
     /// Whether anything is held back at all.
@@ -199,9 +202,10 @@ mod tests {
     #[test]
     fn rounds_are_rarer_where_few_ranges_may_begin_to_move() {
         let (beat, mut full) = (Duration::from_millis(100), Pace::of(Some(8 << 20)));
-        assert_eq!((Pace::of(None).round(beat), full.round(beat)), (beat / 2, beat));
+        assert_eq!((Pace::of(None).round(beat, false), full.round(beat, false)), (beat / 2, beat));
         (0..50).for_each(|_| full.learn(1 << 30));
-        assert_eq!(full.round(beat), Duration::from_millis(250));
+        assert_eq!(full.round(beat, false), Duration::from_millis(375));
+        assert_eq!(full.round(beat, true), Duration::from_millis(250));
     }
 
     #[test]

@@ -275,7 +275,8 @@ impl Reign {
             }
         }
         if is_round && goes_on && !is_urgent {
-            self.next_round = now + self.pace.round(beat);
+            let leaving = dictionary.leavers().next().is_some() || !self.resting.is_empty();
+            self.next_round = now + self.pace.round(beat, leaving);
         }
     }
 

@@ -120,6 +120,22 @@ fn what_moves_is_streamed_within_its_budget_and_what_is_lacking_sooner() {
     assert!((2_000..3_000).contains(&moves) && (1_000..1_500).contains(&lacks), "{moves} ms and {lacks} ms");
 }
 
+#[test]
+fn the_smaller_the_budget_the_smaller_the_parts() {
+    let keys_in_first_part = |budget| {
+        let mut world = World::with_limits(2, 1, Limits { moving: Some(budget), ..Limits::default() });
+        world.adopt_all();
+        world.advance(600);
+        world.lease(A);
+        // A key and its value are 1 KiB. Written twice, a copy is shorter than the writes that made it.
+        (100..200).chain(100..200).for_each(|n| drop(world.at_once(A, &format!("SET k{n} {}", "x".repeat(1_020)))));
+        world.commit_join(B);
+        world.adopt_all();
+        world.nodes[&A].store.transfers().entries_streamed
+    };
+    assert_eq!([1 << 20, 8 << 20, 16 << 20, 1 << 30].map(keys_in_first_part), [16, 16, 32, 64]);
+}
+
 /// A chain of two, each with a hundred keys of a hundred bytes, of a store that sends little at a time.
 fn two_with_a_hundred_keys() -> World {
     let limits = Limits { chunk_bytes: 500, dirty_bytes: 20_000, moving: Some(10_000), ..Limits::default() };
