@@ -79,10 +79,9 @@ impl Store {
     /// What was sent to others is counted already, and told at each beat.
     fn count_sent(&self) {
         let tally = &self.node.tallies[self.worker];
-        let Transfers { entries_streamed, bytes_streamed, writes_repaired, streamings, recipes_sent, recipes_refused } =
+        let Transfers { entries_streamed, writes_repaired, streamings, recipes_sent, recipes_refused, .. } =
             self.shared.store().transfers();
         tally.entries_streamed.store(entries_streamed, Ordering::Relaxed);
-        tally.bytes_streamed.store(bytes_streamed, Ordering::Relaxed);
         tally.writes_repaired.store(writes_repaired, Ordering::Relaxed);
         tally.streamings.store(streamings, Ordering::Relaxed);
         tally.recipes_sent.store(recipes_sent, Ordering::Relaxed);

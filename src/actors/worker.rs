@@ -137,8 +137,10 @@ impl Worker {
 
     /// Gives everybody their answers that are there. Whoever has one finds in `INFO` what the archive does not have of it yet.
     pub fn answer_all(&self) {
-        let unarchived = self.store().unarchived() as u64;
-        self.node.tallies[self.number].unarchived.store(unarchived, Ordering::Relaxed);
+        let tally = &self.node.tallies[self.number];
+        tally.unarchived.store(self.store().unarchived() as u64, Ordering::Relaxed);
+        // Rates are taken of this, over spans of a few beats.
+        tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
         self.waiting.answer_all();
     }
 

@@ -1,10 +1,11 @@
 //! What keyval is to reach, and what was measured of it.
 
+use super::moves::UNTHROTTLED;
 use super::results::{Case, Move, Ratios, Results, Spread};
 
 /// A goal.
 pub(super) struct Goal {
-    pub(super) what: &'static str,
+    pub(super) what: String,
     pub(super) limit: Limit,
     measured: Box<Look>,
 }
@@ -28,8 +29,8 @@ pub(super) struct Measured {
 }
 
 impl Goal {
-    fn new(what: &'static str, limit: Limit, measured: impl Fn(&Results) -> Option<Measured> + 'static) -> Self {
-        Self { what, limit, measured: Box::new(measured) }
+    fn new(what: impl Into<String>, limit: Limit, measured: impl Fn(&Results) -> Option<Measured> + 'static) -> Self {
+        Self { what: what.into(), limit, measured: Box::new(measured) }
     }
 
     /// What a run has to say of it; none where it was not measured.
@@ -56,27 +57,37 @@ impl Limit {
 
 /// All goals.
 pub(super) fn all() -> Vec<Goal> {
+    [beside("Redis", "redis"), beside("Valkey", "valkey"), of_writes(), of_growth()].into_iter().flatten().collect()
+}
+
+/// Of one node beside a peer.
+fn beside(name: &str, peer: &'static str) -> Vec<Goal> {
+    let mut goals = Vec::new();
+    let mut add = |figure: &str, pipeline, limit, ratio: fn(&Ratios) -> Spread| {
+        for what in ["GET", "SET"] {
+            let title = format!("{figure} {what}, to {name}, pipeline {pipeline}");
+            goals.push(Goal::new(title, limit, move |it| to(it, "compare", what, (pipeline, 50), peer, ratio)));
+        }
+    };
+    for (pipeline, most) in [(1, 0.95), (16, 0.5), (64, 0.35)] {
+        add("CPU of a", pipeline, Limit::AtMost(most), |it| it.cpu);
+    }
+    for (pipeline, least) in [(16, 1.8), (64, 2.5)] {
+        add("rate of", pipeline, Limit::AtLeast(least), |it| it.rate);
+    }
+    goals
+}
+
+/// Of writes that reach other nodes, or a disk.
+fn of_writes() -> Vec<Goal> {
     use Limit::{AtLeast, AtMost};
     let cpu = |ratios: &Ratios| ratios.cpu;
     let rate = |ratios: &Ratios| ratios.rate;
-    let beside = |what: &'static str, pipeline, ratio: fn(&Ratios) -> Spread| {
-        move |results: &Results| to(results, "compare", what, (pipeline, 50), "redis", ratio)
-    };
     let copies = |pipeline, connections, ratio: fn(&Ratios) -> Spread| {
         let peer = "redis cluster, WAIT";
         move |results: &Results| to(results, "replicated", "SET, 2 copies", (pipeline, connections), peer, ratio)
     };
     vec![
-        Goal::new("CPU of a GET, to Redis, pipeline 1", AtMost(0.95), beside("GET", 1, cpu)),
-        Goal::new("CPU of a SET, to Redis, pipeline 1", AtMost(0.95), beside("SET", 1, cpu)),
-        Goal::new("CPU of a GET, to Redis, pipeline 16", AtMost(0.5), beside("GET", 16, cpu)),
-        Goal::new("CPU of a SET, to Redis, pipeline 16", AtMost(0.5), beside("SET", 16, cpu)),
-        Goal::new("CPU of a GET, to Redis, pipeline 64", AtMost(0.35), beside("GET", 64, cpu)),
-        Goal::new("CPU of a SET, to Redis, pipeline 64", AtMost(0.35), beside("SET", 64, cpu)),
-        Goal::new("rate of GET, to Redis, pipeline 16", AtLeast(1.8), beside("GET", 16, rate)),
-        Goal::new("rate of SET, to Redis, pipeline 16", AtLeast(1.8), beside("SET", 16, rate)),
-        Goal::new("rate of GET, to Redis, pipeline 64", AtLeast(2.5), beside("GET", 64, rate)),
-        Goal::new("rate of SET, to Redis, pipeline 64", AtLeast(2.5), beside("SET", 64, rate)),
         Goal::new(
             "two copies: rate of SET, to Redis Cluster with WAIT 1, pipeline 1",
             AtLeast(2.0),
@@ -109,6 +120,13 @@ pub(super) fn all() -> Vec<Goal> {
         Goal::new("behind, two copies: rate of SET at pipeline 16, to no archive", AtLeast(0.85), |it| {
             to(it, "archive", "SET, 2 copies, behind", (16, 50), "keyval, off", |it| it.rate)
         }),
+    ]
+}
+
+/// Of more keys, more nodes and more connections.
+fn of_growth() -> Vec<Goal> {
+    use Limit::{AtLeast, AtMost};
+    vec![
         Goal::new("memory beyond key and value, bytes a key, at 5 million", AtMost(32.0), |it| overhead(it, false)),
         Goal::new("the same with expiry", AtMost(40.0), |it| overhead(it, true)),
         Goal::new("longest wait while a table grows to 10 million keys, ms", AtMost(2.0), longest),
@@ -175,11 +193,11 @@ fn recurring(results: &Results) -> Option<Measured> {
 }
 
 fn moved(results: &Results) -> Option<Measured> {
-    of_moves(results, |moved| moved.budget == "0B", |moved| moved.rate_mb_s)
+    of_moves(results, |moved| moved.budget == UNTHROTTLED, |moved| moved.rate_mb_s)
 }
 
 fn noticed(results: &Results) -> Option<Measured> {
-    of_moves(results, |moved| moved.budget != "0B", |moved| moved.p99_us / moved.p99_before_us)
+    of_moves(results, |moved| moved.budget != UNTHROTTLED, |moved| moved.p99_us / moved.p99_before_us)
 }
 
 fn of_moves(results: &Results, is_meant: fn(&&Move) -> bool, figure: fn(&Move) -> f64) -> Option<Measured> {

@@ -15,8 +15,14 @@ use crate::messages::status::Nodes;
 
 const VALUE: usize = 1_024;
 
-/// Between two looks at how much was sent, which nodes themselves count four times a second.
+/// Between two looks at how much was sent.
 const LOOK: Duration = Duration::from_millis(50);
+
+/// The same where a budget spares clients. A look takes the nodes half a millisecond: twenty a second would make the p99 that is measured.
+const RARE_LOOK: Duration = Duration::from_millis(500);
+
+/// The budget that is none.
+pub(super) const UNTHROTTLED: &str = "0B";
 
 /// Longer than any move should take.
 const LIMIT: Duration = Duration::from_secs(300);
@@ -25,8 +31,8 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let cores = Cores::split(machine::allowed()?.len() - 1)?;
     // Budget, and thousands of keys.
     let kinds: [(&str, u32); 2] =
-        if stage.quick { [("8MiB", 60), ("0B", 150)] } else { [("8MiB", 250), ("0B", 1_000)] };
-    let rounds = if stage.quick { 1 } else { 3 };
+        if stage.quick { [("8MiB", 60), (UNTHROTTLED, 150)] } else { [("8MiB", 250), (UNTHROTTLED, 1_000)] };
+    let rounds = if stage.quick { 1 } else { stage.rounds.min(5) };
     for (budget, thousands) in kinds.into_iter().cycle().take(kinds.len() * rounds) {
         if stage.wants(&format!("moves budget={budget}")) {
             let folder = Folder::new()?;
@@ -55,7 +61,7 @@ fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) 
     let (going, cpu) = (AtomicBool::new(true), mesh.cpu());
     let (seen, sent) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| asking.run_while(&going, &cpu, cores));
-        let sent = third(&mut mesh, &doors, cores);
+        let sent = third(&mut mesh, &doors, if budget == UNTHROTTLED { LOOK } else { RARE_LOOK }, cores);
         going.store(false, Ordering::Relaxed);
         let seen = clients.join().map_err(|_| "the load's thread has ended by panic".to_owned());
         (seen.and_then(|seen| seen), sent)
@@ -86,15 +92,15 @@ struct Sent {
     _joiner: Running,
 }
 
-/// Starts the third node, which runs on, and waits until all has moved. Looks are few, for clients would feel them.
-fn third(mesh: &mut Mesh, doors: &[String], cores: &Cores) -> Result<Sent, String> {
+/// Starts the third node, which runs on, and waits until all has moved.
+fn third(mesh: &mut Mesh, doors: &[String], look: Duration, cores: &Cores) -> Result<Sent, String> {
     let before = streamed(doors)?;
     let joiner = peers::on(&cores.server, || nodes::start(&mesh.nodes[2..], Some(1)))?;
     mesh.described.extend(joiner.described());
     let name = &mesh.nodes[2].name;
     let mut first = None;
     let mut last = (before, Instant::now());
-    peers::until_every(LOOK, LIMIT, || {
+    peers::until_every(look, LIMIT, || {
         let now = (streamed(doors)?, Instant::now());
         if now.0 > last.0 {
             last = now;

@@ -12,10 +12,13 @@ use super::load::order::Order;
 use super::load::words::{Dialect, Verb, Wait, key_name};
 use super::load::{Aim, Load};
 use super::machine::{self, Cores};
+use super::moves::UNTHROTTLED;
 use super::peers::{self, Folder, Mesh, Peer};
 use super::results::Results;
 use super::stage::Stage;
 use crate::cli::chaos::route::{Manners, Route};
+use crate::cli::client::Client;
+use crate::messages::client::Reply;
 use crate::types::Slot;
 
 /// Written again and again.
@@ -31,6 +34,9 @@ const SHAPES: [(usize, usize); 4] = [(1, 50), (16, 50), (64, 50), (1, 1)];
 
 /// How long a cluster may take to be laid out.
 const CLUSTER: Duration = Duration::from_secs(60);
+
+/// Ranges are spread as fast as may be: they are empty, and there is no client to be spared yet.
+const HASTY: (&str, &str) = ("placement.budget", UNTHROTTLED);
 
 /// While all nodes share one core that is never idle, a beacon may be late; nobody fails here.
 const CALM: (&str, &str) = ("failure_timeout", "3s");
@@ -126,7 +132,7 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
 
 /// Three nodes, one worker each, by their cluster doors.
 pub(super) fn mesh(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
-    let settings = [&[("node.workers", "1"), CALM], more].concat();
+    let settings = [&[("node.workers", "1"), CALM, HASTY], more].concat();
     let mesh = Mesh::start(folder, (3, 3), copies, &settings, cores)?;
     let doors = mesh.described.iter().map(|node| node.cluster.clone()).collect();
     Ok(peers::of_mesh(mesh, doors))
@@ -173,14 +179,22 @@ fn is_settled(door: &str, replicas: &str) -> Result<(), String> {
     let info = peers::text(peers::ask(door, &["INFO", "replication"])?);
     let is_well = match peers::field(&info, "role").as_str() {
         "slave" => peers::field(&info, "master_link_status") == "up",
-        _ => {
-            peers::field(&info, "connected_slaves") == replicas
-                && info.matches("state=online").count().to_string() == replicas
-        }
+        _ => peers::field(&info, "connected_slaves") == replicas && are_reached(door, replicas)?,
     };
     if state == "ok" && is_well {
         Ok(())
     } else {
         Err(format!("Redis Cluster at {door} is not ready: {state}, {info}"))
     }
+}
+
+/// Whether a write reaches so many replicas. One that is called online gets none until it has spoken, up to a second later.
+fn are_reached(door: &str, replicas: &str) -> Result<bool, String> {
+    let ask = || {
+        let mut client = Client::connect(door, None, CLUSTER)?;
+        client.call(&["FLUSHALL"])?;
+        client.call(&["WAIT", replicas, "1000"])
+    };
+    let reply = ask().map_err(|error| error.to_string())?;
+    Ok(matches!(reply, Reply::Integer(reached) if reached.to_string() == replicas))
 }

@@ -110,22 +110,19 @@ fn text(all: &[Results], newest: &Results, drawn: &[(&str, &str)]) -> String {
     parts.concat()
 }
 
+/// Each goal by the newest run that measured it, and by the one before.
 fn of_goals(all: &[Results]) -> String {
-    let mut text = String::from("\n### Goal and measured\n\n| | goal |");
-    for results in all {
-        let _ = write!(text, " {} {}{} |", results.date, results.commit, if results.quick { ", quick" } else { "" });
-    }
-    text += &format!("\n|---|---|{}\n", "---|".repeat(all.len()));
+    let mut text = String::from(
+        "\n### Goal and measured\n\n| | goal | measured | commit | the run before |\n|---|---|---|---|---|\n",
+    );
     for goal in goals::all() {
-        let _ = write!(text, "| {} | {} |", goal.what, goal.limit.told());
-        for results in all {
-            let cell = goal.measured(results).map_or("not measured".to_owned(), |measured| {
-                let verdict = if goal.limit.is_met(measured.figure) { "reached" } else { "**missed**" };
-                format!("{} {verdict}", cell(&measured))
-            });
-            let _ = write!(text, " {cell} |");
-        }
-        text += "\n";
+        let mut runs = all.iter().rev().filter_map(|results| Some((results, goal.measured(results)?)));
+        let newest = runs.next().map_or("not measured |".to_owned(), |(results, measured)| {
+            let verdict = if goal.limit.is_met(measured.figure) { "reached" } else { "**missed**" };
+            format!("{} {verdict} | {}{}", cell(&measured), results.commit, if results.quick { ", quick" } else { "" })
+        });
+        let before = runs.next().map(|(_, measured)| short(measured.figure)).unwrap_or_default();
+        let _ = writeln!(text, "| {} | {} | {newest} | {before} |", goal.what, goal.limit.told());
     }
     text + "\n"
 }
@@ -383,6 +380,9 @@ mod tests {
         let newest = newest(&all);
         assert_eq!((newest.commit.as_str(), newest.moves.len(), newest.failovers[0].gap_s), ("third", 1, 0.6));
         assert_eq!((parts(&all[0]), parts(&all[2])), ("moves, failover".to_owned(), "moves".to_owned()));
+        let goals = of_goals(&all);
+        assert!(goals.contains("| ≥ 200 | 1.00: **missed** | third | 1.00 |"), "{goals}");
+        assert!(goals.contains("| ≤ 2 | 1.00: reached | first |  |"), "{goals}");
     }
 
     #[test]
