@@ -25,3 +25,26 @@ fn told_by(binary: &str, path: &Path) {
     }
     assert_eq!(told, recorded, "{}", path.display());
 }
+
+/// Keys are written and deleted, and so many milliseconds after the last answer the power fails everywhere. Whether all is as it was left.
+fn outlives_a_power_cut(mode: &str, seed: u64, age_ms: u64) -> bool {
+    let phase = 300 + seed * 37 % 200;
+    let story = format!(
+        "(mesh nodes=3 copies=2 archive={mode} seed={seed})\n(n1: set color red)\n(n2: set gone 1)\n(advance {phase}ms)\n\
+         (n3: del gone)\n(n1: set color blue)\n(advance {age_ms}ms)\n(kill n1 n2 n3 power=off)\n(restart n1 n2 n3)\n\
+         (until served within=20s)\nn1: get color\nn2: get gone\n"
+    );
+    let told = keyval::sim::script::tell(&story).expect("the story is told to its end");
+    told.contains("n1: blue") && told.contains("n2: nothing")
+}
+
+/// `KEYVAL_ROUNDS=1000` asks for more worlds.
+#[test]
+fn a_power_cut_takes_what_the_mode_says_and_no_more() {
+    let rounds = std::env::var("KEYVAL_ROUNDS").map_or(10, |rounds| rounds.parse().expect("a number"));
+    for seed in 1..=rounds {
+        assert!(outlives_a_power_cut("through", seed, 0), "through, seed {seed}");
+        assert!(outlives_a_power_cut("behind", seed, 200), "behind, seed {seed}");
+    }
+    assert!(!outlives_a_power_cut("behind", 1, 0), "a loss would not be noticed");
+}

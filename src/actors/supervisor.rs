@@ -330,8 +330,7 @@ fn enlist(node: &Arc<Node>, control: &Thread, threads: Vec<Thread>, archive: Opt
 fn archiving(settings: &ArchiveSettings) -> store::Archiving {
     match settings.mode {
         ArchiveMode::Off => store::Archiving::Off,
-        // The rest of the window is for the disk.
-        ArchiveMode::Behind => store::Archiving::Behind(settings.window / 3 * 2),
+        ArchiveMode::Behind => store::Archiving::within(settings.window),
         ArchiveMode::Through => store::Archiving::Through,
     }
 }

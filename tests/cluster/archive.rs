@@ -104,6 +104,28 @@ fn a_directory_without_its_node_tells_all_that_the_node_held() {
     assert!(exported.len() == 2_000 && exported == dumped, "{} and {}", exported.len(), dumped.len());
 }
 
+/// Of all files in a directory, and below it.
+fn bytes_in(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| bytes_in(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
+#[test]
+fn a_key_that_is_written_again_and_again_fills_no_disk() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    let (mut client, value, mut most) = (mesh.client(0), "v".repeat(1_000), 0);
+    let writes = number_from_environment("KEYVAL_KEYS", 100_000);
+    for _ in 0..writes / 500 {
+        (0..500).for_each(|_| client.send(&["SET", "one", &value]).expect("it is sent"));
+        (0..500).for_each(|_| assert_eq!(client.reply().expect("a reply").text().as_deref(), Some("OK")));
+        most = most.max(bytes_in(&mesh.nodes[0].data_dir));
+    }
+    eprintln!("{writes} writes of 1,000 bytes: the directory had {most} bytes at most");
+    assert!(most < 16 << 20, "{most}");
+}
+
 /// A value that is found again in a file of many.
 const MARKED: &[u8] = b"the one value of which a byte is to be changed on the disk";
 

@@ -53,6 +53,15 @@ fn connections(server: &Server, what: &str) -> i64 {
     client.query_one(&question, &[]).expect("an answer").get(0)
 }
 
+/// The server keeps all nodes waiting while this is done.
+fn while_locked(server: &Server, act: impl FnOnce()) {
+    let mut other = Client::connect(&server.url(), NoTls).expect("it runs");
+    let mut held = other.transaction().expect("works");
+    held.batch_execute("LOCK TABLE keyval_copies, keyval_keys").expect("works");
+    act();
+    held.commit().expect("works");
+}
+
 #[test]
 fn directories_of_all_holders_are_lost_and_nothing_that_was_acknowledged() {
     let Some(server) = Server::start() else { return };
@@ -83,6 +92,11 @@ fn what_the_server_does_not_have_is_not_acknowledged() {
     let mut mesh = mesh(&server, "through");
     (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "before"), "OK"));
     let holders = mesh.holders(0, "k0");
+    while_locked(&server, || {
+        let answer = set(&mesh, 0, "slowly");
+        assert!(answer.starts_with("UNCERTAIN"), "{answer}");
+    });
+    until("writes go on", Duration::from_secs(20), || set(&mesh, 0, "in time") == "OK");
     server.stop();
     let answer = set(&mesh, 0, "meanwhile");
     assert!(answer.starts_with("UNCERTAIN"), "{answer}");
@@ -105,30 +119,48 @@ fn what_the_server_does_not_have_is_not_acknowledged() {
 /// How long the server keeps everybody waiting.
 const SLOW: Duration = Duration::from_secs(3);
 
-#[test]
-fn a_slow_server_holds_up_nobody_who_writes_behind_and_has_all_in_the_end() {
-    let Some(server) = Server::start() else { return };
-    let mut mesh = mesh(&server, "behind");
-    (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "before"), "OK"));
-    let holders = mesh.holders(0, "k0");
-    let mut other = Client::connect(&server.url(), NoTls).expect("it runs");
-    let mut held = other.transaction().expect("works");
-    held.batch_execute("LOCK TABLE keyval_copies, keyval_keys").expect("works");
+/// Bytes that the server does not have yet.
+fn behind(mesh: &Mesh) -> u64 {
+    (0..NODES).map(|node| mesh.info(node, "persistence", "archive_behind_bytes")).sum()
+}
+
+/// Writes all keys beside a server that takes none of them: nobody waits, and every node tells of it.
+fn write_without_server(mesh: &Mesh, value: &str) {
     let (begun, mut longest, mut written) = (Instant::now(), Duration::ZERO, 0);
     while written < KEYS || begun.elapsed() < SLOW {
         let asked = Instant::now();
-        assert_eq!(set(&mesh, written % KEYS, "meanwhile"), "OK");
+        assert_eq!(set(mesh, written % KEYS, value), "OK");
         longest = longest.max(asked.elapsed());
         written += 1;
     }
-    let behind = || (0..NODES).map(|node| mesh.info(node, "persistence", "archive_behind_bytes")).sum::<u64>();
-    eprintln!("{written} writes beside a server that keeps {} bytes waiting, the longest took {longest:?}", behind());
-    assert!(behind() > 0 && longest < SLOW / 3, "{longest:?}");
-    held.commit().expect("works");
-    until("the server has all", Duration::from_secs(20), || behind() == 0);
+    eprintln!(
+        "{written} writes beside a server that keeps {} bytes waiting, the longest took {longest:?}",
+        behind(mesh)
+    );
+    assert!(behind(mesh) > 0 && longest < SLOW / 3, "{longest:?}");
+    let says_so = |at| mesh.ctl(at, &["status"]).expect("an answer")["problems"].to_string().contains("archive");
+    until("every node tells of it", Duration::from_secs(20), || (0..NODES).all(says_so));
+}
+
+#[test]
+fn a_slow_or_stopped_server_holds_up_nobody_who_writes_behind_and_has_all_in_the_end() {
+    let Some(mut server) = Server::start() else { return };
+    let mut mesh = mesh(&server, "behind");
+    (0..KEYS).for_each(|key| assert_eq!(set(&mesh, key, "before"), "OK"));
+    let holders = mesh.holders(0, "k0");
+    while_locked(&server, || {
+        assert_eq!(set(&mesh, KEYS, "once"), "OK");
+        write_without_server(&mesh, "slowly");
+    });
+    until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
+    server.stop();
+    write_without_server(&mesh, "meanwhile");
+    server.go_on();
+    until("the server has all", Duration::from_secs(20), || behind(&mesh) == 0);
     assert_eq!(mesh.holders(0, "k0"), holders, "nobody was given up");
     mesh.kill_all();
     mesh.start_again();
     mesh.until_well(0, NODES, Duration::from_secs(60));
     assert_all_hold(&mesh, 1, "meanwhile");
+    assert_eq!(mesh.ask(1, &["GET", &format!("k{KEYS}")]).expect("a reply").text().as_deref(), Some("once"));
 }

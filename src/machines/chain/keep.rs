@@ -42,10 +42,17 @@ pub enum Archiving {
     /// There is no archive.
     #[default]
     Off,
-    /// Within this time; nobody waits.
+    /// After changes were gathered for this time; nobody waits.
     Behind(Duration),
     /// At once; whoever writes waits until it is stable.
     Through,
+}
+
+impl Archiving {
+    /// Behind, and stable within this window: its last third is for the disk.
+    pub fn within(window: Duration) -> Self {
+        Self::Behind(window / 3 * 2)
+    }
 }
 
 /// What a store has to tell its archive, and what is on its way there.

@@ -95,7 +95,7 @@ pub(super) fn start_mesh(
     };
     let archiving = match arguments.key("archive").as_deref() {
         None => Archiving::Off,
-        Some("behind") => Archiving::Behind(Duration::from_millis(200)),
+        Some("behind") => Archiving::within(Duration::from_millis(200)),
         Some("through") => Archiving::Through,
         Some(other) => return Err(format!("archive={other}: behind or through").into()),
     };
