@@ -16,10 +16,14 @@ fn story([path]: [&Path; 1]) {
     }
 }
 
-fn told_by(binary: &str, path: &Path) {
+fn tell(binary: &str, path: &Path) -> String {
     let told = Command::new(binary).args(["sim", "story"]).arg(path).output().expect("a binary that runs");
     assert!(told.status.success(), "{}", String::from_utf8_lossy(&told.stderr));
-    let (told, recorded) = (String::from_utf8(told.stdout).expect("text"), fs::read_to_string(path).expect("a story"));
+    String::from_utf8(told.stdout).expect("text")
+}
+
+fn told_by(binary: &str, path: &Path) {
+    let (told, recorded) = (tell(binary, path), fs::read_to_string(path).expect("a story"));
     for (number, (told, recorded)) in told.lines().zip(recorded.lines()).enumerate() {
         assert_eq!(told, recorded, "{}:{}", path.display(), number + 1);
     }
@@ -34,7 +38,9 @@ fn outlives_a_power_cut(mode: &str, seed: u64, age_ms: u64) -> bool {
          (n3: del gone)\n(n1: set color blue)\n(advance {age_ms}ms)\n(kill n1 n2 n3 power=off)\n(restart n1 n2 n3)\n\
          (until served within=20s)\nn1: get color\nn2: get gone\n"
     );
-    let told = keyval::sim::script::tell(&story).expect("the story is told to its end");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, story).expect("it can be written");
+    let told = tell(&std::env::var("KEYVAL_BINARY").unwrap_or(env!("CARGO_BIN_EXE_keyval").into()), file.path());
     told.contains("n1: blue") && told.contains("n2: nothing")
 }
 
