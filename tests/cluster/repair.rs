@@ -29,19 +29,30 @@ const BYSTANDERS: usize = 8;
 
 #[test]
 fn who_was_away_receives_what_it_missed() {
+    be_away(Plan::of(NODES, 2).beside_others(), Mesh::pause, |mesh, node| mesh.resume(node));
+}
+
+#[test]
+fn who_was_killed_has_its_archive_and_receives_what_it_missed() {
+    be_away(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), Mesh::kill, Mesh::restart);
+}
+
+fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     const MISSED: usize = 1_000;
     const AWAY: Duration = Duration::from_secs(10);
     let keys = number_from_environment("KEYVAL_KEYS", 50_000) as usize;
-    let mesh = Mesh::of(Plan::of(NODES, 2));
+    let mut mesh = Mesh::of(plan);
     mesh.until_well(0, NODES, Duration::from_secs(60));
     mesh.until_spread(0, Duration::from_secs(60));
     fill(&mesh, keys, |key| format!("key:{key}"), "v");
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
     let changed: Vec<String> = (0..MISSED).map(|number| format!("key:{}", number * (keys / MISSED))).collect();
     let missed = changed.iter().filter(|key| mesh.holders(0, key).contains(&victim)).count() as u64;
-    let before = repaired(&mesh);
+    until("its archive has all", Duration::from_secs(60), || {
+        mesh.info(victim, "persistence", "archive_behind_bytes") == 0
+    });
 
-    mesh.pause(victim);
+    go(&mesh, victim);
     let start = Instant::now();
     let mut client = mesh.client(0);
     for key in &changed {
@@ -51,13 +62,17 @@ fn who_was_away_receives_what_it_missed() {
         });
     }
     thread::sleep(AWAY.saturating_sub(start.elapsed())); // not a guess: so long it is away
-    mesh.resume(victim);
+    // Where its end is certain others were given its ranges at once, which is not what is counted here.
+    let others = mesh.others(victim);
+    let before = repaired(&mesh, &others);
+    come_back(&mut mesh, victim);
     mesh.until_well(0, NODES, Duration::from_secs(60));
+    mesh.until_spread(0, Duration::from_secs(60));
 
     // Counters are gathered now and then. A write that was on its way when it was paused may have reached it after all.
-    let sent = || repaired(&mesh).writes - before.writes;
+    let sent = || repaired(&mesh, &others).writes - before.writes;
     until("what was sent is counted", Duration::from_secs(10), || sent() >= missed - missed / 20);
-    let after = repaired(&mesh);
+    let after = repaired(&mesh, &others);
     let (writes, streamed) = (after.writes - before.writes, after.entries - before.entries);
     eprintln!(
         "away for {AWAY:?} in a mesh of {keys} keys: {MISSED} writes, {missed} of them to ranges that it held; {writes} writes \
@@ -232,9 +247,9 @@ struct Repaired {
     entries: u64,
 }
 
-fn repaired(mesh: &Mesh) -> Repaired {
+fn repaired(mesh: &Mesh, nodes: &[usize]) -> Repaired {
     let mut sum = Repaired::default();
-    for node in 0..mesh.nodes.len() {
+    for node in nodes.iter().copied() {
         let count = |name| mesh.info(node, "replication", name);
         sum.writes += count("chain_writes_repaired");
         sum.entries += count("chain_entries_streamed");

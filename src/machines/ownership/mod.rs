@@ -16,6 +16,7 @@ mod contract;
 mod drain;
 mod errands;
 mod evidence;
+mod homes;
 mod pace;
 mod plan;
 mod quiet;

@@ -1,5 +1,6 @@
 //! Who should hold what: the plan of a reign, made by placement from where ranges lie.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::machines::dictionary::Dictionary;
@@ -8,6 +9,7 @@ use crate::messages::ownership::{Chain, Former, Holder, HolderState, Member};
 use crate::types::{Instant, NodeId, RangeId, Version};
 
 use super::drain::{may_leave, moves};
+use super::homes::Homes;
 use super::reign::Reign;
 
 /// The plan, and what it was made from.
@@ -19,6 +21,7 @@ pub(super) struct Target {
     /// Who held each range then.
     from: Vec<Vec<NodeId>>,
     pub plan: Vec<Vec<NodeId>>,
+    homes: Homes,
 }
 
 impl Target {
@@ -60,10 +63,14 @@ impl Reign {
             self.target.follow(dictionary);
             return;
         }
+        let here = self.here(&of.0);
+        self.target.homes.note(dictionary, &self.target.plan, |node| here.contains(&node));
         let plan = self.targets(dictionary, &of.0);
+        let mut homes = std::mem::take(&mut self.target.homes);
+        homes.forget_unplanned(&plan, |node| here.contains(&node));
         let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|holder| holder.node).collect();
         let from = dictionary.ranges().map(holders).collect();
-        self.target = Target { of: Some(of), version: dictionary.version, from, plan };
+        self.target = Target { of: Some(of), version: dictionary.version, from, plan, homes };
         self.quiet.forget();
     }
 
@@ -82,16 +89,23 @@ impl Reign {
         able.into_iter().map(drone).collect()
     }
 
+    /// Who of these does not rest.
+    fn here(&self, drones: &[Drone]) -> BTreeSet<NodeId> {
+        drones.iter().map(|drone| drone.node).filter(|node| !self.resting.contains(*node)).collect()
+    }
+
     /// Who of these should hold each range, head first.
     fn targets(&self, dictionary: &Dictionary, drones: &[Drone]) -> Vec<Vec<NodeId>> {
+        let (factor, here) = (usize::from(dictionary.settings.factor), self.here(drones));
         let present = |(range, chain): (RangeId, &Arc<Chain>)| {
             let mut present = present(dictionary, chain);
             // Who keeps its place, or is back and has not joined again, counts as there, or the plan would fill it.
             let keeps = |copy: &&Former| {
                 !dictionary.is_dead(copy.node, copy.incarnation) && drones.iter().any(|drone| drone.node == copy.node)
             };
-            let missing = usize::from(dictionary.settings.factor).saturating_sub(present.holders.len());
+            let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
+            self.target.homes.restore(range, &mut present.holders, factor, |node| here.contains(&node));
             // A hand-over under way counts as done, or the next plan might choose other ranges for the same end.
             if let Some(next) = self.evidence.next_head(range, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
@@ -99,7 +113,6 @@ impl Reign {
             present
         };
         let present = dictionary.ranges().map(present).collect();
-        let factor = usize::from(dictionary.settings.factor);
         let mut plan = placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
         // Who rests keeps its place, and holds nothing meanwhile.
         plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.resting.contains(*node)));
@@ -159,7 +172,8 @@ mod tests {
         world.kill(2);
         world.settle();
         let after = Arc::clone(&world.dictionary);
-        let mut target = Target { of: None, version: before.version, from: holders(&before), plan: holders(&after) };
+        let mut target =
+            Target { version: before.version, from: holders(&before), plan: holders(&after), ..Target::default() };
         assert!(target.is_approached(&before) && target.is_approached(&after));
         target.follow(&after);
         assert!(target.is_approached(&after) && !target.is_approached(&before));
