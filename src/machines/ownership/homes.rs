@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::machines::dictionary::Dictionary;
+use crate::machines::placement::Present;
 use crate::types::{NodeId, RangeId};
 
 /// Where drones are to return to.
@@ -32,7 +33,8 @@ impl Homes {
             let mut homes = self.0.remove(&range).unwrap_or_default();
             homes.retain(|home| keeps(home.node) && (is_away(home.node) || life(home.node).is_none()));
             for node in holders.iter().copied().filter(|node| keeps(*node) && is_away(*node)) {
-                if homes.iter().all(|home| home.node != node) {
+                // Who merely stood in for another has no claim against it.
+                if homes.iter().all(|home| home.node != node && home.holders.contains(&node)) {
                     homes.push(Home { node, holders: holders.clone() });
                 }
             }
@@ -43,14 +45,21 @@ impl Homes {
     }
 
     /// Counts those who are back among the holders of a range, in place of those who stood in for them.
-    pub fn restore(&self, range: RangeId, holders: &mut Vec<NodeId>, factor: usize, is_here: impl Fn(NodeId) -> bool) {
+    pub fn restore(&self, range: RangeId, present: &mut Present, factor: usize, is_here: impl Fn(NodeId) -> bool) {
+        let Present { holders, traces } = present;
         for home in self.0.get(&range).into_iter().flatten().filter(|home| is_here(home.node)) {
             if holders.contains(&home.node) {
                 continue;
             }
+            // Where another holder is about to go, who stands in is needed.
+            if !holders.iter().all(|node| is_here(*node)) {
+                traces.push(home.node);
+                continue;
+            }
             let old = home.holders.iter().filter(|node| **node == home.node || holders.contains(node));
             let new = holders.iter().filter(|node| !home.holders.contains(node));
-            *holders = old.chain(new).copied().take(factor).collect();
+            *holders = old.chain(new).copied().collect();
+            traces.extend(holders.drain(factor.min(holders.len())..));
         }
     }
 
@@ -59,5 +68,24 @@ impl Homes {
         for (range, homes) in &mut self.0 {
             homes.retain(|home| !is_here(home.node) || plan[usize::from(range.0)].contains(&home.node));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_stood_in_gives_way_unless_it_is_needed() {
+        let [back, partner, stand_in, other] = [1, 2, 3, 4].map(NodeId);
+        let homes = Homes([(RangeId(0), vec![Home { node: back, holders: vec![back, partner] }])].into());
+        let without = |absent| {
+            let mut present = Present { holders: vec![partner, stand_in], traces: Vec::new() };
+            homes.restore(RangeId(0), &mut present, 2, |node| node != absent);
+            (present.holders, present.traces)
+        };
+        assert_eq!(without(other), (vec![back, partner], vec![stand_in]));
+        assert_eq!(without(back), (vec![partner, stand_in], vec![]));
+        assert_eq!(without(partner), (vec![partner, stand_in], vec![back]));
     }
 }

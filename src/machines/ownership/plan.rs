@@ -105,7 +105,7 @@ impl Reign {
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
-            self.target.homes.restore(range, &mut present.holders, factor, |node| here.contains(&node));
+            self.target.homes.restore(range, &mut present, factor, |node| here.contains(&node));
             // A hand-over under way counts as done, or the next plan might choose other ranges for the same end.
             if let Some(next) = self.evidence.next_head(range, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
