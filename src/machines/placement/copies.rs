@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::Draft;
+use super::{Draft, Range};
 
 impl Draft {
     /// Gives every range as many holders as there should be, apart from each other, and every drone its share.
@@ -70,7 +70,9 @@ impl Draft {
         if let Some(drone) = proposed {
             return self.add_holder(range, drone);
         }
-        if let Some(drone) = self.make_room(range) {
+        // A copy that is yet to be made costs nothing to move.
+        let is_unmade = |range: &Range, drone| !range.had.contains(&drone);
+        if let Some(drone) = self.make_room(range, is_unmade).or_else(|| self.make_room(range, |_, _| true)) {
             return self.add_holder(range, drone);
         }
         // Shares cannot be kept here: then rather one drone with a range too many than a range with a copy too few.
@@ -94,8 +96,8 @@ impl Draft {
 
     /// Finds a drone that could hold the range but has its share already, and moves one of its other copies on, over as few
     /// drones as it takes, to one that has room. The drone, if there is such a path.
-    fn make_room(&mut self, range: usize) -> Option<usize> {
-        let followed = self.followed();
+    fn make_room(&mut self, range: usize, may_move: fn(&Range, usize) -> bool) -> Option<usize> {
+        let followed = self.followed(may_move);
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
         let firsts: Vec<usize> = (0..self.drones.len()).filter(|drone| self.may_hold(range, *drone)).collect();
         let mut queue: VecDeque<usize> = firsts.iter().copied().collect();
@@ -131,11 +133,11 @@ impl Draft {
         to
     }
 
-    /// The ranges that each drone holds and does not lead.
-    fn followed(&self) -> Vec<Vec<usize>> {
+    /// The ranges that each drone holds and does not lead, as far as these copies may move.
+    fn followed(&self, may_move: fn(&Range, usize) -> bool) -> Vec<Vec<usize>> {
         let mut followed = vec![Vec::new(); self.drones.len()];
         for (place, range) in self.ranges.iter().enumerate() {
-            let others = range.holders.iter().filter(|drone| Some(**drone) != range.head);
+            let others = range.holders.iter().filter(|drone| Some(**drone) != range.head && may_move(range, **drone));
             others.for_each(|drone| followed[*drone].push(place));
         }
         followed

@@ -85,6 +85,8 @@ struct Range {
     head: Option<usize>,
     /// All holders, the head among them.
     holders: Vec<usize>,
+    /// Who held it before this plan.
+    had: Vec<usize>,
     traces: Vec<usize>,
 }
 
@@ -94,7 +96,7 @@ impl Draft {
         let range = |present: &Present| {
             let holders: Vec<usize> = present.holders.iter().filter_map(place).collect();
             let traces = present.traces.iter().filter_map(place).collect();
-            Range { head: holders.first().copied(), holders, traces }
+            Range { head: holders.first().copied(), had: holders.clone(), holders, traces }
         };
         let ranges: Vec<Range> = input.present.iter().map(range).collect();
         let count = |picked: &dyn Fn(&Range) -> Vec<usize>| {

@@ -75,7 +75,17 @@ fn a_lost_drone_is_spread_over_all_others() {
             assert_eq!(headed(&after, NodeId(node)), 256);
         }
         let lost = held(&before, NodeId(3));
-        assert!((lost..lost + 8).contains(&received(&before, &after)), "hardly more than what was lost is made anew");
+        assert_eq!(received(&before, &after), lost);
+    }
+}
+
+#[test]
+fn only_what_was_lost_is_made_anew_whatever_the_ids_are() {
+    for first in (0..30).map(|mesh| 10 * mesh + 2) {
+        let (others, factor) = (first..first + 3 + first % 7, 2 + (first / 10 % 2) as usize);
+        let before = planned(&drones(others.clone().chain([1])), factor, founded(1024));
+        let after = planned(&drones(others.skip(1).chain([1])), factor, present(&before));
+        assert_eq!(received(&before, &after), held(&before, NodeId(first)), "without node {first}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! What the commander does, told in a small world.
 
 mod drain;
+mod homes;
 mod large;
 pub(in crate::machines::ownership) mod world;
 

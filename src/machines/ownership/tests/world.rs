@@ -206,7 +206,8 @@ impl World {
 
     pub fn restart(&mut self, id: u64) {
         let life = self.nodes[&NodeId(id)].life.next();
-        self.start(id, life.0);
+        let archives = self.dictionary.member(NodeId(id)).is_some_and(|member| member.node.archives);
+        self.start_as(Candidate { archives, ..candidate(id, life.0) });
         self.adopt(NodeId(id));
         self.drain();
     }
