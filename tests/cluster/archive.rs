@@ -113,7 +113,7 @@ fn bytes_in(path: &Path) -> u64 {
 }
 
 #[test]
-fn a_key_that_is_written_again_and_again_fills_no_disk() {
+fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut client, value, mut most) = (mesh.client(0), "v".repeat(1_000), 0);
     let writes = number_from_environment("KEYVAL_KEYS", 100_000);
@@ -124,6 +124,11 @@ fn a_key_that_is_written_again_and_again_fills_no_disk() {
     }
     eprintln!("{writes} writes of 1,000 bytes: the directory had {most} bytes at most");
     assert!(most < 16 << 20, "{most}");
+    until("what is held is counted", Duration::from_secs(10), || {
+        mesh.info(0, "memory", "used_memory_dataset") >= 1_000
+    });
+    let recent = mesh.info(0, "memory", "mem_not_counted_for_evict");
+    assert!(recent < 16 << 10, "{recent} bytes of recent writes are kept for nobody");
 }
 
 /// A value that is found again in a file of many.

@@ -12,6 +12,9 @@ use crate::planted::{self, Bug};
 use crate::sites::{self, Site};
 use crate::types::{Sequence, Stamp};
 
+/// Bytes of recent writes that stay where nobody will ask for any: with none, each write would need memory anew.
+const FOR_NOBODY: usize = 2 << 10;
+
 impl Holding {
     /// Carries a command out, and answers it, or keeps its answer until it may be given. Hands it back if it has to wait
     /// as a whole: nothing of it has happened then.
@@ -324,7 +327,10 @@ impl Holding {
         let floor = in_step.map_or(floor, |successor| floor.min(successor.sent.sequence));
         // Who copies the range from outside would begin anew after each large value.
         let last = usize::from(self.followed_until.is_some());
-        self.backlog.trim(floor, limits.backlog_bytes, limits.backlog_writes, last);
+        // The one copy of a range goes on without its holder only where another can read its archive.
+        let nobody_returns = self.sole && ctx.around.factor == 1 && !limits.shared;
+        let bytes = if nobody_returns { limits.backlog_bytes.min(FOR_NOBODY) } else { limits.backlog_bytes };
+        self.backlog.trim(floor, bytes, limits.backlog_writes, last);
     }
 
     /// Whether a command looks at a key that is dirty.
