@@ -66,6 +66,8 @@ bugs! {
     OldCopyKept "old-copy-kept" "G23: a copy of an older generation is kept",
     ReaderForgotten "reader-forgotten" "G26: what a former member lacks is answered while it may still be read",
     Resent "resent" "G25: a write whose link broke is sent again",
+    WindowSlides "window-slides" "behind: the window begins anew with each range that changes",
+    ThroughUnsynced "through-unsynced" "through: a write is acknowledged before the archive has it",
 }
 
 impl std::str::FromStr for Bug {

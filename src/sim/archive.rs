@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
+use super::clock::Time;
 use crate::keyspace::Keyspace;
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::Change;
@@ -25,6 +26,7 @@ pub struct Archive {
 /// Records that a store wants to be kept.
 #[derive(Debug)]
 struct Waiting {
+    since: Time,
     worker: usize,
     number: u64,
     records: Vec<Record>,
@@ -36,14 +38,24 @@ impl Archive {
         self.copies.iter().map(|(range, (archived, keyspace))| (*range, *archived, keyspace))
     }
 
+    /// What was kept of one.
+    pub fn copy(&self, range: RangeId) -> Option<&(Archived, Keyspace)> {
+        self.copies.get(&range)
+    }
+
     /// How much is not stable.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
+    /// Since when the oldest of that waits.
+    pub fn waiting_since(&self) -> Option<Time> {
+        self.waiting.front().map(|waiting| waiting.since)
+    }
+
     /// A store asks for these to be kept.
-    pub fn write(&mut self, worker: usize, number: u64, records: Vec<Record>) {
-        self.waiting.push_back(Waiting { worker, number, records });
+    pub fn write(&mut self, since: Time, worker: usize, number: u64, records: Vec<Record>) {
+        self.waiting.push_back(Waiting { since, worker, number, records });
     }
 
     /// What was under way is stable. Says so: worker and number.
@@ -63,7 +75,7 @@ impl Archive {
         self.syncing = 0;
     }
 
-    fn take(&mut self, Waiting { worker, number, records }: Waiting) -> (usize, u64) {
+    fn take(&mut self, Waiting { worker, number, records, .. }: Waiting) -> (usize, u64) {
         for Record { range, copy, changes } in records {
             let Some(archived) = copy else {
                 self.copies.remove(&range);

@@ -22,6 +22,7 @@ use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::ChangeRef;
 use crate::messages::changes::Changes;
 use crate::messages::ownership::{Holder, Standing};
+use crate::planted::{self, Bug};
 use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
 /// So much is handed over before its time has come, so that no record is very large.
@@ -52,6 +53,15 @@ impl Archiving {
     /// Behind, and stable within this window: its last third is for the disk.
     pub fn within(window: Duration) -> Self {
         Self::Behind(window / 3 * 2)
+    }
+
+    /// How soon after its answer a write is stable, if it ever is.
+    pub fn window(self) -> Option<Duration> {
+        match self {
+            Self::Off => None,
+            Self::Behind(gathered) => Some(gathered / 2 * 3),
+            Self::Through => Some(Duration::ZERO),
+        }
     }
 }
 
@@ -133,6 +143,9 @@ impl Keeping {
 
     fn wind(&mut self, now: Instant, limits: &Limits) {
         let Archiving::Behind(window) = limits.archiving else { return self.due = Some(now) };
+        if planted::is(Bug::WindowSlides) {
+            self.due = None;
+        }
         self.due.get_or_insert(now + window);
     }
 
@@ -320,7 +333,8 @@ impl Holding {
 
     /// As far as this nothing has to wait for the archive.
     pub(super) fn stable(&self, limits: &Limits) -> Sequence {
-        if limits.archiving == Archiving::Through { self.tape.stable } else { Sequence(u64::MAX) }
+        let waits = limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced);
+        if waits { self.tape.stable } else { Sequence(u64::MAX) }
     }
 
     /// As far as this a joiner may be made to serve, for all that its archive has to do with it.

@@ -19,9 +19,9 @@ pub struct Acknowledged {
 }
 
 /// How many takeovers there have been, and the generation.
-type Era = (u64, Generation);
+pub(super) type Era = (u64, Generation);
 
-fn era(epoch: Epoch, generation: Generation) -> Era {
+pub(super) fn era(epoch: Epoch, generation: Generation) -> Era {
     (epoch.0 / LEAP, generation)
 }
 

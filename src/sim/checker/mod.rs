@@ -20,6 +20,7 @@ mod same_dictionary;
 mod same_log;
 mod shares;
 mod stable_words;
+mod window;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -42,11 +43,13 @@ pub use same_dictionary::SameDictionary;
 pub use same_log::SameLog;
 pub use shares::{Shares, uneven};
 pub use stable_words::StableWords;
+pub use window::Window;
 
 use super::clock::Time;
 use crate::machines::dictionary::Dictionary;
 use crate::machines::election::Published;
 use crate::machines::store::Progress;
+use crate::messages::archive::Archived;
 use crate::messages::election::{ElectionMessage, Recovered};
 use crate::messages::ownership::Chain;
 use crate::types::{Incarnation, NodeId, RangeId, Term};
@@ -69,6 +72,19 @@ pub enum Fact<'a> {
         node: NodeId,
         /// In which life.
         life: Incarnation,
+    },
+    /// What a process that serves a range would leave of it, if it ended now.
+    Archived {
+        /// Whose.
+        node: NodeId,
+        /// Which range.
+        range: RangeId,
+        /// Its newest chain.
+        chain: &'a Chain,
+        /// What the archive has of it for certain.
+        kept: Option<Archived>,
+        /// What was acknowledged until then must be in it.
+        owed: Time,
     },
     /// A node published what it knows to be agreed.
     Published {
@@ -249,6 +265,7 @@ impl Default for Checkers {
                 Box::<Readers>::default(),
                 Box::<Losses>::default(),
                 Box::<Anew>::default(),
+                Box::<Window>::default(),
                 Box::<EqualCopies>::default(),
                 Box::<Counters>::default(),
                 Box::<Bounded>::default(),

@@ -99,6 +99,8 @@ pub struct Place {
     pub(super) wake: Option<Time>,
     pub(super) syncing: usize,
     paused: bool,
+    /// Until when its process was last paused, or a part of it stalled.
+    pub(super) hindered: Time,
     stashed: VecDeque<Event>,
     notes: VecDeque<(Time, events::Event)>,
     nodes: u64,
@@ -108,6 +110,17 @@ impl Place {
     /// Whether its process is paused.
     pub fn is_paused(&self) -> bool {
         self.paused
+    }
+
+    /// Up to when its archive must have what was acknowledged. None: there is none, or its process was kept from writing it. What the
+    /// disk is late with does not count against the window.
+    pub(super) fn owed(&self, now: Time) -> Option<Time> {
+        let window = self.spec.limits.archiving.window()?;
+        if window.is_zero() {
+            return Some(now);
+        }
+        let owed = Time(self.archive.waiting_since().unwrap_or(now).0.checked_sub(window.as_nanos() as u64)?);
+        (!self.paused && self.hindered < owed).then_some(owed)
     }
 
     /// Whether a process runs here, and is not paused.
@@ -156,6 +169,7 @@ impl World {
             wake: None,
             syncing: 0,
             paused: false,
+            hindered: Time(0),
             stashed: VecDeque::new(),
             notes: VecDeque::new(),
             nodes: 0,
@@ -275,6 +289,7 @@ impl World {
 
     /// Ends a process: what it had not synced may be lost. Where its machine goes down too, nobody is told so.
     pub fn kill(&mut self, host: Host, silently: bool) {
+        self.show_archive(host);
         let Some(ended) = self.places[host.0].node.take() else { return };
         let (node, life) = ended.me();
         self.count_fired(&ended.setup.luck);
@@ -337,6 +352,7 @@ impl World {
         if !std::mem::take(&mut self.places[host.0].paused) {
             return;
         }
+        self.places[host.0].hindered = self.places[host.0].hindered.max(self.now());
         self.fold(b'>', host, 0);
         self.tell_of(host, || "runs on".into());
         let mut stashed = std::mem::take(&mut self.places[host.0].stashed);
@@ -378,7 +394,7 @@ impl World {
 
     pub(super) fn on_archive(&mut self, host: Host, worker: usize, number: u64, records: Vec<Record>) {
         self.fold(b'A', host, number);
-        self.places[host.0].archive.write(worker, number, records);
+        self.places[host.0].archive.write(self.queue.now(), worker, number, records);
         self.begin_archiving(host);
     }
 
@@ -406,8 +422,7 @@ impl World {
         if place.disk.health.refusal().is_some() && place.process == process && place.node.is_some() {
             return self.later(DISK_AGAIN, Event::Recalled(host, process, worker, range));
         }
-        let kept = place.archive.copies().find(|(of, ..)| *of == range);
-        let copy = kept.map(|(_, archived, keyspace)| Box::new((archived, keyspace.clone())));
+        let copy = place.archive.copy(range).cloned().map(Box::new);
         self.tell_process(host, process, Mail::Store(worker, store::Input::Recalled { range, copy }));
     }
 

@@ -43,7 +43,7 @@ use asks::Ask;
 /// How often all nodes are looked at.
 const SAMPLE: Duration = Duration::from_millis(50);
 
-/// One look of so many counts what waits in queues, which grow slowly.
+/// One look of so many counts what waits in queues, which grow slowly, and what archives have.
 const COUNTED_SAMPLES: u64 = 4;
 
 /// One look of so many goes through all keys.
@@ -288,6 +288,9 @@ impl World {
             count => self.views(count.is_multiple_of(COUNTED_SAMPLES)),
         };
         self.checkers.observe(self.queue.now(), &Fact::Sample(&views));
+        if self.samples.is_multiple_of(COUNTED_SAMPLES) {
+            (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
+        }
     }
 
     fn on_wake(&mut self, host: Host, process: u64, at: Time) {
@@ -350,6 +353,7 @@ impl World {
         self.tell_of(host, || format!("stalls: {room:?} hears nothing for {span:?}"));
         if let Some(node) = &mut self.places[host.0].node {
             node.stall(room);
+            self.places[host.0].hindered = self.places[host.0].hindered.max(self.now() + span);
             self.later(span, Event::Unstall(host, process, room));
         }
     }

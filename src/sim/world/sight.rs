@@ -145,6 +145,19 @@ impl World {
         views
     }
 
+    /// Shows the checkers what a process would leave of the ranges that it serves, if it ended now.
+    pub(super) fn show_archive(&mut self, host: Host) {
+        let (place, now) = (&self.places[host.0], self.queue.now());
+        let Some((node, life)) = place.node.as_ref().map(Node::me) else { return };
+        let (Some(owed), Some(newest)) = (place.owed(now), &self.newest) else { return };
+        for (range, chain) in newest.dictionary.ranges() {
+            if chain.serving().any(|holder| (holder.node, holder.incarnation) == (node, life)) {
+                let kept = place.archive.copy(range).map(|(kept, _)| *kept);
+                self.checkers.observe(now, &Fact::Archived { node, range, chain, kept, owed });
+            }
+        }
+    }
+
     /// Shows the world to the checkers as one in which nothing has happened for a while.
     pub fn look_quietly(&mut self) {
         let views = self.whole_views();
