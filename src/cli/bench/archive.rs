@@ -1,5 +1,5 @@
 //! What it costs to keep what is written on a disk: `through`, where clients wait for it, beside Redis that syncs its log for each of them;
-//! and `behind` beside no archive at all.
+//! and both modes beside no archive at all.
 //!
 //! The disk is that of the folder for temporary files (`TMPDIR`).
 
@@ -22,13 +22,14 @@ const VALUE: usize = 64;
 /// Clients that wait for the disk with each write.
 const WRITERS: usize = 64;
 
-/// Pipeline and connections of those who do not.
+/// Pipeline and connections of those who write in batches.
 const CROWD: (usize, usize) = (16, 50);
 
 pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     let folder = Folder::new()?;
     through(stage, &folder, results)?;
-    behind(stage, &folder, results)
+    let modes: &[&str] = if stage.quick { &["behind"] } else { &["behind", "through"] };
+    modes.iter().try_for_each(|mode| beside_none(stage, &folder, mode, results))
 }
 
 /// One node, and Redis. Both are given all cores but the client's: the archive has a thread of its own.
@@ -55,8 +56,8 @@ fn through(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), 
 }
 
 /// Three nodes with two copies, with archives and without.
-fn behind(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), String> {
-    let case = case("archive", "SET, 2 copies, behind", (CROWD.0, CROWD.1, VALUE));
+fn beside_none(stage: &Stage, folder: &Folder, mode: &str, results: &mut Results) -> Result<(), String> {
+    let case = case("archive", &format!("SET, 2 copies, {mode}"), (CROWD.0, CROWD.1, VALUE));
     if !stage.wants(&case.title()) {
         return Ok(());
     }
@@ -67,7 +68,7 @@ fn behind(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(), S
         let aims = replicated::aims(&mesh)?;
         Ok::<_, String>((mesh, aims))
     };
-    let meshes = [("keyval", start("behind")?), ("keyval, off", start("off")?)];
+    let meshes = [("keyval", start(mode)?), ("keyval, off", start("off")?)];
     let load = |aims: &Vec<Aim>| {
         let (aims, dialect) = (aims.clone(), Dialect::resp(VALUE, KEYS));
         Load { aims, dialect, connections: CROWD.1, pipeline: CROWD.0, probe: None }

@@ -5,10 +5,10 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use super::contest::{Entry, case, contest, over};
+use super::contest::{Entry, case, contest};
 use super::load::order::Order;
 use super::load::words::{Dialect, KEY, Verb};
-use super::load::{Aim, Load, Seen, Span};
+use super::load::{Aim, Load};
 use super::machine::{self, Cores};
 use super::memory::settled;
 use super::peers::{self, Folder, Peer};
@@ -100,9 +100,9 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     drop(peers);
     if stage.wants("idle") {
         // New ones, whose allocators keep nothing yet.
-        for peer in &start(&folder, 1, &cores, results)? {
-            fill(stage, peer, VALUE, &cores)?;
-            results.idle.push(idle(stage, peer, &cores)?);
+        let (peers, twins) = (start(&folder, 1, &cores, results)?, start(&folder, 1, &cores, results)?);
+        for (peer, twin) in peers.iter().zip(&twins) {
+            results.idle.push(idle(stage, peer, twin, &cores)?);
         }
     }
     more_workers(stage, &folder, results)
@@ -163,38 +163,32 @@ pub(super) fn fill(stage: &Stage, peer: &Peer, value: usize, cores: &Cores) -> R
     }
 }
 
-/// What connections cost that say nothing.
-fn idle(stage: &Stage, peer: &Peer, cores: &Cores) -> Result<Idle, String> {
-    let span = Span { warm_up: stage.warm_up(), measured: stage.measured };
-    let busy = load(peer, Order::even(Verb::Get, KEYS), (1, CONNECTIONS, VALUE));
-    stage.progress(format_args!("{}: {CONNECTIONS} busy connections", peer.name))?;
-    let bear = || -> Result<(f64, f64), String> {
-        let rounds = (0..stage.rounds).map(|_| busy.run(span, &peer.cpu, cores)).collect::<Result<Vec<_>, _>>()?;
-        Ok((over(&rounds, Seen::rate).median, over(&rounds, Seen::cpu_ns).median))
-    };
-    let without = bear()?;
-    let before = peer.cpu.memory()?;
+/// What connections cost that say nothing. A twin of the peer has none, so that rounds with and without them alternate.
+fn idle(stage: &Stage, peer: &Peer, twin: &Peer, cores: &Cores) -> Result<Idle, String> {
+    [peer, twin].into_iter().try_for_each(|peer| fill(stage, peer, VALUE, cores))?;
+    let before = settled(&peer.cpu)?;
     let files = crate::io::sockets::allow_many();
     let count = IDLE.min(files.saturating_sub(500) as usize);
     stage.progress(format_args!("{}: {count} connections that say nothing", peer.name))?;
     let idle = (0..count).map(|_| say_once(&peer.doors[0])).collect::<Result<Vec<_>, _>>()?;
     let grown = settled(&peer.cpu)?.saturating_sub(before);
-    let with = bear()?;
+    let shape = (1, CONNECTIONS, VALUE);
+    let entry = |name, peer| Entry { name, peer, load: load(peer, Order::even(Verb::Get, KEYS), shape) };
+    let busy = case("compare", &format!("{}, {count} idle, GET", peer.name), shape);
+    let busy = contest(stage, &[entry("with", peer), entry("without", twin)], busy, cores)?;
     drop(idle);
-    let idle = Idle {
+    let (with, without, bytes_each) = (&busy.peers["with"], &busy.peers["without"], grown as f64 / count as f64);
+    stage.say(format_args!("    an idle connection takes {bytes_each:.0} bytes"));
+    Ok(Idle {
         peer: peer.name.clone(),
         connections: count,
-        bytes_each: grown as f64 / count as f64,
-        rate_without: without.0,
-        rate_with: with.0,
-        cpu_ns_without: without.1,
-        cpu_ns_with: with.1,
-    };
-    stage.say(format_args!(
-        "{}: {count} idle connections take {:.0} bytes each; {CONNECTIONS} busy ones: {:.0}/s, {:.0} ns without, {:.0}/s, {:.0} ns with them",
-        idle.peer, idle.bytes_each, idle.rate_without, idle.cpu_ns_without, idle.rate_with, idle.cpu_ns_with
-    ));
-    Ok(idle)
+        bytes_each,
+        rate_without: without.rate.median,
+        rate_with: with.rate.median,
+        cpu_ns_without: without.cpu_ns.median,
+        cpu_ns_with: with.cpu_ns.median,
+        cpu_ratio: Some(busy.ratios["without"].cpu),
+    })
 }
 
 /// A connection that has been served once, as every connection of a pool has.

@@ -59,7 +59,7 @@ impl Seen {
 }
 
 /// A figure over all rounds.
-pub(super) fn over(rounds: &[Seen], figure: impl Fn(&Seen) -> f64) -> Spread {
+fn over(rounds: &[Seen], figure: impl Fn(&Seen) -> f64) -> Spread {
     Spread::of(rounds.iter().map(figure).collect())
 }
 

@@ -215,7 +215,8 @@ fn idle(results: &Results) -> Option<Measured> {
 fn beside_idle(results: &Results) -> Option<Measured> {
     let idle = results.idle.iter().find(|idle| idle.peer == "keyval")?;
     let remark = if idle.connections < 10_000 { format!("beside {} only", idle.connections) } else { String::new() };
-    Some(Measured { figure: idle.cpu_ns_with / idle.cpu_ns_without, ends: None, remark })
+    let ratio = idle.cpu_ratio?;
+    Some(Measured { figure: ratio.median, ends: Some((ratio.least, ratio.most)), remark })
 }
 
 /// A quick run does not get as far.

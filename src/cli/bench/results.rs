@@ -120,6 +120,8 @@ pub(super) struct Idle {
     /// The server's time for one command, nanoseconds.
     pub(super) cpu_ns_without: f64,
     pub(super) cpu_ns_with: f64,
+    /// The one to the other, round by round. None in runs whose rounds did not alternate.
+    pub(super) cpu_ratio: Option<Spread>,
 }
 
 /// Memory at one moment.
