@@ -116,6 +116,9 @@ fn what_is_told_of_memory_is_what_is_taken() {
     let is_near = |told: usize| (taken * 9 / 10..taken * 11 / 10).contains(&told);
     // It is counted each second.
     until("what is used is told", Duration::from_secs(10), || is_near(told("used_memory").saturating_sub(used)));
+    let Ok(Reply::Array(stats)) = client.ask(&["MEMORY", "STATS"]) else { panic!("MEMORY STATS tells a list") };
+    let allocated = stats.chunks(2).find(|pair| pair[0].text().as_deref() == Some("total.allocated"));
+    assert!(matches!(allocated, Some([_, Reply::Integer(bytes)]) if is_near(*bytes as usize - used)), "{stats:?}");
     let usage = |key: usize| match client.ask(&["MEMORY", "USAGE", &format!("key:{key:012}")]) {
         Ok(Reply::Integer(bytes)) => bytes as usize,
         other => panic!("{other:?}"),

@@ -1,5 +1,7 @@
 //! A mesh of real processes on loopback, started as a user starts it, and looked at from outside.
 
+mod logs;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -7,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use keyval::types::NodeId;
@@ -106,6 +108,8 @@ pub struct Mesh {
     folder: tempfile::TempDir,
     port: u16,
     plan: Plan,
+    /// What a node last found wrong.
+    complaint: Mutex<String>,
     _share: Share,
 }
 
@@ -120,9 +124,18 @@ impl Mesh {
         let share = if plan.beside_others { Self::beside_others() } else { Self::alone() };
         let folder = tempfile::tempdir().expect("a temporary folder");
         let port = next_port();
-        let proxy = plan.faults.map(Proxy::new);
-        let mut mesh =
-            Self { local: None, proxy, nodes: Vec::new(), added: Vec::new(), folder, port, plan, _share: share };
+        let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
+        let mut mesh = Self {
+            local: None,
+            proxy,
+            nodes: Vec::new(),
+            added: Vec::new(),
+            folder,
+            port,
+            plan,
+            complaint,
+            _share: share,
+        };
         if mesh.proxy.is_none() {
             mesh.local = Some(local(&mesh.plan, port, mesh.folder.path()));
             mesh.wait_until_ready();
@@ -399,13 +412,12 @@ impl Mesh {
         fs::read_dir(format!("/proc/{}/fd", self.nodes[node].pid)).map_or(0, Iterator::count)
     }
 
-    /// Whether a node says that all is well; what else it says stands in the test's output.
+    /// Whether a node says that all is well; what else it said last is told if the test fails.
     pub fn is_well(&self, node: usize) -> bool {
         let asked = Command::new(binary()).args(["ctl", "--at", &self.nodes[node].client, "status"]).output();
         let Ok(said) = asked else { return false };
-        if !said.status.success() {
-            eprintln!("{}{}", String::from_utf8_lossy(&said.stdout), String::from_utf8_lossy(&said.stderr));
-        }
+        let complaint = if said.status.success() { Vec::new() } else { [said.stdout, said.stderr].concat() };
+        *self.complaint.lock().expect("nobody panics with it") = String::from_utf8_lossy(&complaint).into();
         said.status.success()
     }
 
@@ -468,30 +480,6 @@ impl Mesh {
     /// The folder of this mesh, for looking at what went wrong.
     pub fn folder(&self) -> &Path {
         self.folder.path()
-    }
-
-    /// The newest warnings and changes of command in all logs, for whoever has to find out why something took so long.
-    pub fn tell_warnings(&self) {
-        let matters = |line: &&str| line.contains(" WARN ") || line.contains(" commands in term ");
-        self.tell_logs(12, matters);
-    }
-
-    /// The ends of all logs, for whoever has to find out why a test failed.
-    fn tell_last_words(&self) {
-        self.tell_logs(25, |_| true);
-    }
-
-    fn tell_logs(&self, lines: usize, matters: impl Fn(&&str) -> bool) {
-        let folders = [self.folder.path().to_owned(), self.folder.path().join("mesh")];
-        let files = folders.iter().filter_map(|folder| fs::read_dir(folder).ok()).flatten().flatten();
-        let mut logs: Vec<PathBuf> = files.map(|file| file.path()).filter(|path| is_log(path)).collect();
-        logs.sort();
-        for log in logs {
-            let text = fs::read_to_string(&log).unwrap_or_default();
-            let tail: Vec<&str> = text.lines().rev().filter(&matters).take(lines).collect();
-            eprintln!("--- {} ---", log.display());
-            tail.iter().rev().for_each(|line| eprintln!("{line}"));
-        }
     }
 }
 
@@ -560,10 +548,6 @@ pub fn next_port() -> u16 {
 
 /// Most stories are of memory, and a disk that five nodes share would have its say in all of them.
 const IN_MEMORY: [(&str, &str); 1] = [("KEYVAL__ARCHIVE__MODE", "off")];
-
-fn is_log(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "log" || extension == "out")
-}
 
 fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
     let output = fs::File::create(folder.join("local.out")).expect("an output file");

@@ -34,7 +34,26 @@ fn who_was_away_receives_what_it_missed() {
 
 #[test]
 fn who_was_killed_has_its_archive_and_receives_what_it_missed() {
-    be_away(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), Mesh::kill, Mesh::restart);
+    // Others are given its ranges at once, which is not what is counted.
+    let kill = |mesh: &Mesh, node| {
+        mesh.kill(node);
+        until("it heads nothing", Duration::from_secs(30), || {
+            let nodes = mesh.ctl(0, &["nodes"]).unwrap_or_default();
+            let mut nodes = nodes["nodes"].as_array().into_iter().flatten();
+            nodes.any(|one| one["name"] == mesh.nodes[node].name.as_str() && one["heads"] == 0)
+        });
+        until_nothing_moves(mesh);
+    };
+    be_away(Plan::of(NODES, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"), kill, Mesh::restart);
+}
+
+/// Waits until all lies where the commander wants it: one range that moves counts as much as fifty writes that were missed.
+fn until_nothing_moves(mesh: &Mesh) {
+    until("nothing would move", Duration::from_secs(60), || {
+        let is_loaded = || mesh.ctl(0, &["status"]).is_some_and(|status| status["ranges"]["loading"] == 0);
+        let moves = mesh.ask(0, &["MESH", "REBALANCE", "DRYRUN"]);
+        moves.is_ok_and(|moves| format!("{moves:?}").contains("nothing would move")) && is_loaded()
+    });
 }
 
 fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
@@ -44,6 +63,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
     let mut mesh = Mesh::of(plan);
     mesh.until_well(0, NODES, Duration::from_secs(60));
     mesh.until_spread(0, Duration::from_secs(60));
+    until_nothing_moves(&mesh);
     fill(&mesh, keys, |key| format!("key:{key}"), "v");
     let victim = mesh.others(mesh.commander(&[0, 1, 2, 3, 4]).0).into_iter().find(|node| *node != 0).expect("three");
     let changed: Vec<String> = (0..MISSED).map(|number| format!("key:{}", number * (keys / MISSED))).collect();
@@ -62,12 +82,12 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
         });
     }
     thread::sleep(AWAY.saturating_sub(start.elapsed())); // not a guess: so long it is away
-    // Where its end is certain others were given its ranges at once, which is not what is counted here.
     let others = mesh.others(victim);
     let before = repaired(&mesh, &others);
     come_back(&mut mesh, victim);
     mesh.until_well(0, NODES, Duration::from_secs(60));
     mesh.until_spread(0, Duration::from_secs(60));
+    until_nothing_moves(&mesh);
 
     // Counters are gathered now and then. A write that was on its way when it was paused may have reached it after all.
     let sent = || repaired(&mesh, &others).writes - before.writes;
