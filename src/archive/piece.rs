@@ -5,6 +5,7 @@
 //! has a checksum of its own: who reads one range need not believe its neighbours. The checksum covers range and sheet as well, so that a
 //! piece that is found elsewhere is as bad as one that was changed. What a change is as bytes: `messages::changes`.
 
+use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use crate::messages::chain::Change;
@@ -25,6 +26,9 @@ pub struct Place {
     pub length: u32,
 }
 
+/// Where the pieces of one record are. Mostly there is one.
+pub type Places = SmallVec<[Place; 1]>;
+
 /// Writes changes into sheets that have numbers without gaps.
 #[derive(Debug)]
 pub struct Sheets {
@@ -38,7 +42,7 @@ pub struct Sheets {
     range: RangeId,
     /// Where the piece that is being written began in the open sheet.
     piece: usize,
-    pieces: Vec<Place>,
+    pieces: Places,
 }
 
 impl Sheets {
@@ -50,11 +54,11 @@ impl Sheets {
     /// A single sheet, however long it becomes, in this memory, which is empty. Its pieces are about as long as that.
     pub fn one(number: u64, longest: usize, open: Vec<u8>) -> Self {
         let (limit, range) = (usize::MAX, RangeId(0));
-        Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Vec::new() }
+        Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Places::new() }
     }
 
     /// What comes now is of this range. Gives the pieces that were written of the one before.
-    pub fn turn_to(&mut self, range: RangeId) -> Vec<Place> {
+    pub fn turn_to(&mut self, range: RangeId) -> Places {
         self.close_piece();
         self.range = range;
         std::mem::take(&mut self.pieces)
@@ -162,7 +166,7 @@ mod tests {
         unseal(piece, range, sheet).and_then(|text| changes::read_all(text.to_vec().into()))
     }
 
-    fn written(changes: &[Change], limit: usize) -> (Vec<(u64, Vec<u8>)>, Vec<Place>) {
+    fn written(changes: &[Change], limit: usize) -> (Vec<(u64, Vec<u8>)>, Places) {
         let mut sheets = Sheets::new(5, limit);
         sheets.turn_to(RANGE);
         changes.iter().for_each(|change| sheets.push(change));

@@ -463,7 +463,10 @@ impl Store {
     fn on_archived(&mut self, number: u64) {
         let limits = &self.limits.clone();
         let was_full = self.around.keeping.is_full(&self.limits);
-        for (range, place) in self.around.keeping.settle(number) {
+        let settled = self.around.keeping.settle(number);
+        for (turn, (range, place)) in settled.iter().copied().enumerate() {
+            let ahead = settled.get(turn + 4).and_then(|(range, _)| self.holding(*range));
+            ahead.into_iter().for_each(Holding::approach_archived);
             let Some(holding) = self.holding_mut(range) else { continue };
             holding.on_archived(place);
             if holding.is_awaited(limits) {

@@ -8,7 +8,7 @@ use std::ops::{Index, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::super::piece::Place;
+use super::super::piece::{Place, Places};
 use super::Sizes;
 use crate::messages::archive::Archived;
 use crate::messages::changes::{Reader, put_number};
@@ -57,7 +57,7 @@ pub struct News {
     pub fence: Epoch,
     pub copy: Option<Archived>,
     /// Where the changes are.
-    pub pieces: Vec<Place>,
+    pub pieces: Places,
 }
 
 /// What is held of a range.
@@ -181,7 +181,7 @@ impl Copies {
             held.begun_bytes += if anew { bytes } else { 0 };
             // What says no more than what the copy is must be kept as well, until the copy is folded.
             let word = Place { sheet: first_sheet(append), from: 0, length: 0 };
-            let pieces = if pieces.is_empty() { vec![word] } else { pieces };
+            let pieces = if pieces.is_empty() { [word].into() } else { pieces };
             self.appends.entry(append).or_default().needed += pieces.len();
             held.tail.extend(pieces);
         }
@@ -215,6 +215,11 @@ impl Copies {
     /// log is some times as long as all copies. (Small copies are told anew before that, by those who have them: `machines::chain::keep`.)
     pub fn ripe(&self, sizes: &Sizes, busy: bool) -> Vec<RangeId> {
         let times = if busy { WHILE_BUSY } else { 1 };
+        // This is asked after each append. No tail is longer than the log, so mostly no range has to be looked at.
+        let log = self.appends.values().next().map_or(0, |oldest| self.appended - oldest.before);
+        if log <= sizes.tail.min(sizes.log) * times {
+            return Vec::new();
+        }
         let copies: u64 = self.ranges.values().map(Held::bytes).sum();
         let most = (copies * LOG_TO_COPIES).max(sizes.log * times);
         let late = self.appends.iter().take_while(|(_, append)| self.appended - append.before > most).last();

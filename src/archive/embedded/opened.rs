@@ -156,7 +156,7 @@ impl Opened {
             return Ok(());
         }
         let (anew, copy) = (held.is_none_or(Held::is_nothing), held.and_then(|held| held.copy));
-        self.log(vec![News { range, anew, fence: epoch, copy, pieces: Vec::new() }], Vec::new())
+        self.log(vec![News { range, anew, fence: epoch, copy, pieces: piece::Places::new() }], Vec::new())
     }
 
     /// What lines come to that are in the order of their ranges, with the changes that still count in the sheets.

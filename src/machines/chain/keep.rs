@@ -323,6 +323,13 @@ impl Holding {
         (record, Place { copy: self.tape.copy, sequence: self.applied.sequence })
     }
 
+    /// Brings near what is looked at when the archive has answered.
+    pub fn approach_archived(&self) {
+        near::all(&self.tape.stable);
+        near::all(&self.applied);
+        near::all(&self.role);
+    }
+
     /// The archive has the copy as far as this.
     pub fn on_archived(&mut self, place: Place) {
         if place.copy == self.tape.copy {
