@@ -1,7 +1,7 @@
 //! Whenever the power might go off, the archive of a node has all that was acknowledged of the ranges that it serves: in `through` up to
 //! that instant, in `behind` up to one window before. So no more can be lost, whoever else ends with it.
 //!
-//! Stamps are compared here; that a stamp stands for one content is the rule of `equal_copies`.
+//! Only sequences are compared here: neither the epoch of the last write in an archive, nor its keys.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
