@@ -229,7 +229,7 @@ impl Postman for Door {
         }
     }
 
-    fn heard_all(&mut self) {
+    fn heard_all(&mut self, _context: &mut Context<Self>) {
         for (ticket, answers) in std::mem::take(&mut self.answers) {
             self.answer(ticket, answers);
         }

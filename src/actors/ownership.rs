@@ -1,14 +1,18 @@
 //! The postman of the ownership machine: brings it strangers who ask to join and operators' orders, and their answers back.
+//!
+//! All that waits in the mailbox is told at one instant. A commander looks at its ranges at most once in a short while, which it
+//! counts from the beginning of the last look. Where a look takes longer than that, each of hundreds of messages that came
+//! together would have one of its own, and this thread would miss its beats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, AsyncContext, Context, Handler, Message};
 use tokio::sync::oneshot;
 
 use crate::actors::heartbeat::Begin;
 use crate::actors::node::Node;
-use crate::actors::post::{Desk, Postman, deliver};
+use crate::actors::post::{Desk, Gathering, Postman, deliver};
 use crate::actors::supervisor::Ending;
 use crate::machines::ownership::{self, Effect, Input};
 use crate::machines::{election, heartbeat, store};
@@ -55,6 +59,8 @@ pub struct Verifying {
 pub struct Ownership {
     node: Arc<Node>,
     desk: Desk<ownership::Ownership>,
+    /// What came since the mailbox was last empty.
+    heard: Vec<Input>,
     /// Names given to connections and orders.
     last: u64,
     joining: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
@@ -70,6 +76,7 @@ impl Ownership {
         Self {
             node,
             desk: Desk::new(machine),
+            heard: Vec::new(),
             last: 0,
             joining: BTreeMap::new(),
             orders: BTreeMap::new(),
@@ -84,7 +91,7 @@ impl Ownership {
     }
 
     /// The machine asked this node, not a store: it is told when all of them have answered.
-    fn on_vouched(&mut self, id: u64, ranges: Vec<RangeId>, context: &mut Context<Self>) {
+    fn on_vouched(&mut self, id: u64, ranges: Vec<RangeId>) {
         let Some((answered, all)) = self.vouching.get_mut(&id) else { return };
         *answered += 1;
         all.extend(ranges);
@@ -92,7 +99,7 @@ impl Ownership {
             && let Some((_, mut ranges)) = self.vouching.remove(&id)
         {
             ranges.sort_unstable();
-            self.tell(Input::Vouched { id, ranges }, context);
+            self.heard.push(Input::Vouched { id, ranges });
         }
     }
 
@@ -106,6 +113,7 @@ impl Actor for Ownership {
 
     fn started(&mut self, context: &mut Context<Self>) {
         context.set_mailbox_capacity(self.node.surroundings.mailbox());
+        context.spawn(Gathering);
     }
 
     fn stopped(&mut self, _context: &mut Context<Self>) {
@@ -124,10 +132,10 @@ impl Handler<Begin> for Ownership {
 impl Handler<Input> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, input: Input, context: &mut Context<Self>) {
+    fn handle(&mut self, input: Input, _context: &mut Context<Self>) {
         match input {
-            Input::Vouched { id, ranges } => self.on_vouched(id, ranges, context),
-            input => self.tell(input, context),
+            Input::Vouched { id, ranges } => self.on_vouched(id, ranges),
+            input => self.heard.push(input),
         }
     }
 }
@@ -135,33 +143,33 @@ impl Handler<Input> for Ownership {
 impl Handler<AskToJoin> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, ask: AskToJoin, context: &mut Context<Self>) {
+    fn handle(&mut self, ask: AskToJoin, _context: &mut Context<Self>) {
         // Those whose connection has ended wait for nothing any more.
         self.joining.retain(|_, answer| !answer.is_closed());
         let connection = self.next();
         self.joining.insert(connection, ask.answer);
-        self.tell(Input::Joining { connection, candidate: ask.candidate }, context);
+        self.heard.push(Input::Joining { connection, candidate: ask.candidate });
     }
 }
 
 impl Handler<Ordering> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, ordering: Ordering, context: &mut Context<Self>) {
+    fn handle(&mut self, ordering: Ordering, _context: &mut Context<Self>) {
         self.orders.retain(|_, answer| !answer.is_closed());
         let id = self.next();
         self.orders.insert(id, ordering.answer);
-        self.tell(Input::Order { id, order: ordering.order }, context);
+        self.heard.push(Input::Order { id, order: ordering.order });
     }
 }
 
 impl Handler<Verifying> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, verifying: Verifying, context: &mut Context<Self>) {
+    fn handle(&mut self, verifying: Verifying, _context: &mut Context<Self>) {
         let id = self.next();
         self.verifying.insert(id, verifying.answer);
-        self.tell(Input::Verify { id, range: verifying.range }, context);
+        self.heard.push(Input::Verify { id, range: verifying.range });
     }
 }
 
@@ -178,6 +186,13 @@ impl Postman for Ownership {
 
     fn timer() -> Input {
         Input::Timer
+    }
+
+    fn heard_all(&mut self, context: &mut Context<Self>) {
+        if !self.heard.is_empty() {
+            let heard = std::mem::take(&mut self.heard);
+            self.tell_all(heard, context);
+        }
     }
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {

@@ -63,7 +63,7 @@ pub trait Postman: Actor<Context = Context<Self>> {
 
     /// What is to be done once all that waited in the mailbox has been heard, where [`Gathering`] looks after it, and after a
     /// timer.
-    fn heard_all(&mut self) {}
+    fn heard_all(&mut self, _context: &mut Context<Self>) {}
 
     /// Tells the machine, and carries out what follows.
     fn tell(&mut self, input: <Self::Machine as Machine>::Input, context: &mut Context<Self>) {
@@ -111,7 +111,7 @@ pub trait Postman: Actor<Context = Context<Self>> {
             _ => self.wind(context),
         }
         // A timer that fires is no message: nobody else would look after what came of it before the next one.
-        self.heard_all();
+        self.heard_all(context);
     }
 }
 
@@ -121,8 +121,13 @@ pub struct Gathering;
 impl<P: Postman> ActorFuture<P> for Gathering {
     type Output = ();
 
-    fn poll(self: Pin<&mut Self>, postman: &mut P, _: &mut Context<P>, _: &mut std::task::Context<'_>) -> Poll<()> {
-        postman.heard_all();
+    fn poll(
+        self: Pin<&mut Self>,
+        postman: &mut P,
+        context: &mut Context<P>,
+        _: &mut std::task::Context<'_>,
+    ) -> Poll<()> {
+        postman.heard_all(context);
         Poll::Pending
     }
 }

@@ -204,7 +204,7 @@ impl Postman for Store {
         self.shared.perform(effect);
     }
 
-    fn heard_all(&mut self) {
+    fn heard_all(&mut self, _context: &mut Context<Self>) {
         self.shared.answer_all();
     }
 }

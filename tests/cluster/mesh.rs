@@ -441,7 +441,7 @@ impl Mesh {
             let Some(nodes) = self.ctl(node, &["nodes"]) else { return false };
             let heads: Vec<f64> =
                 nodes["nodes"].as_array().into_iter().flatten().filter_map(|node| node["heads"].as_f64()).collect();
-            let share = 1024.0 / heads.len().max(1) as f64;
+            let share = status["ranges"]["total"].as_f64().expect("a count") / heads.len().max(1) as f64;
             still
                 && heads.len() == self.nodes.len()
                 && heads.iter().all(|heads| (heads - share).abs() <= (share / 20.0).max(1.0))

@@ -18,6 +18,18 @@ fn ten_started_at_once_form_one_mesh() {
     }
 }
 
+/// With so many ranges a look at all takes a commander longer than it means to pause between two, on any machine.
+#[test]
+fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
+    let plan = Plan::of(1, 3).with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
+    let mut mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
+    let before = mesh.commander(&[0]);
+    (1..3).for_each(|_| _ = mesh.add(0));
+    mesh.until_well(0, 3, Duration::from_secs(60));
+    mesh.until_spread(0, Duration::from_secs(60));
+    assert_eq!(mesh.commander(&[0, 1, 2]), before);
+}
+
 #[test]
 fn three_to_nine_to_three_and_then_the_commander_is_killed() {
     let mut mesh = Mesh::start(3);
