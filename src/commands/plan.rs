@@ -15,7 +15,7 @@ use super::scan::Scan;
 use super::spec::{Join, Route, Spec, Work};
 use super::{errors, keys};
 use crate::keyspace::PLACE_BITS;
-use crate::messages::client::{Reply, Request};
+use crate::messages::client::{Reply, Request, Words};
 use crate::types::{RangeId, Slot};
 
 /// How many ranges one step of a scan looks into at most.
@@ -83,7 +83,7 @@ pub fn plan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> 
             Ok(one(spec, words, slot.range(ranges)))
         }
         Route::Split(join) => split(spec, words, ranges, reach, join),
-        Route::Every(join) => every(spec, &words, ranges, reach, join),
+        Route::Every(join) => every(spec, &words.into(), ranges, reach, join),
         Route::Scan => scan(spec, words, ranges, reach),
         Route::Slot => {
             let slot = slot_word(&words)?;
@@ -93,7 +93,7 @@ pub fn plan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> 
 }
 
 fn one(spec: &Spec, words: Vec<Bytes>, range: RangeId) -> Plan {
-    Plan::One(Request { range, words, write: spec.writes(), session: 0 })
+    Plan::One(Request { range, words: words.into(), write: spec.writes(), session: 0 })
 }
 
 fn shared_slot(spec: &Spec, words: &[Bytes]) -> Result<Slot, Reply> {
@@ -120,13 +120,13 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
         let slot = shared_slot(spec, &words)?;
         return Ok(one(spec, words, slot.range(ranges)));
     }
+    let first = RangeId::of_key(&words[1], ranges);
+    if keys(spec, &words).skip(1).all(|key| RangeId::of_key(key, ranges) == first) {
+        return Ok(one(spec, words, first));
+    }
     let mut parts: BTreeMap<RangeId, Vec<usize>> = BTreeMap::new();
     for place in spec.keys.places(words.len()) {
         parts.entry(RangeId::of_key(&words[place], ranges)).or_default().push(place);
-    }
-    if parts.len() == 1 {
-        let range = *parts.keys().next().expect("there is one");
-        return Ok(one(spec, words, range));
     }
     let request = |(range, places): (&RangeId, &Vec<usize>)| {
         let arguments = places.iter().flat_map(|place| &words[*place..*place + step]);
@@ -145,11 +145,11 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
     Ok(Plan::Many(requests, Merge { how, writes: spec.writes(), skips_moved: false }))
 }
 
-fn every(spec: &Spec, words: &[Bytes], ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
     if spec.writes() {
         super::flush::check_flush(words)?;
     }
-    let request = |range| Request { range, words: words.to_vec(), write: spec.writes(), session: 0 };
+    let request = |range| Request { range, words: words.clone(), write: spec.writes(), session: 0 };
     let requests = match reach {
         Reach::Mesh => (0..ranges).map(|range| request(RangeId(range as u16))).collect(),
         Reach::Node(headed) => headed.iter().map(|range| request(*range)).collect(),
@@ -178,7 +178,7 @@ fn scan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Resu
     let request = |(at, range): (usize, &RangeId)| {
         let mut words = words.clone();
         words[1] = Bytes::from(if at == 0 { place } else { 0 }.to_string());
-        Request { range: *range, words, write: spec.writes(), session: 0 }
+        Request { range: *range, words: words.into(), write: spec.writes(), session: 0 }
     };
     let requests = asked.iter().enumerate().map(request).collect();
     let how = How::Scan { next: all.get(window).copied(), ranges: asked, count };

@@ -76,7 +76,7 @@ fn the_table_is_consistent() {
 
 #[test]
 fn one_key_goes_to_its_range() {
-    let request = Request { range: range_of("a"), words: words("GET a"), write: false, session: 0 };
+    let request = Request { range: range_of("a"), words: words("GET a").into(), write: false, session: 0 };
     assert_eq!(planned("GET a", Reach::Mesh), Ok(Plan::One(request.clone())));
     assert_eq!(planned("GET a", Reach::Node(&[])), Ok(Plan::One(request)));
     let Ok(Plan::One(request)) = planned("set a 1", Reach::Mesh) else { panic!("one range") };
@@ -101,7 +101,7 @@ fn keys_of_several_ranges_are_split_at_the_plain_door_alone() {
 #[test]
 fn values_stay_with_their_keys_when_split() {
     let (requests, _) = many("MSET a 1 b 2 a 3");
-    let mut all: Vec<Vec<Bytes>> = requests.into_iter().map(|request| request.words).collect();
+    let mut all: Vec<Vec<Bytes>> = requests.into_iter().map(|request| request.words.to_vec()).collect();
     all.sort_by_key(|words| words.len());
     assert_eq!(all, vec![words("MSET b 2"), words("MSET a 1 a 3")]);
     assert_eq!(planned("MSET a 1 b", Reach::Mesh), Err(errors::wrong_number("mset")));

@@ -1,7 +1,11 @@
 //! What clients ask and what they are told, whatever door they came in by, and how it travels between nodes.
 
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::types::{Epoch, RangeId};
 
@@ -12,13 +16,50 @@ pub struct Request {
     /// Where its keys lie.
     pub range: RangeId,
     /// Name and arguments.
-    pub words: Vec<Bytes>,
+    pub words: Words,
     /// Whether it may change a key: then an unknown outcome must be called so.
     pub write: bool,
     /// Names the session that asks, at the node whose door it came by; the door fills it in. A head that holds some commands
     /// lets those of other sessions pass.
     #[serde(default)]
     pub session: u64,
+}
+
+/// The words of a command. Copies share them: a door keeps what it sends on, and they may be a million. No words take no memory.
+#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<Bytes>")]
+pub struct Words(Option<Arc<Vec<Bytes>>>);
+
+impl From<Vec<Bytes>> for Words {
+    fn from(words: Vec<Bytes>) -> Self {
+        Self((!words.is_empty()).then(|| Arc::new(words)))
+    }
+}
+
+impl FromIterator<Bytes> for Words {
+    fn from_iter<I: IntoIterator<Item = Bytes>>(words: I) -> Self {
+        Vec::from_iter(words).into()
+    }
+}
+
+impl Deref for Words {
+    type Target = [Bytes];
+
+    fn deref(&self) -> &[Bytes] {
+        self.0.as_deref().map_or(&[], Vec::as_slice)
+    }
+}
+
+impl Serialize for Words {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self[..].serialize(serializer)
+    }
+}
+
+impl fmt::Debug for Words {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self[..].fmt(formatter)
+    }
 }
 
 /// An answer, in the terms of RESP3; the encoder puts it into RESP2 where the client speaks that.

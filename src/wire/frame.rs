@@ -211,7 +211,8 @@ mod tests {
     #[test]
     fn what_follows_a_large_value_does_not_have_the_buffer_grow() {
         let words = vec![Bytes::from(vec![7; 1 << 20]), Bytes::from_static(b"after it")];
-        let (mut buffer, request) = (BytesMut::new(), Request { range: RangeId(1), words, write: true, session: 0 });
+        let (mut buffer, request) =
+            (BytesMut::new(), Request { range: RangeId(1), words: words.into(), write: true, session: 0 });
         push(&request, DATA_LIMIT, &mut buffer).unwrap();
         assert!(buffer.capacity() < buffer.len() + 2 * LARGE, "{} for {}", buffer.capacity(), buffer.len());
     }
@@ -271,8 +272,12 @@ mod tests {
     fn the_largest_value_fits() {
         const { assert!(DATA_LIMIT <= u32::MAX as usize) };
         // The overhead of a command around its value, which is all that the limit adds.
-        let request =
-            Request { range: RangeId(1), words: vec![Bytes::from(vec![0; 1 << 16]); 2], write: true, session: 0 };
+        let request = Request {
+            range: RangeId(1),
+            words: vec![Bytes::from(vec![0; 1 << 16]); 2].into(),
+            write: true,
+            session: 0,
+        };
         let message = PeerMessage::Relay(RelayMessage::Carry { id: u64::MAX, requests: vec![request] });
         let overhead = codec::encode(&message).len() - (2 << 16);
         assert!((512 << 20) + overhead < DATA_LIMIT);

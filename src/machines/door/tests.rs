@@ -75,7 +75,12 @@ fn adopt(dictionary: Dictionary) -> Input {
 fn request(key: &str, write: bool) -> Request {
     let name: &'static [u8] = if write { b"SET" } else { b"GET" };
     let words = vec![name.into(), key.as_bytes().to_vec().into()];
-    Request { range: RangeId::of_key(key.as_bytes(), RANGES as usize), words, write, session: 0 }
+    Request { range: RangeId::of_key(key.as_bytes(), RANGES as usize), words: words.into(), write, session: 0 }
+}
+
+/// A write of a value of so many bytes.
+fn set_of(bytes: usize) -> Request {
+    Request { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
 }
 
 struct Case {
@@ -203,8 +208,7 @@ fn a_long_batch_is_carried_in_parts() {
     let many: Vec<Request> = (0..1_200).map(|i| request(&format!("k{i}"), true)).collect();
     let parts: Vec<usize> = sent(&case.submit(1, &many)).iter().map(|(_, _, count)| *count).collect();
     assert_eq!(parts, [512, 512, 176]);
-    let mut large = request("a", true);
-    large.words.push(vec![0; 700_000].into());
+    let large = set_of(700_000);
     let parts: Vec<usize> = sent(&case.submit(2, &[large.clone(), large])).iter().map(|part| part.2).collect();
     assert_eq!(parts, [1, 1]);
 }
@@ -277,8 +281,7 @@ fn a_read_follows_its_head_at_once_and_the_late_answer_is_ignored() {
 #[test]
 fn what_may_be_held_is_bounded() {
     let mut case = Case::new(None);
-    let mut large = request("a", true);
-    large.words.push(vec![0; 40 << 20].into());
+    let large = set_of(40 << 20);
     assert_eq!(case.submit(1, &[large.clone()]), []);
     assert!(said(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
     let small: Vec<Request> = (0..PARKED).map(|_| request("b", true)).collect();

@@ -7,7 +7,7 @@ use crate::keyspace::{Approach, Entry, Hint};
 use crate::machines::chain::{Archiving, Asked, Context, Holding, Written};
 use crate::machines::store::Store;
 use crate::messages::chain::{ChainFrame, ChainMessage};
-use crate::messages::client::Request;
+use crate::messages::client::{Request, Words};
 use crate::types::Now;
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
@@ -78,7 +78,7 @@ impl Store {
     pub fn write_at_once(&mut self, now: Now, way: Way, brief: &Brief<'_>, (ticket, place): (u64, u32)) -> Written {
         let Some(holding) = self.holdings[way.place].as_deref_mut() else { return Written::No };
         let range = holding.range();
-        let request = Request { range, words: Vec::new(), write: true, session: 0 };
+        let request = Request { range, words: Words::default(), write: true, session: 0 };
         let asked = Asked { ticket, place, since: now.instant, from: self.config.me, request };
         let mut effects = Vec::new();
         let mut ctx = Context { now, around: &mut self.around, effects: &mut effects, expected: 1 };

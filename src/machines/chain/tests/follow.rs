@@ -23,7 +23,7 @@ impl Follower {
         let words = question(Slot(0), self.place.as_ref(), last);
         let ticket = world.tickets;
         world.tickets += 1;
-        let requests = vec![Request { range: R, words, write: false, session: 0 }];
+        let requests = vec![Request { range: R, words: words.into(), write: false, session: 0 }];
         world.tell(at, Input::Batch { ticket, from: at, requests });
         world.deliver();
         let Some(Outcome::Replied(Reply::Bulk(bytes))) = world.outcome(ticket) else { panic!("an answer") };

@@ -482,7 +482,7 @@ pub(super) fn read_anywhere(mut world: World) -> World {
 pub(super) fn request(words: &str) -> Request {
     let words: Vec<Bytes> = words.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     let write = !matches!(&words[0][..], b"GET" | b"EXISTS" | b"OBJECT" | b"DBSIZE" | b"MESH");
-    Request { range: R, words, write, session: 0 }
+    Request { range: R, words: words.into(), write, session: 0 }
 }
 
 /// One write, in an epoch that is by so much higher than that of the one before.

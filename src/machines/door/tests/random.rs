@@ -207,7 +207,7 @@ impl World {
             let key = ["a", "b", "foo", "bar"][self.rng.gen_range(0..4)];
             let mut request = request(key, self.rng.gen_bool(0.6));
             let number = self.asked.len();
-            request.words.push(number.to_string().into_bytes().into());
+            request.words = request.words.iter().cloned().chain([number.to_string().into()]).collect();
             let (range, write, at) = (request.range, request.write, self.case.now);
             self.asked.push(Asked { session, range, write, at, word: None, serial: None, executions: Vec::new() });
             self.names.insert((ticket, place), number);
