@@ -9,6 +9,12 @@ use super::{Limits, ProtocolError, inline};
 /// How long the line that tells a count or a length may be.
 const LINE: usize = 64 << 10;
 
+/// Of a command of very many short words, so many are set aside at a time while it comes: all at its end would hold up other clients.
+const MANY: usize = 1024;
+
+/// They are short if they take no more bytes of the input than these together. From the first that are not, all stay where they lie.
+const SHORT: usize = 128 * MANY;
+
 /// Reads the commands of one connection. It remembers how far it has come in a command that is not complete, so that a
 /// command that arrives in many pieces is looked at once.
 #[derive(Clone, Debug)]
@@ -23,14 +29,25 @@ pub struct Parser {
     missing: usize,
     /// Length of the word that is being read.
     length: Option<usize>,
-    /// Where the words read so far lie in the input.
+    /// The first words of the command, if some were set aside.
+    aside: Vec<Bytes>,
+    /// Where the words read since lie in the input.
     words: Vec<Range<usize>>,
 }
 
 impl Parser {
     /// One for a new connection.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, failed: None, at: 0, searched: 0, missing: 0, length: None, words: Vec::new() }
+        Self {
+            limits,
+            failed: None,
+            at: 0,
+            searched: 0,
+            missing: 0,
+            length: None,
+            aside: Vec::new(),
+            words: Vec::new(),
+        }
     }
 
     /// From the next command on, these limits hold.
@@ -151,7 +168,17 @@ impl Parser {
         self.searched = self.at;
         self.length = None;
         self.missing -= 1;
+        if self.words.len() == MANY && end - self.words[0].start <= SHORT {
+            self.set_aside(&input[..end]);
+        }
         Ok(true)
+    }
+
+    /// They are copied: the input has to begin with its command until that is whole.
+    fn set_aside(&mut self, input: &[u8]) {
+        let start = self.words[0].start;
+        let copy = Bytes::copy_from_slice(&input[start..]);
+        self.aside.extend(self.words.drain(..).map(|word| copy.slice(word.start - start..word.end - start)));
     }
 
     fn read_length(&mut self, input: &BytesMut) -> Result<Option<usize>, ProtocolError> {
@@ -202,13 +229,15 @@ impl Parser {
 
     fn take(&mut self, input: &mut BytesMut) -> Vec<Bytes> {
         let whole = input.split_to(self.at).freeze();
-        let words = self.words.drain(..).map(|word| whole.slice(word)).collect();
+        let mut words = std::mem::take(&mut self.aside);
+        words.extend(self.words.drain(..).map(|word| whole.slice(word)));
         self.reset();
         words
     }
 
     /// The command that was being read was taken out of the input by somebody else: the next one begins where the input does.
     pub fn begin_anew(&mut self) {
+        self.aside.clear();
         self.words.clear();
         self.reset();
     }
@@ -219,7 +248,7 @@ impl Parser {
         self.missing = 0;
         self.length = None;
         // A command of very many words is rare: its list of places is not kept for the next.
-        if self.words.capacity() > 1024 {
+        if self.words.capacity() > MANY {
             self.words = Vec::new();
         }
     }

@@ -57,6 +57,16 @@ fn written(words: &[Bytes]) -> Vec<u8> {
 }
 
 #[test]
+fn thousands_of_words_keep_their_order_with_a_long_one_among_them_or_none() {
+    for (count, long) in [(1_024, None), (3_500, None), (3_500, Some(1_500))] {
+        let word = |at: usize| at.to_string().repeat(if long == Some(at) { 50_000 } else { 1 });
+        let words: Vec<Bytes> = (0..count).map(|at| word(at).into()).collect();
+        let sent = encode_flat(&Reply::Array(words.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2);
+        assert_eq!(parse_in(&sent.repeat(2), &[777], Limits::CLIENT), (vec![words; 2], None));
+    }
+}
+
+#[test]
 fn commands_are_arrays_of_bulk_strings() {
     assert_eq!(
         parse(b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nPING\r\n"),

@@ -73,8 +73,10 @@ fn who_never_reads_is_cut_off() {
     let (before, clients) = (resident(&mesh), mesh.info(0, "clients", "connected_clients"));
     let longest = beside_another(&mesh, || {
         let mut greedy: Vec<Client> = (0..4).map(|_| mesh.client(0)).collect();
-        for client in &mut greedy {
-            client.raw(&b"*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n".repeat(1_000)).expect("there is room on the way");
+        let singly = "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n".repeat(1_000);
+        let together = format!("*101\r\n$4\r\nMGET\r\n{}", "$5\r\nlarge\r\n".repeat(100)).repeat(10);
+        for (client, asked) in greedy.iter_mut().zip([&singly, &singly, &singly, &together]) {
+            client.raw(asked.as_bytes()).expect("there is room on the way");
         }
         until("they are cut off", PATIENCE, || mesh.info(0, "clients", "connected_clients") <= clients + 2);
     });
@@ -186,7 +188,7 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         client.raw(&words).expect("sent");
         let Ok(Reply::Array(values)) = client.reply() else { panic!("a list") };
         assert!(values.len() == count && values.iter().all(|value| *value == Reply::Null));
-        // So are pairs of a hundred thousand keys of all ranges. (Each takes a microsecond, at Redis as well: nobody else is heard until it is done.)
+        // So are pairs of a hundred thousand keys of all ranges.
         let pairs = 100_000;
         let key = |number: usize| format!("$7\r\n{number:07}\r\n");
         let keys = |between: &str| (0..pairs).map(|number| key(number) + between).collect::<String>();

@@ -172,6 +172,8 @@ impl Session {
             ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false));
             store.approach(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
+                // The long way shares long values, and writes them as they are read.
+                let way = way.filter(|_| self.output.len() - before < UNREAD);
                 let Some(entry) = way.and_then(|way| store.get_at_once(now, way, key, here)) else {
                     self.output.truncate(before);
                     return None;

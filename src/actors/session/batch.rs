@@ -1,12 +1,16 @@
 //! The replies of one batch in the order of its commands, whatever the order in which they become known.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::BytesMut;
 
 use crate::commands::{Merge, errors};
 use crate::messages::client::{Reply, Request};
 use crate::resp::{self, Protocol};
+
+/// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
+const WORDS: usize = 8192;
 
 /// The commands of one read that are not answered yet.
 #[derive(Debug, Default)]
@@ -18,6 +22,10 @@ pub struct Batch {
     requests: Vec<Request>,
     /// For each request: the command it belongs to, and its place among that command's.
     places: Vec<(u32, u32)>,
+    /// Which of these were submitted last.
+    submitted: Range<usize>,
+    /// How many of those are not answered.
+    out: usize,
 }
 
 #[derive(Debug)]
@@ -34,6 +42,8 @@ enum State {
     Ready(Reply),
     /// Bytes that were encoded before.
     Encoded(bytes::Bytes),
+    /// What is not yet written of an array, and its weight. One long value may be in it many times.
+    Rest(std::vec::IntoIter<Reply>, usize),
     /// One range answers, or an actor.
     Waiting,
     /// Several ranges do.
@@ -65,6 +75,7 @@ impl Batch {
         let known = self.slots.iter().map(|slot| match &slot.state {
             State::Ready(reply) => weight(reply),
             State::Encoded(bytes) => bytes.len(),
+            State::Rest(_, left) => *left,
             State::Many { replies, .. } => replies.iter().map(weight).sum(),
             State::Waiting => 0,
         });
@@ -114,14 +125,31 @@ impl Batch {
         self.slots.push_back(Slot { protocol, write, state: State::Many { merge, replies, left } });
     }
 
-    /// What is to be submitted, once.
-    pub fn take_requests(&mut self) -> Vec<Request> {
-        std::mem::take(&mut self.requests)
+    /// Whether requests wait whose turn has come: all before them are answered.
+    pub fn has_more(&self) -> bool {
+        self.out == 0 && !self.requests.is_empty()
     }
 
-    /// The answer to a request, by its place among those submitted.
+    /// What is to be submitted next, once.
+    pub fn take_requests(&mut self) -> Option<Vec<Request>> {
+        if !self.has_more() {
+            return None;
+        }
+        let mut words = 0;
+        let fits = |request: &&Request| {
+            words += request.words.len();
+            words <= WORDS
+        };
+        self.out = self.requests.iter().take_while(fits).count().max(1);
+        self.submitted = self.submitted.end..self.submitted.end + self.out;
+        let rest = self.requests.split_off(self.out);
+        Some(std::mem::replace(&mut self.requests, rest))
+    }
+
+    /// The answer to a request, by its place among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
-        let Some(&(slot, part)) = self.places.get(place as usize) else { return };
+        let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
+        self.out -= 1;
         let Some(slot) = (slot as usize).checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) else {
             return;
         };
@@ -148,12 +176,25 @@ impl Batch {
 
     /// Writes what is known from the front on, until there is so much. Whether more is known.
     pub fn write(&mut self, output: &mut BytesMut, enough: usize, mut on_error: impl FnMut(&str)) -> bool {
-        while let Some(slot) = self.slots.front() {
-            let is_known = matches!(slot.state, State::Ready(_) | State::Encoded(_));
+        while let Some(slot) = self.slots.front_mut() {
+            let is_known = matches!(slot.state, State::Ready(_) | State::Encoded(_) | State::Rest(..));
             if is_known && output.len() >= enough {
                 return true;
             }
-            match &slot.state {
+            match &mut slot.state {
+                State::Ready(Reply::Array(all)) => {
+                    resp::encode_array(all.len(), output);
+                    let left = all.iter().map(weight).sum();
+                    slot.state = State::Rest(std::mem::take(all).into_iter(), left);
+                    continue;
+                }
+                State::Rest(rest, left) => {
+                    if let Some(reply) = rest.next() {
+                        *left -= weight(&reply);
+                        resp::encode(&reply, slot.protocol, output);
+                        continue;
+                    }
+                }
                 State::Ready(reply) => {
                     if let Reply::Error(text) = reply {
                         on_error(text);
@@ -166,7 +207,7 @@ impl Batch {
             self.slots.pop_front();
             self.written += 1;
         }
-        self.written = 0;
+        (self.written, self.submitted, self.out) = (0, 0..0, 0);
         self.places.clear();
         // A batch of very many parts is rare: its memory is not kept for the next.
         if self.places.capacity() > 4096 {
@@ -177,6 +218,9 @@ impl Batch {
 
     /// The connection ends before these are answered: of a write nobody knows what becomes of it.
     pub fn give_up(&mut self) {
+        // What comes late must not take the place of an answer that is partly written.
+        self.submitted = 0..0;
+        self.requests.clear();
         for slot in &mut self.slots {
             if matches!(slot.state, State::Waiting | State::Many { .. }) {
                 slot.state = State::Ready(if slot.write { errors::uncertain() } else { errors::try_again() });
@@ -199,7 +243,7 @@ mod tests {
     use crate::types::RangeId;
 
     fn request(write: bool) -> Request {
-        Request { range: RangeId(1), words: vec![].into(), write, session: 0 }
+        Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
     }
 
     fn written(batch: &mut Batch) -> String {
@@ -215,7 +259,7 @@ mod tests {
         batch.ready(Protocol::Resp2, Reply::Integer(2));
         let later = batch.later(Protocol::Resp2);
         batch.one(Protocol::Resp2, request(false));
-        assert_eq!(batch.take_requests().len(), 2);
+        assert_eq!(batch.take_requests().map(|all| all.len()), Some(2));
         batch.answer(1, Reply::Integer(4));
         batch.answer_later(later, Reply::Integer(3));
         assert_eq!(written(&mut batch), "");
@@ -230,6 +274,7 @@ mod tests {
         batch.ready(Protocol::Resp2, Reply::Integer(1));
         batch.one(Protocol::Resp2, request(false));
         batch.ready(Protocol::Resp3, Reply::Null);
+        batch.take_requests();
         assert_eq!(written(&mut batch), ":1\r\n");
         batch.answer(0, Reply::Null);
         assert_eq!(written(&mut batch), "$-1\r\n_\r\n");
@@ -247,6 +292,31 @@ mod tests {
         assert_eq!((&output[..], batch.is_done()), (&b":3\r\n"[..], true));
         batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("four"), Reply::Null]));
         assert_eq!(batch.known(), 4);
+    }
+
+    #[test]
+    fn very_many_words_are_submitted_in_parts_each_when_the_last_is_answered() {
+        let mut batch = Batch::default();
+        for words in [WORDS / 2, WORDS / 2, WORDS + 1, 1] {
+            batch.one(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
+        }
+        for (first, count) in [(0, 2), (2, 1), (3, 1)] {
+            assert_eq!(batch.take_requests().map(|all| all.len()), Some(count as usize));
+            for place in (0..count).rev() {
+                assert_eq!(batch.take_requests(), None);
+                batch.answer(place, Reply::Integer((first + place).into()));
+            }
+        }
+        assert_eq!(written(&mut batch), ":0\r\n:1\r\n:2\r\n:3\r\n");
+    }
+
+    #[test]
+    fn an_array_is_written_as_far_as_somebody_reads() {
+        let (mut batch, mut output) = (Batch::default(), BytesMut::new());
+        batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("a"), Reply::text("bc"), Reply::Null]));
+        assert!(batch.write(&mut output, 5, |_| {}));
+        assert_eq!((&output[..], batch.known()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
+        assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
     }
 
     #[test]

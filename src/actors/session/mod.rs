@@ -1,10 +1,10 @@
 //! One client's connection: its bytes to commands, their replies to bytes, in order.
 //!
 //! All commands that came in one read are one batch. What the connection itself knows is answered at once; what concerns keys
-//! goes to the door of this thread as one message. While a batch is out nothing more is read: the client's next commands
-//! wait in the operating system's buffers, so a connection never holds more than one batch, and a client that sends faster
-//! than the mesh answers is slowed down rather than refused. Writing does not wait for reading: what is known is written at
-//! once, and a reader that does not read is cut off by a limit and a deadline.
+//! goes to the door of this thread as one message, or in parts if it has thousands of words. While a batch is out nothing more
+//! is read: the client's next commands wait in the operating system's buffers, so a connection never holds more than one batch,
+//! and a client that sends faster than the mesh answers is slowed down rather than refused. Writing does not wait for reading:
+//! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline.
 //!
 //! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer.
 
@@ -55,6 +55,9 @@ const UNREAD: usize = 256 << 10;
 
 /// Answers that are longer do not wait until others have been heard.
 const BRIEF: usize = 16 << 10;
+
+/// Between the parts of a batch of very many words. The runtime makes a millisecond of it.
+const BETWEEN: Duration = Duration::from_micros(100);
 
 /// How long a new connection may say nothing.
 const FIRST: Duration = Duration::from_secs(60);
@@ -256,10 +259,7 @@ impl Session {
     }
 
     fn submit(&mut self, context: &mut Context<Self>) {
-        let requests = self.batch.take_requests();
-        if requests.is_empty() {
-            return;
-        }
+        let Some(requests) = self.batch.take_requests() else { return };
         let submit = Submit {
             session: context.address(),
             client: self.client.id,
@@ -419,9 +419,13 @@ impl Actor for Session {
 impl Handler<Answers> for Session {
     type Result = ();
 
-    fn handle(&mut self, Answers(answers): Answers, _context: &mut Context<Self>) {
+    fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
         for (place, reply) in answers {
             self.batch.answer(place, reply);
+        }
+        if self.batch.has_more() {
+            // By a timer, for the thread looks who else speaks before it lets one ring.
+            context.run_later(BETWEEN, Self::submit);
         }
         self.answered = true;
     }
