@@ -64,6 +64,14 @@ pub fn invalid_expire(name: &str) -> Reply {
     Reply::error(format!("ERR invalid expire time in '{name}' command"))
 }
 
+/// A reply would have more than so many bytes of values.
+pub fn too_much(limit: usize) -> Reply {
+    let limit = limit >> 20;
+    Reply::error(format!(
+        "ERR the reply is too long: more than {limit} MiB of values of one range; ask for fewer keys at a time"
+    ))
+}
+
 /// The client has not said who it is.
 pub fn no_auth() -> Reply {
     Reply::error("NOAUTH Authentication required.")

@@ -341,8 +341,20 @@ fn strlen(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {
     Ok(Reply::Integer(scope.get(&words[1]).map_or(0, |entry| entry.data().len() as i64)))
 }
 
+/// Bytes of the values that one `MGET` reads of a range, beside the longest: they are copied, or sent to another node, in one step.
+const TOGETHER: usize = 64 << 20;
+
 fn mget(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {
-    Ok(Reply::Array(words[1..].iter().map(|key| held(scope, key)).collect()))
+    let (mut values, mut all, mut longest) = (Vec::with_capacity(words.len() - 1), 0, 0);
+    for key in &words[1..] {
+        let value = held(scope, key);
+        (all, longest) = (all + value.weight(), value.weight().max(longest));
+        if all - longest > TOGETHER {
+            return Err(errors::too_much(TOGETHER));
+        }
+        values.push(value);
+    }
+    Ok(Reply::Array(values))
 }
 
 fn mset(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {

@@ -160,6 +160,7 @@ impl Store {
                 budget: Budget::default(),
                 expiry: Expiry::default(),
                 waiting: (0, 0),
+                read_bytes: 0,
                 memory: Memory::default(),
                 dictionary: None,
                 transfers: Transfers::default(),
@@ -333,10 +334,16 @@ impl Store {
         let count = requests.len();
         // What a session asks of a range behind a command that was refused must not overtake it.
         let mut refused: Vec<(u64, RangeId)> = Vec::new();
+        self.around.read_bytes = 0;
         for (place, request) in requests.into_iter().enumerate() {
             let range = request.range;
             let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
             let asked = Asked { ticket, place: place as u32, since: now.instant, from, request };
+            // Long values are shared with replies at this node, but copied into those for another. All the rest is refused, so none overtakes.
+            if from != self.config.me && ctx.around.read_bytes > self.limits.passed_back_bytes {
+                asked.refuse_busy(&mut ctx);
+                continue;
+            }
             let index = range.0 as usize;
             let index = (index % self.config.workers == self.config.worker).then_some(index / self.config.workers);
             let holding = index.and_then(|index| self.holdings.get_mut(index)).and_then(Option::as_deref_mut);

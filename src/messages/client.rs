@@ -109,6 +109,16 @@ impl Reply {
     pub fn error(text: impl Into<std::borrow::Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
+
+    /// How many bytes of values are in it.
+    #[inline]
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(all) | Self::Set(all) => all.iter().map(Self::weight).sum(),
+            _ => 0,
+        }
+    }
 }
 
 /// Between the node that a client asked and the node that heads the range.

@@ -24,6 +24,13 @@ fn resident(mesh: &Mesh) -> u64 {
     mesh.info(0, "memory", "used_memory_rss") >> 20
 }
 
+/// The most that a node has had resident so far, in MiB.
+fn most_resident(mesh: &Mesh, node: usize) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[node].pid)).expect("it runs");
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    kib.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a number") >> 10
+}
+
 /// Says when it goes that something is done, however it went.
 struct Done<'a>(&'a AtomicBool);
 
@@ -74,7 +81,7 @@ fn who_never_reads_is_cut_off() {
     let longest = beside_another(&mesh, || {
         let mut greedy: Vec<Client> = (0..4).map(|_| mesh.client(0)).collect();
         let singly = "*2\r\n$3\r\nGET\r\n$5\r\nlarge\r\n".repeat(1_000);
-        let together = format!("*101\r\n$4\r\nMGET\r\n{}", "$5\r\nlarge\r\n".repeat(100)).repeat(10);
+        let together = format!("*6\r\n$4\r\nMGET\r\n{}", "$5\r\nlarge\r\n".repeat(5)).repeat(200);
         for (client, asked) in greedy.iter_mut().zip([&singly, &singly, &singly, &together]) {
             client.raw(asked.as_bytes()).expect("there is room on the way");
         }
@@ -83,6 +90,27 @@ fn who_never_reads_is_cut_off() {
     // They asked for 64 GiB, and each may have one answer wait.
     let after = resident(&mesh);
     assert!(after < before + 100, "{before} MiB before, {after} after");
+    assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
+}
+
+#[test]
+fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
+    let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
+    mesh.until_spread(0, PATIENCE);
+    let head = mesh.holders(0, "other")[0];
+    let (mut client, value) = (mesh.client(1 - head), "v".repeat(1 << 20));
+    assert_eq!(client.ask(&["SET", "{other}long", &value]).expect("a reply"), Reply::Simple("OK".into()));
+    assert_eq!(client.ask(&["SET", "{other}short", &value[..1_000]]).expect("a reply"), Reply::Simple("OK".into()));
+    let longest = beside_another(&mesh, || {
+        client.raw(&b"*2\r\n$3\r\nGET\r\n$11\r\n{other}long\r\n".repeat(50)).expect("sent");
+        (0..50).for_each(|_| assert!(matches!(client.reply(), Ok(Reply::Bulk(read)) if read == value)));
+        for (key, times) in [("{other}long", 10_000), ("{other}short", 100_000)] {
+            let words: Vec<&str> = ["MGET"].into_iter().chain(vec![key; times]).collect();
+            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.contains("the reply is too long")));
+        }
+    });
+    let most = most_resident(&mesh, head);
+    assert!(most < 250, "its head took {most} MiB");
     assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
 }
 

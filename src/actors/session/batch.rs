@@ -73,10 +73,10 @@ impl Batch {
     /// About how many bytes are known and not written.
     pub fn known(&self) -> usize {
         let known = self.slots.iter().map(|slot| match &slot.state {
-            State::Ready(reply) => weight(reply),
+            State::Ready(reply) => reply.weight(),
             State::Encoded(bytes) => bytes.len(),
             State::Rest(_, left) => *left,
-            State::Many { replies, .. } => replies.iter().map(weight).sum(),
+            State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
             State::Waiting => 0,
         });
         known.sum()
@@ -184,13 +184,13 @@ impl Batch {
             match &mut slot.state {
                 State::Ready(Reply::Array(all)) => {
                     resp::encode_array(all.len(), output);
-                    let left = all.iter().map(weight).sum();
+                    let left = all.iter().map(Reply::weight).sum();
                     slot.state = State::Rest(std::mem::take(all).into_iter(), left);
                     continue;
                 }
                 State::Rest(rest, left) => {
                     if let Some(reply) = rest.next() {
-                        *left -= weight(&reply);
+                        *left -= reply.weight();
                         resp::encode(&reply, slot.protocol, output);
                         continue;
                     }
@@ -226,14 +226,6 @@ impl Batch {
                 slot.state = State::Ready(if slot.write { errors::uncertain() } else { errors::try_again() });
             }
         }
-    }
-}
-
-fn weight(reply: &Reply) -> usize {
-    match reply {
-        Reply::Bulk(bytes) => bytes.len(),
-        Reply::Array(all) | Reply::Set(all) => all.iter().map(weight).sum(),
-        _ => 0,
     }
 }
 

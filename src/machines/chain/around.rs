@@ -37,6 +37,8 @@ pub struct Limits {
     pub waiting: usize,
     /// Bytes of the commands among them.
     pub waiting_bytes: usize,
+    /// Bytes of values that are read for one batch of another node, beyond which it has to ask for the rest again.
+    pub passed_back_bytes: usize,
     /// Keys of a range that are deleted in one step because their time has come.
     pub keys_a_step: usize,
     /// Bytes that keys and values may take, with the pages that hold them.
@@ -69,6 +71,7 @@ impl Default for Limits {
             waiting_a_range: 8_192,
             waiting: 65_536,
             waiting_bytes: 64 << 20,
+            passed_back_bytes: 16 << 20,
             keys_a_step: 256,
             memory: usize::MAX,
             eviction: Eviction::No,
@@ -134,6 +137,8 @@ pub struct Around {
     pub expiry: Expiry,
     /// Commands and answers that wait, and the bytes of the commands.
     pub waiting: (usize, usize),
+    /// Bytes of values that were read for replies, given or waiting, since the last batch began.
+    pub read_bytes: usize,
     pub memory: Memory,
     /// What was adopted last.
     pub dictionary: Option<Arc<Dictionary>>,

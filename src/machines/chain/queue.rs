@@ -79,8 +79,14 @@ impl Asked {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
+    /// There is no room for it now.
+    pub fn refuse_busy(self, ctx: &mut Context) {
+        ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
+    }
+
     /// The answer of a command that was carried out.
     pub fn answer(self, reply: Reply, ctx: &mut Context) {
+        ctx.around.read_bytes += reply.weight();
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
     }
 
@@ -134,7 +140,7 @@ impl Queue {
         let (count, total) = ctx.around.waiting;
         let room = self.held.len() < ctx.around.limits.waiting_a_range && count < ctx.around.limits.waiting;
         if !room || total + bytes > ctx.around.limits.waiting_bytes || sites::fires(Site::NoRoom) {
-            return ctx.answer(asked.ticket, asked.place, Outcome::NotApplied(NotApplied::Busy));
+            return asked.refuse_busy(ctx);
         }
         // A read that has to wait for a reason of its own is to be looked at again.
         self.behind_writes &= self.holds_back(&asked);
@@ -183,6 +189,7 @@ impl Queue {
 
     /// Keeps an answer until it may be given. Sequences come in rising order.
     pub fn wait(&mut self, asked: &Asked, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
+        ctx.around.read_bytes += reply.weight();
         let answer = Answer { ticket: asked.ticket, place: asked.place, since: asked.since, reply, sequence, fate };
         let until = answer.until(ctx.around);
         self.answers_until = Some(self.answers_until.map_or(until, |known| known.min(until)));

@@ -87,6 +87,23 @@ fn a_numbered_write_is_uncertain_to_its_client_after_a_while_and_stays_numbered(
 }
 
 #[test]
+fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
+    let mut world = World::with_limits(2, 2, Limits { passed_back_bytes: 5, ..unhurried() }).chained(&[A, B]);
+    let mut ask = |from, commands: [&str; 5]| {
+        let ticket = world.tickets;
+        world.tickets += 5;
+        world.tell(A, Input::Batch { ticket, from, requests: commands.map(request).into() });
+        world.deliver();
+        [0, 1, 2, 3, 4].map(|place| world.outcome(ticket + place) == Some(&Outcome::NotApplied(NotApplied::Busy)))
+    };
+    // Answers that wait for a write count like those that are given.
+    assert_eq!(ask(B, ["SET k blue", "GET k", "GET k", "GET k", "SET k red"]), [false, false, false, true, true]);
+    assert_eq!(ask(B, ["GET k"; 5]), [false, false, true, true, true]);
+    assert_eq!(ask(A, ["GET k"; 5]), [false; 5]);
+    assert_eq!(world.read(A, "k").as_deref(), Some("blue"));
+}
+
+#[test]
 fn queues_are_bounded() {
     let limits = Limits { waiting: 10, waiting_bytes: 500, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits);
