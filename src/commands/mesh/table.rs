@@ -60,6 +60,8 @@ pub(in crate::commands) const COMMANDS: &[Spec] = &[Spec {
         },
         Spec { name: "mesh|promote", arity: 3, summary: "Has a node vote.", ..ORDER },
         Spec { name: "mesh|demote", arity: 3, summary: "Has a node not vote.", ..ORDER },
+        Spec { name: "mesh|weight", arity: 4, summary: "Has a node take another share of the data.", ..ORDER },
+        Spec { name: "mesh|zone", arity: 4, summary: "Has a node count as in another zone.", ..ORDER },
         Spec {
             name: "mesh|follow",
             arity: -3,

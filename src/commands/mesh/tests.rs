@@ -411,3 +411,13 @@ fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
     let status = status(&View { evicts: true, ..world.view() });
     assert!(status.well && status.problems[0].doing.contains("give way"));
 }
+
+/// A door admits only what the table has.
+#[test]
+fn what_help_lists_is_in_the_table() {
+    let listed =
+        HELP[1..HELP.len() - 1].iter().filter_map(|line| line.split(' ').next().filter(|name| !name.is_empty()));
+    let listed: std::collections::BTreeSet<String> =
+        listed.chain(["help"]).map(|name| format!("mesh|{}", name.to_lowercase())).collect();
+    assert_eq!(listed, COMMANDS[0].subcommands.iter().map(|spec| spec.name.to_owned()).collect());
+}
