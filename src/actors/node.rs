@@ -407,7 +407,9 @@ impl Node {
         let before = self.published.write().unwrap_or_else(PoisonError::into_inner).replace(published.clone());
         if before.is_none() {
             for (key, said, holds) in self.settings.overruled(&published.dictionary.settings) {
-                tracing::warn!("{key} = {said} has no effect: it is {holds} in this mesh, as its founder had it");
+                tracing::warn!(
+                    "{key} = {said} has no effect: it is {holds} in this mesh, as its founder had it or an operator set it"
+                );
             }
         }
         self.changed.notify_waiters();

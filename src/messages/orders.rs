@@ -82,4 +82,11 @@ pub enum Order {
         /// The version that it must know.
         version: Version,
     },
+    /// A setting of the whole mesh is this from now on.
+    Configure {
+        /// Its key, as in config/default.toml.
+        key: String,
+        /// Its value, as there.
+        value: String,
+    },
 }

@@ -64,3 +64,21 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
     assert_eq!(mesh.ask(2, &["GET", "k1"]).expect("a reply"), Reply::Bulk("in time".into()));
     until("nothing is wrong", Duration::from_secs(5), || !told("writes-paused"));
 }
+
+#[test]
+fn weight_zone_and_settings_are_changed_by_ctl() {
+    let mesh = Mesh::of(Plan::of(2, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+    for words in
+        [&["weight", "node-2", "300"][..], &["zone", "node-2", "east"], &["config", "set", "node_expiry", "1h"]]
+    {
+        let done = mesh.ctl(1, words).expect("an answer");
+        assert!(done["lines"].is_array(), "{words:?}: {done}");
+    }
+    until("the other node knows it", Duration::from_secs(10), || {
+        let nodes = mesh.ctl(0, &["nodes"]).expect("the roster");
+        let is_changed = |node: &serde_json::Value| node["weight"] == 300 && node["zone"] == "east";
+        let expiry = mesh.ask(0, &["CONFIG", "GET", "node_expiry"]).expect("a reply");
+        nodes["nodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_changed))
+            && expiry.field("node_expiry") == Some(Reply::Bulk("1h".into()))
+    });
+}

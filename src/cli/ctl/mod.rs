@@ -48,6 +48,17 @@ pub(super) struct Arguments {
 }
 
 #[derive(Debug, Subcommand)]
+enum Config {
+    /// It is this from now on, whatever the nodes' own settings say.
+    Set {
+        /// archive.wait_for_members, node_expiry, replication.on_total_loss or replication.repair_after.
+        key: String,
+        /// As in config/default.toml, without quotation marks.
+        value: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
 enum Verb {
     /// How the mesh is: what is wrong, and what it does about it. Ends with 1 if something is wrong.
     Status,
@@ -125,6 +136,9 @@ enum Verb {
         #[arg(value_name = "NAME|none|own")]
         zone: String,
     },
+    /// Settings of the whole mesh.
+    #[command(subcommand)]
+    Config(Config),
     /// Moves that were put off are tried at once, and what is yet to move is listed. (A mesh balances itself: this makes it
     /// do nothing else than it would.)
     Rebalance {
@@ -238,6 +252,7 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Demote { node } => asked.order(&["DEMOTE", node], false),
         Verb::Weight { node, weight } => asked.order(&["WEIGHT", node, weight], false),
         Verb::Zone { node, zone } => asked.order(&["ZONE", node, zone], false),
+        Verb::Config(Config::Set { key, value }) => asked.order(&["CONFIGURE", key, value], false),
         Verb::Rebalance { dry_run } => asked.order(&["REBALANCE"], *dry_run),
         Verb::Recover { known: None, .. } => {
             let survivors = recover::list(asked.client, password)?;

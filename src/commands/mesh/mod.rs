@@ -112,6 +112,8 @@ const HELP: &[&str] = &[
     "    This node takes such a share of the data, whatever its settings say; own: what they say.",
     "ZONE <node> <name|none|own>",
     "    This node is in this zone, whatever its settings say; own: where they say.",
+    "CONFIGURE <key> <value>",
+    "    A setting of the whole mesh is this from now on, where it may be changed.",
     "PAUSE [<milliseconds>]",
     "    Clients' writes wait, in the whole mesh; reads go on. For so long at most, if that is said.",
     "RESUME [BRIEF]",
@@ -162,6 +164,10 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
         (b"ZONE", [node, said]) => match text(said).map(zone) {
             Ok(zone) => order(view, node, |node| Order::Zone { node, zone }),
             Err(why) => refusal(&why),
+        },
+        (b"CONFIGURE", [key, value]) => match (text(key), text(value)) {
+            (Ok(key), Ok(value)) => Answer::Order(Order::Configure { key: key.into(), value: value.into() }),
+            (Err(why), _) | (_, Err(why)) => refusal(&why),
         },
         (b"DEMOTE", [node]) => order(view, node, |node| Order::Demote { node }),
         (b"REBALANCE", []) => Answer::Order(Order::Rebalance),

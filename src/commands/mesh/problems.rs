@@ -173,7 +173,7 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
              ended"
                 .into()
         }
-        (false, _, OnTotalLoss::Wait) => "they wait for an operator (replication.on_total_loss = wait)".into(),
+        (false, _, OnTotalLoss::Wait) => "they wait for an operator, whose word is `keyval ctl config set replication.on_total_loss recover`".into(),
         (false, _, OnTotalLoss::Recover) => "the commander is giving them to others".into(),
     }
 }

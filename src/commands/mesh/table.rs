@@ -62,6 +62,7 @@ pub(in crate::commands) const COMMANDS: &[Spec] = &[Spec {
         Spec { name: "mesh|demote", arity: 3, summary: "Has a node not vote.", ..ORDER },
         Spec { name: "mesh|weight", arity: 4, summary: "Has a node take another share of the data.", ..ORDER },
         Spec { name: "mesh|zone", arity: 4, summary: "Has a node count as in another zone.", ..ORDER },
+        Spec { name: "mesh|configure", arity: 4, summary: "Changes a setting of the whole mesh.", ..ORDER },
         Spec {
             name: "mesh|follow",
             arity: -3,

@@ -26,6 +26,14 @@ impl Dictionary {
         Ok(vec![event])
     }
 
+    /// Whether a setting would be changed by this.
+    ///
+    /// # Errors
+    /// Why it cannot be so, in words for the operator.
+    pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
+        Ok(with(&self.settings, self.version.next(), key, value)? != self.settings)
+    }
+
     /// Whether this would change anything. A pause begins once: who gave it, and when, stays as it was; but one that would end by
     /// itself gives way to one that lasts.
     pub fn would_pause(&self, pause: Option<Pause>) -> bool {

@@ -23,6 +23,7 @@ mod quiet;
 mod reign;
 mod rest;
 mod roster;
+mod settings;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -422,6 +423,7 @@ impl Ownership {
             }
             Order::Resume => reign.desk.wish(asker, None),
             Order::GoOn => reign.desk.go_on(asker, &published.dictionary),
+            Order::Configure { key, value } => reign.desk.configure(asker, (key, value), &published.dictionary),
             Order::Drain { node } => reign.want(asker, node, Want::Leave(true), published),
             Order::Abort { node } => reign.want(asker, node, Want::Leave(false), published),
             Order::Rest { node, incarnation } => {

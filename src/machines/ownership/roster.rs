@@ -13,6 +13,7 @@ use crate::types::{Incarnation, Instant, NodeId, RangeId};
 
 use super::Effect;
 use super::drain::{self, Drained};
+use super::settings::Settings;
 use super::watch::Watch;
 use super::wishes::{Want, Wishes};
 
@@ -28,6 +29,7 @@ pub(super) struct Desk {
     visitors: BTreeMap<NodeId, Visitor>,
     drops: BTreeMap<NodeId, Drop>,
     wishes: Wishes,
+    settings: Settings,
     drained: Drained,
     /// Whether clients' writes shall be paused, where that is not so yet; and who waits to hear how it stands.
     wish: Option<Option<Pause>>,
@@ -111,6 +113,13 @@ impl Desk {
     pub fn want(&mut self, asker: Asker, what: (NodeId, Want), published: &Published, watch: &Watch) {
         let is_first = self.is_first_asking(asker);
         let reply = self.wishes.hear(asker, is_first, what, published, watch);
+        self.replies.extend(reply);
+    }
+
+    /// An operator changes a setting of the mesh. Answered by [`Desk::take_replies`].
+    pub fn configure(&mut self, asker: Asker, what: (String, String), dictionary: &Dictionary) {
+        let is_first = self.is_first_asking(asker);
+        let reply = self.settings.hear(asker, is_first, what, dictionary);
         self.replies.extend(reply);
     }
 
@@ -207,6 +216,7 @@ impl Desk {
         // What an operator has taken back may be on its way.
         if is_idle {
             self.replies.extend(self.wishes.settle(dictionary));
+            self.replies.extend(self.settings.settle(dictionary));
         }
         for (node, Drop { askers, alone }) in self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node))
         {
@@ -237,6 +247,7 @@ impl Desk {
             .or_else(|| self.wish.map(Command::Pause))
             .or_else(|| self.brief.filter(|(_, end)| now >= *end).map(|_| Command::Pause(None)))
             .or_else(|| self.wishes.next(dictionary))
+            .or_else(|| self.settings.next(dictionary))
             .or_else(|| self.admit(now, dictionary, watch))
             .or_else(|| stand(dictionary, watch, Standing::Up))
             .or_else(|| stand(dictionary, watch, Standing::Draining))

@@ -241,6 +241,10 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
             let zone = arguments.key("to");
             return order_about(world, arguments, |node| Order::Zone { node, zone });
         }
+        "config" => {
+            let (key, value) = arguments.word().zip(arguments.word()).ok_or("which setting, and its value?")?;
+            return order(world, Order::Configure { key, value }, arguments);
+        }
         "rebalance" => return order(world, Order::Rebalance, arguments),
         "pausewrites" => {
             let since_ms = world.clock(Host(0)).wall_ms;

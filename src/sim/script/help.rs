@@ -37,6 +37,7 @@ pub const COMMANDS: &[(&str, &str)] = &[
         "stepdown [n2], drop n3, drain n3 [only=preview], abort n3, promote n4, demote n1, weight n2 [to=300], zone n2 [to=east], rebalance; all with [at=n1]",
         "an operator's orders, at the commander or at another node",
     ),
+    ("config node_expiry 1h [at=n1]", "an operator changes a setting of the mesh"),
     ("takeover n4", "an operator vouches that most voters are lost for good: n4 goes on alone"),
     (
         "pausewrites [for=MS] [at=n1], resumewrites [at=n1]",
@@ -148,7 +149,7 @@ mod tests {
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
         show heads\nshow seats\nshow terms\nshow memory\nshow votes\nshow holders color\nshow transfers\nshow chain color\n\
         show events\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
-        weight n3\nzone n3\nrebalance\npausewrites\nresumewrites\nverify\ntamper n2 color";
+        weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
 
     /// The words in quotation marks before `=>` in a part of a source file.
     fn arms(source: &str, from: &str, to: &str) -> BTreeSet<String> {
