@@ -43,7 +43,7 @@ const PATIENCE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_s
 /// How often copies are looked for that nobody will ask for.
 const TIDY: Duration = Duration::from_secs(3600);
 
-const COPY: &str = "copy, range, epoch, generation, applied_epoch, applied_sequence, whole";
+const COPY: &str = "copy, range, epoch, generation, applied_epoch, applied_sequence, whole, keys, checksum";
 
 /// An archive in a database.
 pub struct Postgres {
@@ -210,15 +210,20 @@ impl Postgres {
                 reading.query(&find, &[&self.mesh(), &place, &epoch, &sequence])?
             }
         };
-        let copies: Vec<(i64, Archived)> = copies.iter().filter_map(|row| Some((row.get(0), archived(row)?))).collect();
         let mut damage = None;
-        for (copy, archived) in copies {
-            match hand_over_keys(&mut reading, copy, pieces)? {
-                true => return Ok(archived),
-                // Another node's may be whole.
-                false => drop(pieces.send(vec![Change::Clear])),
+        for (row, archived) in copies.iter().filter_map(|row| Some((row, archived(row)?))) {
+            let (keys, checksum): (Option<i64>, Option<i64>) = (row.get(7), row.get(8));
+            if checksum.is_some_and(|checksum| checksum != checksum_of_copy(range, archived)) {
+                damage = Some("what is said of it does not match its checksum".into());
+                continue;
             }
-            damage = Some("a key does not match its checksum".into());
+            damage = Some(match (hand_over_keys(&mut reading, row.get(0), pieces)?, keys) {
+                (None, _) => "a key does not match its checksum".into(),
+                (Some(found), Some(keys)) if found != keys => format!("it has {found} keys, and {keys} were written"),
+                (Some(_), _) => return Ok(archived),
+            });
+            // Another node's may be whole.
+            let _ = pieces.send(vec![Change::Clear]);
         }
         Err(Fault::Refused(match damage {
             Some(what) => ArchiveError::Damaged { range, what },
@@ -231,15 +236,21 @@ impl Postgres {
     }
 }
 
-/// Says whether all keys were what had been written.
-fn hand_over_keys(reading: &mut Transaction<'_>, copy: i64, pieces: &SyncSender<Vec<Change>>) -> Result<bool, Fault> {
+/// Says how many there are; none if one is not what was written.
+fn hand_over_keys(
+    reading: &mut Transaction<'_>,
+    copy: i64,
+    pieces: &SyncSender<Vec<Change>>,
+) -> Result<Option<i64>, Fault> {
     let keys = reading.prepare("SELECT key, value, expires, checksum FROM keyval_keys WHERE copy = $1")?;
     let keys = reading.bind(&keys, &[&copy])?;
+    let mut count = 0;
     loop {
         let rows = reading.query_portal(&keys, PIECE)?;
-        let Some(changes) = rows.iter().map(change).collect::<Option<Vec<Change>>>() else { return Ok(false) };
+        let Some(changes) = rows.iter().map(change).collect::<Option<Vec<Change>>>() else { return Ok(None) };
+        count += changes.len() as i64;
         if changes.is_empty() || pieces.send(changes).is_err() {
-            return Ok(true);
+            return Ok(Some(count));
         }
     }
 }
@@ -393,6 +404,11 @@ const NEVER: i64 = 0x5A5A_5A5A_5A5A_5A5A;
 /// Written so that a new end can be put into it without the value (`writer::EXPIRE`).
 fn checksum(key: &[u8], data: &[u8], expires: Option<i64>) -> i64 {
     signed(XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), data)) ^ expires.unwrap_or(NEVER)
+}
+
+fn checksum_of_copy(range: RangeId, Archived { epoch, generation, applied, whole }: Archived) -> i64 {
+    let numbers = [range.0.into(), epoch.0, generation.0, applied.epoch.0, applied.sequence.0, whole.into()];
+    signed(XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()))
 }
 
 /// The database has no unsigned numbers: the same bits.

@@ -110,6 +110,44 @@ fn a_copy_that_was_deleted_there_is_asked_for_again() {
 }
 
 #[test]
+fn a_missing_row_and_a_changed_stamp_are_damage() {
+    let Some(server) = server() else { return };
+    for (harm, said) in [
+        (
+            "DELETE FROM keyval_keys WHERE key = 'b' AND copy IN (SELECT copy FROM keyval_copies WHERE node = $1)",
+            "2 keys, and 3",
+        ),
+        ("UPDATE keyval_copies SET applied_sequence = 3 WHERE node = $1", "does not match its checksum"),
+    ] {
+        let node = new_node();
+        let archive = archive(&server, node);
+        archive.append(&[record(A, copy(1, 1), &[put("a", "1"), put("b", "1"), put("c", "1")])]).unwrap();
+        let gone = |key: &'static str| Change::Delete(key.into());
+        archive.append(&[record(A, copy(1, 2), &[put("a", "2"), gone("c"), gone("never"), put("d", "2")])]).unwrap();
+        assert_eq!(archive.check(), Ok(Vec::new()));
+        assert_eq!(connect(&server).execute(harm, &[&signed(node.0)]).expect("works"), 1);
+        assert!(matches!(read(&archive, A), Err(ArchiveError::Damaged { what, .. }) if what.contains(said)), "{harm}");
+        archive.append(&[record(A, copy(1, 2), &[Change::Clear, put("a", "2")])]).unwrap();
+        assert_eq!(archive.check(), Ok(Vec::new()), "it was written anew");
+    }
+}
+
+#[test]
+fn tables_of_the_first_form_are_read_and_their_keys_counted() {
+    let Some(server) = Server::start() else { return };
+    let node = new_node();
+    archive(&server, node).append(&[record(A, copy(1, 1), &[put("a", "1"), put("b", "1")])]).unwrap();
+    let mut client = connect(&server);
+    let older = "ALTER TABLE keyval_copies DROP COLUMN keys, DROP COLUMN checksum; UPDATE keyval_format SET format = 1";
+    client.batch_execute(older).expect("works");
+    assert_eq!(newest(&archive(&server, new_node()), A).expect("anybody reads it").1.len(), 2);
+    let later = archive(&server, node);
+    assert_eq!(read(&later, A).expect("whole").1.len(), 2);
+    client.batch_execute("DELETE FROM keyval_keys WHERE key = 'b'").expect("works");
+    assert!(matches!(read(&later, A), Err(ArchiveError::Damaged { .. })));
+}
+
+#[test]
 fn a_server_that_ends_is_asked_again() {
     let Some(mut server) = Server::start() else { return };
     let archive = archive(&server, new_node());
@@ -132,7 +170,7 @@ fn tables_of_a_newer_version_are_left_alone() {
     archive(&server, new_node()).ranges().expect("works");
     connect(&server).execute("UPDATE keyval_format SET format = 99", &[]).expect("works");
     let place = server.place();
-    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 1 }));
+    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 2 }));
 }
 
 #[test]

@@ -6,12 +6,12 @@ use postgres::{Client, Statement};
 
 use super::super::latest::{Latest, Newest};
 use super::super::{ArchiveError, Record};
-use super::{checksum, signed, unsigned};
+use super::{checksum, checksum_of_copy, signed, unsigned};
 use crate::messages::archive::Archived;
 use crate::types::{Epoch, NodeId, RangeId};
 
 /// What makes the tables out of nothing, and then out of what an older version had. Each is applied once, in order.
-const MIGRATIONS: &[&str] = &[include_str!("schema.sql")];
+const MIGRATIONS: &[&str] = &[include_str!("schema.sql"), include_str!("counted.sql")];
 
 /// The form of the tables.
 pub const FORMAT: u64 = MIGRATIONS.len() as u64;
@@ -20,22 +20,37 @@ const FIND: &str = "SELECT range, fence, epoch IS NOT NULL AND current FROM keyv
     WHERE node = $1 AND range = ANY($2) FOR UPDATE";
 
 const COPIES: &str = "INSERT INTO keyval_copies (node, mesh, range, fence, epoch, generation, applied_epoch, applied_sequence, whole,
-        current, written)
+        checksum, current, written)
     SELECT $1, $2, new.*, true, now()
-    FROM unnest($3::int4[], $4::int8[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::bool[]) AS new
+    FROM unnest($3::int4[], $4::int8[], $5::int8[], $6::int8[], $7::int8[], $8::int8[], $9::bool[], $10::int8[]) AS new
     ON CONFLICT (node, range) DO UPDATE SET mesh = EXCLUDED.mesh, fence = EXCLUDED.fence, epoch = EXCLUDED.epoch,
         generation = EXCLUDED.generation, applied_epoch = EXCLUDED.applied_epoch, applied_sequence = EXCLUDED.applied_sequence,
-        whole = EXCLUDED.whole, current = true, written = now()
+        whole = EXCLUDED.whole, checksum = EXCLUDED.checksum, current = true, written = now()
     RETURNING range, copy";
 
-const CLEAR: &str = "DELETE FROM keyval_keys WHERE copy = ANY($1)";
+const CLEAR: &str = "WITH gone AS (DELETE FROM keyval_keys WHERE copy = ANY($1))
+    UPDATE keyval_copies SET keys = 0 WHERE copy = ANY($1)";
 
-const PUT: &str = "INSERT INTO keyval_keys (copy, key, value, expires, checksum)
-    SELECT * FROM unnest($1::int8[], $2::bytea[], $3::bytea[], $4::int8[], $5::int8[])
-    ON CONFLICT (copy, key) DO UPDATE SET value = EXCLUDED.value, expires = EXCLUDED.expires, checksum = EXCLUDED.checksum";
+/// A row that was inserted has no `xmax`; one that was written over has that of this transaction, which locked it.
+const PUT: &str = "WITH put AS (
+        INSERT INTO keyval_keys (copy, key, value, expires, checksum)
+        SELECT * FROM unnest($1::int8[], $2::bytea[], $3::bytea[], $4::int8[], $5::int8[])
+        ON CONFLICT (copy, key) DO UPDATE SET value = EXCLUDED.value, expires = EXCLUDED.expires, checksum = EXCLUDED.checksum
+        RETURNING copy, xmax = 0 AS is_new)
+    UPDATE keyval_copies AS known SET keys = known.keys + new.keys
+    FROM (SELECT copy, count(*) AS keys FROM put WHERE is_new GROUP BY copy) AS new WHERE known.copy = new.copy";
 
-const DELETE: &str = "DELETE FROM keyval_keys AS known USING unnest($1::int8[], $2::bytea[]) AS gone (copy, key)
-    WHERE known.copy = gone.copy AND known.key = gone.key";
+const DELETE: &str = "WITH deleted AS (
+        DELETE FROM keyval_keys AS known USING unnest($1::int8[], $2::bytea[]) AS gone (copy, key)
+        WHERE known.copy = gone.copy AND known.key = gone.key
+        RETURNING known.copy)
+    UPDATE keyval_copies AS known SET keys = known.keys - gone.keys
+    FROM (SELECT copy, count(*) AS keys FROM deleted GROUP BY copy) AS gone WHERE known.copy = gone.copy";
+
+/// Each node counts its own: an older version may go on writing those of others.
+const COUNT: &str =
+    "UPDATE keyval_copies AS known SET keys = (SELECT count(*) FROM keyval_keys WHERE copy = known.copy)
+    WHERE node = $1 AND keys IS NULL";
 
 /// The number is `NEVER`.
 const EXPIRE: &str = "UPDATE keyval_keys AS known SET expires = new.expires, checksum = known.checksum
@@ -126,6 +141,7 @@ impl Writer {
     pub fn new(mut client: Client, node: NodeId) -> Result<Self, Fault> {
         migrate(&mut client)?;
         let node = signed(node.0);
+        client.execute(COUNT, &[&node])?;
         let mut prepare = |text| client.prepare(text);
         let [find, copies, clear, put, delete, expire] =
             [prepare(FIND)?, prepare(COPIES)?, prepare(CLEAR)?, prepare(PUT)?, prepare(DELETE)?, prepare(EXPIRE)?];
@@ -164,10 +180,10 @@ impl Writer {
             }
             copies.push(*range, news.epochs.map_or(fence, |(_, last)| last), news.copy);
         }
-        let Copies { ranges, fences, epochs, generations, applied, wholes } = &copies;
+        let Copies { ranges, fences, epochs, generations, applied, wholes, checksums } = &copies;
         let rows = writing.query(
             &self.copies,
-            &[&self.node, &mesh, ranges, fences, epochs, generations, &applied.0, &applied.1, wholes],
+            &[&self.node, &mesh, ranges, fences, epochs, generations, &applied.0, &applied.1, wholes, checksums],
         )?;
         let (mut cleared, mut keys) = (Vec::new(), Keys::default());
         for row in rows {
@@ -215,6 +231,7 @@ struct Copies {
     generations: Vec<i64>,
     applied: (Vec<i64>, Vec<i64>),
     wholes: Vec<bool>,
+    checksums: Vec<Option<i64>>,
 }
 
 impl Copies {
@@ -227,6 +244,7 @@ impl Copies {
         self.applied.0.push(signed(applied.epoch.0));
         self.applied.1.push(signed(applied.sequence.0));
         self.wholes.push(whole);
+        self.checksums.push(copy.map(|copy| checksum_of_copy(range, copy)));
     }
 }
 
