@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::actors::archivist;
-use crate::archive::{Archive, ArchiveError, Embedded, Postgres};
+use crate::archive::{Archive, Embedded, Postgres};
 use crate::io::clock;
 use crate::io::files;
 use crate::io::journal::Journal;
@@ -62,11 +62,8 @@ pub fn archive(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn 
 /// In a database, or else in the directory. What a node has in a database that does not count as its own any more is given up first.
 fn open(directory: &Path, database: Option<Postgres>, has_one: bool) -> Result<Arc<dyn Archive>, String> {
     let Some(database) = database else {
-        if has_one && !Embedded::is_in(directory) {
-            let (place, what) = (directory.display().to_string(), format!("{} is not there", Embedded::FILE));
-            return Err(ArchiveError::Ruined { place, what }.to_string());
-        }
-        return Ok(Arc::new(Embedded::open(directory).map_err(|error| error.to_string())?));
+        let opened = if has_one { Embedded::reopen(directory) } else { Embedded::open(directory) };
+        return Ok(Arc::new(opened.map_err(|error| error.to_string())?));
     };
     fs::create_dir_all(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     if !has_one {
@@ -212,6 +209,11 @@ mod tests {
             assert!(file.exists(), "nothing was moved");
         }
         assert!(open(ArchiveMode::Through, "").expect("its own").is_some());
+        for zeros in [0, 1 << 16] {
+            fs::write(&file, vec![0; zeros]).expect("written");
+            let said = open(ArchiveMode::Behind, "").expect_err("refused");
+            assert!(said.contains("ArchiveDamaged") && said.contains("is empty"), "{said}");
+        }
         fs::remove_file(&file).expect("removed");
         let said = open(ArchiveMode::Behind, "").expect_err("refused");
         assert!(said.contains("ArchiveDamaged") && !file.exists(), "{said}");

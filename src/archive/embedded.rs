@@ -140,6 +140,19 @@ impl Embedded {
         }
     }
 
+    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`], and when its store is missing or has nothing in it.
+    pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
+        let what = match Self::is_in(directory) {
+            false => "is not there",
+            true if doubt::is_unfinished(&directory.join(Self::FILE)) => "is empty",
+            true => return Self::open(directory),
+        };
+        Err(ArchiveError::Ruined { place: directory.display().to_string(), what: format!("{} {what}", Self::FILE) })
+    }
+
     /// Whether a directory has an archive.
     pub fn is_in(directory: &Path) -> bool {
         directory.join(Self::FILE).exists()

@@ -101,7 +101,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     if !Embedded::is_in(&directory) {
         return Err(format!("{} has no archive of its own", arguments.directory.display()));
     }
-    let archive = Embedded::open(&directory).map_err(|error| error.to_string())?;
+    let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
     let mut output = std::io::stdout().lock();
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let mut missing = 0;
@@ -149,7 +149,8 @@ fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
     if !Embedded::is_in(&directory) {
         return Ok(Vec::new());
     }
-    let ranges = Embedded::open(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
+    let ranges =
+        Embedded::reopen(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
     let copy = |(range, copy): (crate::types::RangeId, crate::messages::archive::Archived)| Copy {
         range: range.0,
         epoch: copy.epoch.0,
