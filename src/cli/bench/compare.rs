@@ -217,8 +217,7 @@ pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
             }
             let shape = (pipeline, CONNECTIONS, VALUE);
             let ours = load(&keyval, Order::even(verb, KEYS), shape);
-            let mut bare = load(&echo, Order::even(verb, KEYS), shape);
-            bare.dialect = Dialect::Fixed { request: vec![b'.'; request], reply };
+            let bare = of_echo(&echo, verb, shape);
             let entries =
                 [Entry { name: "keyval", peer: &keyval, load: ours }, Entry { name: "echo", peer: &echo, load: bare }];
             results.cases.push(contest(stage, &entries, case, &cores)?);
@@ -227,8 +226,15 @@ pub(super) fn echo(stage: &Stage, results: &mut Results) -> Result<(), String> {
     Ok(())
 }
 
+/// A load for echoes of as many bytes as such commands and their replies have.
+pub(super) fn of_echo(echo: &Peer, verb: Verb, (pipeline, connections, _): Shape) -> Load {
+    let (request, reply) = lengths(verb);
+    let aims = echo.doors.iter().map(|door| Aim { door: door.clone(), order: Order::even(verb, KEYS) }).collect();
+    Load { aims, dialect: Dialect::Fixed { request: vec![b'.'; request], reply }, connections, pipeline, probe: None }
+}
+
 /// Of a command with the usual value, and of its reply.
-fn lengths(verb: Verb) -> (usize, usize) {
+pub(super) fn lengths(verb: Verb) -> (usize, usize) {
     let bulk = |length: usize| format!("${length}\r\n").len() + length + 2;
     let word = "$3\r\nGET\r\n".len();
     match verb {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::compare::{lengths, of_echo};
 use super::contest::{Entry, case, contest};
 use super::load::etcd::Etcd;
 use super::load::order::Order;
@@ -71,6 +72,10 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
         Some(cluster) => results.met(cluster),
         None => results.lacks("redis-server"),
     }
+    // The limit: three processes on the same cores, which answer at once and tell nobody else.
+    let (request, reply) = lengths(Verb::Set);
+    let echoes = (0..3).map(|_| peers::echo(request, reply, folder, cores)).collect::<Result<_, _>>()?;
+    let echoes = peers::together("echo", echoes);
     for (pipeline, connections) in SHAPES {
         let case = case("replicated", &what(copies), (pipeline, connections, VALUE));
         if !stage.wants(&case.title()) {
@@ -83,6 +88,13 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
                 let dialect = wait.map_or(Dialect::resp(VALUE, KEYS), |wait| Dialect::waiting(VALUE, KEYS, wait));
                 entries.push(Entry { name, peer: cluster, load: load(aims, dialect) });
             }
+        }
+        if pipeline == 1 && connections > 1 {
+            entries.push(Entry {
+                name: "echo",
+                peer: &echoes,
+                load: of_echo(&echoes, Verb::Set, (1, connections, VALUE)),
+            });
         }
         results.cases.push(contest(stage, &entries, case, cores)?);
     }
