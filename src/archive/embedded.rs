@@ -45,8 +45,8 @@ use held::Held;
 use opened::Opened;
 use store::{Fault, Files, Opener, Readers, Reading};
 
-/// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest.
-const CACHE_BYTES: usize = 16 << 20;
+/// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest. Folding fills it.
+const CACHE_BYTES: usize = 8 << 20;
 
 /// How much is done and written at a time, in bytes but for the last.
 #[derive(Clone, Copy, Debug)]

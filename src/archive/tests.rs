@@ -133,6 +133,22 @@ fn half_a_copy_stays_half_a_copy() {
 }
 
 #[test]
+fn saving_space_changes_nothing_and_brings_no_deleted_key_back() {
+    with_each(|archive| {
+        let long = "v".repeat(50_000);
+        for sequence in 1..=40 {
+            archive.append(&[record(A, copy(1, sequence), &[put("a", &long), put("b", &long)])]).unwrap();
+        }
+        for (sequence, last) in [(41, put("a", "1")), (42, Change::Delete(Bytes::from_static(b"b")))] {
+            archive.append(&[record(A, copy(1, sequence), &[last])]).unwrap();
+            while archive.compact(false).expect("works") {}
+        }
+        assert_eq!(keys(archive, A), ["a=1"]);
+        assert_eq!((archive.ranges(), archive.check()), (Ok([(A, copy(1, 42))].into()), Ok(Vec::new())));
+    });
+}
+
+#[test]
 fn nothing_is_nothing() {
     with_each(|archive| {
         archive.append(&[]).unwrap();

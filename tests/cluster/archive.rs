@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use keyval::types::RangeId;
 use crate::backup;
 use crate::client::{Client, Reply};
 use crate::growth::load::{self, Load};
-use crate::mesh::{Mesh, Plan, until};
+use crate::mesh::{Mesh, Plan, has_run, until, until_every};
 use crate::number_from_environment;
 
 fn mesh(mode: &str) -> Mesh {
@@ -129,6 +129,56 @@ fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
     });
     let recent = mesh.info(0, "memory", "mem_not_counted_for_evict");
     assert!(recent < 16 << 10, "{recent} bytes of recent writes are kept for nobody");
+}
+
+/// How long the thread of the only node's archive has run.
+fn archivist_has_run(mesh: &Mesh) -> Duration {
+    let threads = fs::read_dir(format!("/proc/{}/task", mesh.nodes[0].pid)).expect("it runs").flatten();
+    let mut threads = threads.map(|thread| thread.path());
+    let is_it = |thread: &PathBuf| fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim() == "archive");
+    has_run(&threads.find(is_it).expect("it has one")).expect("it runs")
+}
+
+#[test]
+fn folding_takes_little_memory_and_holds_up_nobody() {
+    /// An archive folds when writes have rested for two seconds.
+    const QUIET: Duration = Duration::from_millis(2_500);
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    // As much as is left unfolded while clients write.
+    let keys = 240_000;
+    backup::fill(&mesh, keys, 1_000);
+    until("all is in the archive", Duration::from_secs(60), || {
+        mesh.info(0, "persistence", "archive_behind_bytes") == 0
+    });
+    let resident = || mesh.info(0, "memory", "used_memory_rss");
+    let (before, began, mut client) = (resident(), archivist_has_run(&mesh), mesh.client(0));
+    let (mut most, mut worked, mut waits) = (before, (began, Instant::now()), [Vec::new(), Vec::new()]);
+    until_every(Duration::ZERO, "it has folded", Duration::from_secs(120), || {
+        let longest = (0..20).map(|_| {
+            thread::sleep(Duration::from_millis(1)); // not a guess: the pace of this client
+            let asked = Instant::now();
+            assert!(matches!(client.ask(&["GET", "filled:1"]), Ok(Reply::Bulk(_))));
+            asked.elapsed()
+        });
+        let (longest, has_run) = (longest.max().expect("many"), archivist_has_run(&mesh));
+        let folds = has_run > worked.0;
+        if folds {
+            (worked, most) = ((has_run, Instant::now()), most.max(resident()));
+        }
+        waits[usize::from(folds)].push(longest);
+        worked.1.elapsed() > QUIET
+    });
+    let [resting, folding] = waits.map(|waits| waits.into_iter().max().unwrap_or_default());
+    let (took, grew) = (worked.0 - began, (most - before) as f64 / before as f64);
+    eprintln!(
+        "{keys} keys, {} MiB: folded in {took:.1?} of CPU; memory grew by {:.1} %; the longest GET took {folding:.1?}, {resting:.1?} at rest",
+        before >> 20,
+        grew * 100.0
+    );
+    assert!(took > Duration::from_millis(50), "nothing was left to be folded");
+    assert!(grew <= 0.1);
+    // A few milliseconds where nothing else runs.
+    assert!(folding < resting + Duration::from_millis(100));
 }
 
 /// A value that is found again in a file of many.

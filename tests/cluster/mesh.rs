@@ -400,11 +400,7 @@ impl Mesh {
     /// The CPU time that all nodes have spent so far, as far as they still run.
     pub fn cpu(&self) -> Duration {
         let tasks = |node: &Node| fs::read_dir(format!("/proc/{}/task", node.pid)).into_iter().flatten().flatten();
-        let spent = |task: fs::DirEntry| {
-            let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
-            text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
-        };
-        self.nodes.iter().flat_map(tasks).filter_map(spent).sum()
+        self.nodes.iter().flat_map(tasks).filter_map(|task| has_run(&task.path())).sum()
     }
 
     /// Files and connections that a node's process has open.
@@ -512,6 +508,12 @@ impl Drop for Mesh {
 pub fn binary() -> &'static str {
     static BINARY: OnceLock<String> = OnceLock::new();
     BINARY.get_or_init(|| std::env::var("KEYVAL_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_keyval").to_owned()))
+}
+
+/// How long a thread has run, by its folder in /proc; none once it has ended.
+pub fn has_run(thread: &Path) -> Option<Duration> {
+    let text = fs::read_to_string(thread.join("schedstat")).ok()?;
+    text.split(' ').next()?.parse().ok().map(Duration::from_nanos)
 }
 
 /// Whether a thread of this process still runs: the first may have ended before others, which keep its files and their locks.
