@@ -15,6 +15,9 @@ pub const MAX_FACTOR: u8 = 9;
 /// The most voters a mesh may be told to have.
 pub const MAX_VOTERS: u8 = 15;
 
+/// No span is longer: instants are counted from such, and from some times as much.
+const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
+
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
         let changed = with(&self.settings, self.version.next(), key, value)?;
@@ -122,6 +125,9 @@ fn consistent(settings: &MeshSettings) -> Result<(), String> {
     {
         return Err(format!("replication.give_up is shorter than 4 failure_timeouts, {:?}", timing.sole_lease()));
     }
+    if matches!(settings.give_up, GiveUp::After(span) if span >= settings.node_expiry) {
+        return Err("node_expiry is not longer than replication.give_up".into());
+    }
     if settings.node_expiry < timing.seat_timeout() {
         return Err(format!("node_expiry is shorter than 10 failure_timeouts, {:?}", timing.seat_timeout()));
     }
@@ -134,5 +140,6 @@ fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Resu
 }
 
 fn span(key: &str, value: &str) -> Result<Duration, String> {
-    humantime::parse_duration(value).map_err(|_| format!("{key} is a span of time like 90s or 15m, not {value}"))
+    let span = humantime::parse_duration(value).ok().filter(|span| *span <= LONGEST);
+    span.ok_or_else(|| format!("{key} is a span of time like 90s or 15m, ten years at most, not {value}"))
 }

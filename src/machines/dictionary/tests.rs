@@ -317,6 +317,8 @@ fn settings_change_within_reason() {
         ("replication.factor", "many"),
         ("replication.give_up", "100ms"),
         ("node_expiry", "1s"),
+        ("node_expiry", "8s"),
+        ("replication.repair_after", "18446744073709551615s"),
         ("failure_timeout", "1s"),
         ("colour", "blue"),
         ("election.voters", "3"),
