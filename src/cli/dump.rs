@@ -138,7 +138,8 @@ fn read(arguments: &Arguments) -> Result<Dump, String> {
         version: dictionary.as_ref().map(|dictionary| dictionary.version.0),
         roster,
         log: recovered.entries.iter().map(Record::of).collect(),
-        archive: archived(arguments)?,
+        // Votes and log are worth telling without it.
+        archive: archived(arguments).map_err(complain).unwrap_or_default(),
     })
 }
 

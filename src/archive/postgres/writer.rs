@@ -47,6 +47,9 @@ const DELETE: &str = "WITH deleted AS (
     UPDATE keyval_copies AS known SET keys = known.keys - gone.keys
     FROM (SELECT copy, count(*) AS keys FROM deleted GROUP BY copy) AS gone WHERE known.copy = gone.copy";
 
+/// What an earlier life still commits is waited for by this, and only a later statement sees it.
+const UNCOUNTED: &str = "SELECT FROM keyval_copies WHERE node = $1 AND keys IS NULL FOR UPDATE";
+
 /// Each node counts its own: an older version may go on writing those of others.
 const COUNT: &str =
     "UPDATE keyval_copies AS known SET keys = (SELECT count(*) FROM keyval_keys WHERE copy = known.copy)
@@ -141,7 +144,10 @@ impl Writer {
     pub fn new(mut client: Client, node: NodeId) -> Result<Self, Fault> {
         migrate(&mut client)?;
         let node = signed(node.0);
-        client.execute(COUNT, &[&node])?;
+        let mut counting = client.transaction()?;
+        counting.execute(UNCOUNTED, &[&node])?;
+        counting.execute(COUNT, &[&node])?;
+        counting.commit()?;
         let mut prepare = |text| client.prepare(text);
         let [find, copies, clear, put, delete, expire] =
             [prepare(FIND)?, prepare(COPIES)?, prepare(CLEAR)?, prepare(PUT)?, prepare(DELETE)?, prepare(EXPIRE)?];
