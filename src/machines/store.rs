@@ -71,6 +71,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        self.around.read_bytes = 0;
         match input {
             Input::Timer => {}
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
@@ -334,13 +335,11 @@ impl Store {
         let count = requests.len();
         // What a session asks of a range behind a command that was refused must not overtake it.
         let mut refused: Vec<(u64, RangeId)> = Vec::new();
-        self.around.read_bytes = 0;
         for (place, request) in requests.into_iter().enumerate() {
             let range = request.range;
             let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
             let asked = Asked { ticket, place: place as u32, since: now.instant, from, request };
-            // Long values are shared with replies at this node, but copied into those for another. All the rest is refused, so none overtakes.
-            if from != self.config.me && ctx.around.read_bytes > self.limits.passed_back_bytes {
+            if asked.is_too_much(ctx.around) {
                 asked.refuse_busy(&mut ctx);
                 continue;
             }

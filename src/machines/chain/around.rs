@@ -37,7 +37,7 @@ pub struct Limits {
     pub waiting: usize,
     /// Bytes of the commands among them.
     pub waiting_bytes: usize,
-    /// Bytes of values that are read for one batch of another node, beyond which it has to ask for the rest again.
+    /// Bytes of values that are read in one step, beyond which other nodes have to ask for the rest again.
     pub passed_back_bytes: usize,
     /// Keys of a range that are deleted in one step because their time has come.
     pub keys_a_step: usize,
@@ -137,7 +137,7 @@ pub struct Around {
     pub expiry: Expiry,
     /// Commands and answers that wait, and the bytes of the commands.
     pub waiting: (usize, usize),
-    /// Bytes of values that were read for replies, given or waiting, since the last batch began.
+    /// Bytes of values that were read for replies, given or waiting, in this step.
     pub read_bytes: usize,
     pub memory: Memory,
     /// What was adopted last.

@@ -79,6 +79,12 @@ impl Asked {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
+    /// Whether it is of another node, and enough was read in this step. Long values are shared with replies at this node, but copied
+    /// into those for another. It is so for all that follows it in the step, so none of that overtakes it.
+    pub fn is_too_much(&self, around: &Around) -> bool {
+        self.from != around.me && around.read_bytes > around.limits.passed_back_bytes
+    }
+
     /// There is no room for it now.
     pub fn refuse_busy(self, ctx: &mut Context) {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
@@ -281,6 +287,10 @@ impl Holding {
         while !(writes_stay && self.queue.reads == 0)
             && let Some(asked) = self.queue.take(place, ctx)
         {
+            if asked.is_too_much(ctx.around) {
+                asked.refuse_busy(ctx);
+                continue;
+            }
             let (session, write) = (asked.session(), asked.request.write);
             let waits = write && writes_stay || stay.contains(&session);
             let back = if waits { Err(asked) } else { self.carry_out(asked, ctx) };

@@ -104,6 +104,19 @@ fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
 }
 
 #[test]
+fn so_it_has_for_what_was_held() {
+    let mut world = World::with_limits(1, 1, Limits { passed_back_bytes: 5, ..unhurried() }).chained(&[A]);
+    assert!(world.at_once(A, "SET k blue").is_some());
+    world.advance(5_000);
+    let ticket = world.tickets;
+    world.tell(A, Input::Batch { ticket, from: B, requests: ["GET k"; 3].map(request).into() });
+    assert_eq!(world.outcome(ticket), None, "without a lease");
+    world.lease(A);
+    assert!(matches!(world.outcome(ticket + 1), Some(Outcome::Replied(_))));
+    assert_eq!(world.outcome(ticket + 2), Some(&Outcome::NotApplied(NotApplied::Busy)));
+}
+
+#[test]
 fn queues_are_bounded() {
     let limits = Limits { waiting: 10, waiting_bytes: 500, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits);
