@@ -111,6 +111,16 @@ pub fn try_again() -> Reply {
     Reply::error("TRYAGAIN The range of this key changes hands; nothing was applied, try again")
 }
 
+/// Surely not applied: it was to follow what has waited in vain.
+pub fn behind_refused() -> Reply {
+    Reply::error("TRYAGAIN What was sent before this could not be carried out in time; nothing was applied, try again")
+}
+
+/// Whether a reply says that its command has waited in vain, for its range or for its outcome.
+pub fn is_for_waiting(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if ["TRYAGAIN ", "CLUSTERDOWN ", "UNCERTAIN "].iter().any(|code| text.starts_with(code)))
+}
+
 /// Surely not applied: this node is not in a mesh yet.
 pub fn joining() -> Reply {
     Reply::error("CLUSTERDOWN This node is joining and belongs to no mesh yet; nothing was applied, try again")

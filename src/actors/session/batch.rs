@@ -150,6 +150,16 @@ impl Batch {
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
         self.out -= 1;
+        // Each further part might wait as long, and be carried out when its client has long given up.
+        if !self.requests.is_empty() && errors::is_for_waiting(&reply) {
+            for unsent in self.submitted.end..self.submitted.end + std::mem::take(&mut self.requests).len() {
+                self.enter(self.places[unsent], errors::behind_refused());
+            }
+        }
+        self.enter((slot, part), reply);
+    }
+
+    fn enter(&mut self, (slot, part): (u32, u32), reply: Reply) {
         let Some(slot) = (slot as usize).checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) else {
             return;
         };
@@ -300,6 +310,23 @@ mod tests {
             }
         }
         assert_eq!(written(&mut batch), ":0\r\n:1\r\n:2\r\n:3\r\n");
+    }
+
+    #[test]
+    fn no_part_follows_one_that_has_waited_in_vain() {
+        let mut batch = Batch::default();
+        for _ in 0..3 {
+            batch.one(Protocol::Resp2, Request { words: vec!["word".into(); WORDS].into(), ..request(true) });
+        }
+        batch.take_requests();
+        batch.answer(0, errors::uncertain());
+        assert_eq!(batch.take_requests(), None);
+        let told = written(&mut batch);
+        assert_eq!(
+            told.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>(),
+            ["-UNCERTAIN", "-TRYAGAIN", "-TRYAGAIN"]
+        );
+        assert!(batch.is_done());
     }
 
     #[test]
