@@ -83,7 +83,7 @@ fn report(what: &str, mut times: Vec<Duration>, limit: Duration, but: usize) {
 
 #[test]
 fn commander_killed_or_paused_is_replaced_within_a_second() {
-    let mut mesh = Mesh::start(5);
+    let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(4);
     let all: Vec<usize> = (0..5).collect();
     let mut times = Vec::new();
@@ -194,7 +194,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 
 #[test]
 fn ranges_of_a_killed_drone_are_served_by_several_others() {
-    let mut mesh = Mesh::start(5);
+    let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(2);
     let all: Vec<usize> = (0..5).collect();
     let keys = a_key_a_range();

@@ -73,7 +73,7 @@ fn any_node_takes_any_key_and_names_the_commander() {
 
 #[test]
 fn cluster_door_moves_and_pipelines_keep_their_order() {
-    let mesh = Mesh::of(Plan::of(3, 1).beside_others());
+    let mesh = Mesh::of(Plan::of(3, 1).beside_others().hasty());
     mesh.until_spread(0, Duration::from_secs(30));
     // The cluster door answers for what its node heads, and names the right door for the rest.
     let (mut answered, mut moved) = (0, 0);

@@ -60,6 +60,11 @@ impl Plan {
         self
     }
 
+    /// Ranges move four times as fast as by default: the story waits until they are spread, and is not about that.
+    pub fn hasty(self) -> Self {
+        self.with("KEYVAL__PLACEMENT__BUDGET", "32MiB")
+    }
+
     /// One more setting for all nodes.
     pub fn with(mut self, key: &str, value: &str) -> Self {
         self.environment.push((key.to_owned(), value.to_owned()));

@@ -283,7 +283,7 @@ const AT_ONCE: (usize, usize) = (24, 6 << 20);
 #[test]
 fn more_is_written_at_one_moment_than_may_wait_on_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
-    let mesh = Mesh::of(Plan::of(3, 2));
+    let mesh = Mesh::of(Plan::of(3, 2).hasty());
     mesh.until_spread(0, PATIENCE);
     let pair = mesh.holders(0, "k0");
     let all = (0..).map(|number| format!("k{number}"));

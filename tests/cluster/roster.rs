@@ -32,7 +32,7 @@ fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
 
 #[test]
 fn three_to_nine_to_three_and_then_the_commander_is_killed() {
-    let mut mesh = Mesh::start(3);
+    let mut mesh = Mesh::of(Plan::of(3, 1).hasty());
     for key in 0..200 {
         mesh.ask(0, &["SET", &format!("k{key}"), &format!("v{key}")]).expect("a reply");
     }
