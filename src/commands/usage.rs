@@ -44,13 +44,13 @@ pub(super) const COMMANDS: &[Spec] = &[
             Spec {
                 name: "object|freq",
                 since: "4.0.0",
-                summary: "Tells how often a key was used lately, on a scale to 255 that grows ever more slowly.",
+                summary: "Tells how often a key was used lately, on a scale to 255 that grows ever more slowly. Under noeviction most reads do not count.",
                 work: Work::Data(Route::Keys, |scope, words| of(scope, &words[2], |key| key.frequency.into())),
                 ..OBJECT
             },
             Spec {
                 name: "object|idletime",
-                summary: "Tells the seconds since a key was written, or read where memory.policy has keys give way.",
+                summary: "Tells the seconds since a key was written, or read at the node that answers.",
                 work: Work::Data(Route::Keys, |scope, words| of(scope, &words[2], |key| key.idle.into())),
                 ..OBJECT
             },

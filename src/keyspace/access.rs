@@ -36,7 +36,13 @@ impl Access {
         Self::of(count.saturating_add(counts.into()), clock)
     }
 
+    /// Used now, which is not counted.
+    pub fn seen(self, clock: u32) -> Self {
+        Self::of(self.frequency(clock), clock)
+    }
+
     /// Seconds since the last use.
+    #[inline]
     pub fn idle(self, clock: u32) -> u32 {
         clock.wrapping_sub(self.0) & CLOCK
     }

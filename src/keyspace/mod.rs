@@ -218,6 +218,17 @@ impl Keyspace {
         Some(page.entry(spot.slot))
     }
 
+    /// The same where nobody asks how often: the first read in a second notes the time, and all others write nothing.
+    #[inline]
+    pub fn read_lightly(&mut self, hint: Hint, key: &[u8], seconds: u32) -> Option<Entry<'_>> {
+        let spot = self.look_at(hint, key).ok()?;
+        let page = &mut self.branches[spot.branch].pages[spot.page];
+        if page.access(spot.slot).idle(seconds) > 0 {
+            page.touch(spot.slot, |access| access.seen(seconds));
+        }
+        Some(page.entry(spot.slot))
+    }
+
     /// What a use makes of an access.
     fn using(&mut self) -> impl Fn(Access) -> Access + use<> {
         self.uses += 1;

@@ -178,6 +178,7 @@ impl Page {
     }
 
     /// When and how often an entry was used.
+    #[inline]
     pub fn access(&self, slot: usize) -> Access {
         record::access(self.bytes(slot))
     }

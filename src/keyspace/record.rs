@@ -116,6 +116,7 @@ pub(super) fn expires_ms(bytes: &[u8]) -> Option<u64> {
 }
 
 /// The access of the record that begins here.
+#[inline]
 pub(super) fn access(bytes: &[u8]) -> Access {
     Access(u32::from_le_bytes(bytes[ACCESS].try_into().expect("four bytes")))
 }

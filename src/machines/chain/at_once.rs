@@ -121,7 +121,7 @@ impl Holding {
         }
         let entry = match ctx.around.limits.eviction.evicts() {
             true => self.keyspace.read(hint, key, seconds(ctx.now)),
-            false => self.keyspace.peek_at(hint, key),
+            false => self.keyspace.read_lightly(hint, key, seconds(ctx.now)),
         };
         // G9: its deletion would have to be written.
         if entry.is_some_and(|entry| entry.is_over(ctx.now.wall_ms)) { None } else { Some(entry) }

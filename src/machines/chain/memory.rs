@@ -217,12 +217,9 @@ impl Holding {
         count
     }
 
-    /// Reads that went the long way count as uses, too, where that decides what goes.
+    /// Reads that went the long way count as uses, too.
     pub(super) fn note_use(&mut self, words: &[Bytes], ctx: &Context) {
         let touches = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"touch"));
-        if !touches && !ctx.around.limits.eviction.evicts() {
-            return;
-        }
         let Ok(spec) = commands::resolve(words) else { return };
         if touches || spec.group == "string" {
             self.keyspace.tick(seconds(ctx.now));
