@@ -282,7 +282,7 @@ fn a_read_follows_its_head_at_once_and_the_late_answer_is_ignored() {
 fn what_may_be_held_is_bounded() {
     let mut case = Case::new(None);
     let large = set_of(40 << 20);
-    assert_eq!(case.submit(1, &[large.clone()]), []);
+    assert_eq!(case.submit(1, std::slice::from_ref(&large)), []);
     assert!(said(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
     let small: Vec<Request> = (0..PARKED).map(|_| request("b", true)).collect();
     assert_eq!(answers(&case.submit(2, &small)).len(), 1);
