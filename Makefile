@@ -14,7 +14,7 @@ N ?= 2
 QUICK ?=
 TESTS ?=
 
-.PHONY: help run test verify fix build dist bench sim sim-night teeth up scale down test-docker fuzz
+.PHONY: help run test verify fix build dist bench micro sim sim-night teeth up scale down test-docker fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -60,6 +60,10 @@ bench: $(if $(QUICK),build,dist) ## Measure beside Redis, Valkey and etcd where 
 	out=benches/results/$$(date -u +%Y-%m-%d)-$$(git describe --always --dirty --abbrev=12 --exclude='*')$(if $(QUICK),-quick).json; \
 	keyval=target/$(if $(QUICK),,dist/)release/keyval; \
 	$$keyval bench run $(if $(QUICK),--quick) --out $$out && $$keyval bench report $$out
+
+micro: ## Codec, keyspace, chain step and placement, each beside its last run here; and the bytes that a key takes
+	$(CARGO) bench --locked --bench '*'
+	$(CARGO) test --locked --release --test memory -- --ignored --nocapture
 
 sim: build ## Random worlds under the checkers, about a minute of them: make sim SEEDS=1..101 MINUTES=10
 	./target/release/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
