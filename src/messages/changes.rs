@@ -11,7 +11,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::messages::chain::{Change, ChangeRef, DataRef, Value};
-use crate::types::near;
 
 /// From here on a value is shared rather than copied.
 pub const LARGE: usize = 4 << 10;
@@ -92,16 +91,34 @@ impl Changes {
         Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text: shared.split() }
     }
 
-    /// Brings near where the next one will lie.
-    #[inline]
-    pub fn approach(&self) {
-        near::behind(&self.text);
+    /// Nothing counts that was before, and about so many bytes will follow.
+    pub fn anew(bytes: usize) -> Self {
+        Self { is_anew: true, parts: Vec::new(), text: BytesMut::with_capacity(bytes.min(FULL + LARGE)) }
     }
 
-    /// Brings near those that are copied when they are taken.
+    /// Those that somebody pushes, in memory that they share with others.
+    pub fn among(shared: &mut BytesMut, push: impl FnOnce(&mut Self)) -> Self {
+        if shared.capacity() < KEPT {
+            *shared = BytesMut::with_capacity(FULL);
+        }
+        let mut changes = Self { text: std::mem::take(shared), ..Self::default() };
+        push(&mut changes);
+        // What one write of very many keys took is not kept for others.
+        if changes.text.capacity() <= 4 * FULL {
+            *shared = changes.text.split_off(changes.text.len());
+        }
+        changes
+    }
+
+    /// Whether nothing at all is said.
+    pub fn is_empty(&self) -> bool {
+        !self.is_anew && self.parts.is_empty() && self.text.is_empty()
+    }
+
+    /// Adds some as [`put_change`] wrote them: small ones, and no [`Change::Clear`].
     #[inline]
-    pub fn approach_all(&self) {
-        near::front(&*self.text, self.text.len().min(KEPT));
+    pub fn push_written(&mut self, some: &[u8]) {
+        self.open().extend_from_slice(some);
     }
 
     /// Adds one behind the others.

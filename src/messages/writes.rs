@@ -188,6 +188,14 @@ pub fn put_write(text: &mut impl BufMut, epochs: u64, write: WriteRef<'_>) {
     }
 }
 
+/// The changes among what [`put_write`] appended for one write that does not lie apart.
+#[inline]
+pub fn changes_of(write: &[u8]) -> &[u8] {
+    let mut reader = Reader::new(write);
+    reader.number().and(reader.number()).expect("it was written here");
+    &write[reader.place()..]
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

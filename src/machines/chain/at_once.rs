@@ -103,7 +103,6 @@ impl Holding {
         self.backlog.approach_base();
         if is_new {
             self.backlog.approach_end();
-            self.tape.approach();
         }
     }
 
@@ -174,10 +173,7 @@ impl Holding {
         let data = own.as_ref().map_or(DataRef::Among(value), DataRef::Alone);
         // A recipe would be longer than this.
         let put = WriteRef::One(ChangeRef::Put(key, data, end));
-        self.number_by(put, ctx, |holding, write, ctx| {
-            holding.keyspace.set(hint, key, data, end);
-            write.changes().for_each(|change| holding.keep(change, ctx));
-        });
+        self.number_by(put, ctx, |holding, _, _| holding.keyspace.set(hint, key, data, end));
         self.queue.wait(asked, told.into(), self.applied.sequence, Fate::Numbered, ctx);
         Written::Numbered
     }

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use twox_hash::XxHash3_64;
 
 use crate::messages::chain::{ChangeRef, Recipe, Write};
-use crate::messages::writes::{WriteRef, Writes, put_write};
+use crate::messages::writes::{WriteRef, Writes, changes_of, put_write};
 use crate::planted::{self, Bug};
 use crate::types::{Epoch, Sequence, Stamp, near};
 
@@ -174,6 +174,18 @@ impl Backlog {
         let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
         let last = Stamp { epoch, sequence: last };
         Run { writes: Writes::new(text.into(), apart), last, bytes: (until - from) as usize }
+    }
+
+    /// The changes of each write behind a place, as their bytes. None of these writes lies apart.
+    pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
+        assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
+        while let Some(piece) = self.piece(sequence.next()) {
+            assert!(piece.apart.is_none(), "the write at {} lies apart", piece.stamp(piece.ends.len()));
+            for count in piece.count_until(sequence)..piece.ends.len() {
+                each(changes_of(&piece.text[piece.end(count)..piece.end(count + 1)]));
+            }
+            sequence = piece.stamp(piece.ends.len()).sequence;
+        }
     }
 
     /// What the writes behind a place cost.

@@ -22,6 +22,7 @@ use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::ChangeRef;
 use crate::messages::changes::Changes;
 use crate::messages::ownership::{Holder, Standing};
+use crate::messages::writes::WriteRef;
 use crate::planted::{self, Bug};
 use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
@@ -101,6 +102,9 @@ pub(in crate::machines) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tape {
     changes: Changes,
+    /// The writes behind this one follow those changes. They are read from the backlog, which has them anyway: to note each here as well
+    /// would be one more place in memory to wait for.
+    untold_after: Option<Sequence>,
     /// Bytes of all that was told since the copy last began, these included.
     told: usize,
     is_noted: bool,
@@ -110,13 +114,6 @@ pub(super) struct Tape {
     stable: Sequence,
     /// Whether the archive has had all of it at some time.
     was_level: bool,
-}
-
-impl Tape {
-    /// Brings near where the next change will lie.
-    pub fn approach(&self) {
-        self.changes.approach();
-    }
 }
 
 impl Keeping {
@@ -238,13 +235,46 @@ impl Holding {
             return;
         }
         if let ChangeRef::Clear = change {
-            self.tape.told = 0;
+            (self.tape.told, self.tape.untold_after) = (0, None);
         }
+        self.copy_untold();
+        self.count_untold(change, ctx);
+        self.tape.changes.push(change);
+        self.note(ctx);
+    }
+
+    /// The archive is to hear of the write that follows the last one applied, and goes into the backlog next.
+    pub(super) fn keep_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
+        if ctx.around.limits.archiving == Archiving::Off {
+            return;
+        }
+        if write.is_apart() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
+            // Also where it changes nothing: those before it cannot be read beyond it.
+            self.copy_untold();
+            write.changes().for_each(|change| self.keep(change, ctx));
+        } else {
+            self.tape.untold_after.get_or_insert(self.applied.sequence);
+            write.changes().for_each(|change| self.count_untold(change, ctx));
+        }
+        self.note(ctx);
+    }
+
+    fn count_untold(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
         let bytes = CHANGE_BYTES + change.data_bytes();
         self.tape.told += bytes;
         ctx.around.keeping.gathered += bytes;
-        self.tape.changes.push(change);
-        self.note(ctx);
+    }
+
+    /// The writes behind this one are still to be read from the backlog.
+    pub(super) fn untold_after(&self) -> Option<Sequence> {
+        self.tape.untold_after
+    }
+
+    /// Reads them now: something else is to follow them, or the backlog is to let go of them.
+    pub(super) fn copy_untold(&mut self) {
+        if let Some(after) = self.tape.untold_after.take() {
+            self.backlog.changes_after(after, |some| self.tape.changes.push_written(some));
+        }
     }
 
     /// What the copy is has changed, be it without any key.
@@ -291,14 +321,13 @@ impl Holding {
         if holds > *SUMMED.end() || self.tape.told <= most.max(*SUMMED.start()) {
             return 0;
         }
-        (self.tape.changes, self.tape.told) = (self.all_told(), holds);
+        (self.tape.changes, self.tape.untold_after, self.tape.told) = (self.all_told(), None, holds);
         holds
     }
 
     /// What makes the copy out of nothing, as the archive is told it.
     fn all_told(&self) -> Changes {
-        let mut changes = Changes::default();
-        changes.push(ChangeRef::Clear);
+        let mut changes = Changes::anew(self.keyspace.data_bytes() + self.keyspace.len() * CHANGE_BYTES);
         self.keyspace.as_changes().for_each(|change| changes.push(change));
         changes
     }
@@ -306,7 +335,7 @@ impl Holding {
     /// Brings near what is told next.
     pub fn approach_untold(&self) {
         near::all(&self.chain.epoch);
-        self.tape.changes.approach_all();
+        self.backlog.approach();
     }
 
     /// What has to be told of this copy. `shared`: memory for all that is told at this time.
@@ -318,7 +347,15 @@ impl Holding {
             applied: self.applied,
             whole: self.whole,
         };
-        let changes = self.tape.changes.take(shared);
+        let changes = match self.tape.untold_after.take_if(|_| self.tape.changes.is_empty()) {
+            Some(after) => {
+                Changes::among(shared, |all| self.backlog.changes_after(after, |some| all.push_written(some)))
+            }
+            None => {
+                self.copy_untold();
+                self.tape.changes.take(shared)
+            }
+        };
         let record = Record { range: self.range, copy: Some(copy), changes };
         (record, Place { copy: self.tape.copy, sequence: self.applied.sequence })
     }

@@ -514,6 +514,7 @@ impl Holding {
     /// Gives the copy up.
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
+        self.keep(ChangeRef::Clear, ctx);
         // G7: what was acknowledged of it says nothing about the next, even in the same epoch.
         if let Some(predecessor) = &mut self.predecessor {
             (predecessor.acknowledged, predecessor.kept) = (Sequence(0), Sequence(0));
@@ -537,7 +538,6 @@ impl Holding {
     /// Forgets all keys. What they held is freed a little at a time.
     fn empty_keyspace(&mut self, ctx: &mut Context) {
         ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
-        self.keep(ChangeRef::Clear, ctx);
     }
 
     /// Gives everything up: the node is no member, and nobody wants its copy any more.

@@ -336,6 +336,7 @@ impl Holding {
         }
         if let Some(stamp) = complete {
             self.applied = stamp;
+            self.copy_untold();
             self.backlog.begin_after(stamp);
             // Which of these are clean, the next acknowledgement tells.
             self.dirty.note_all(stamp.sequence);
@@ -357,7 +358,10 @@ impl Holding {
             return;
         }
         if !self.whole {
-            writes.behind(previous).for_each(|(_, write)| self.change(write, ctx));
+            for (_, write) in writes.behind(previous) {
+                self.change(write, ctx);
+                write.changes().for_each(|change| self.keep(change, ctx));
+            }
         } else if previous == self.applied {
             writes.behind(previous).for_each(|(stamp, write)| self.record(stamp, write, ctx));
         }

@@ -134,7 +134,7 @@ impl Holding {
         self.keyspace.tick(seconds(ctx.now));
         change(self, write, ctx);
         self.weigh(ctx.around);
-        self.note(ctx);
+        self.keep_write(write, ctx);
         self.applied = stamp;
         if alone {
             return self.forget_alone();
@@ -169,7 +169,7 @@ impl Holding {
         for change in write.changes() {
             match change {
                 ChangeRef::Clear => self.empty_keyspace(ctx),
-                _ => self.apply(change, ctx),
+                _ => self.keyspace.apply(change),
             }
         }
     }
@@ -330,7 +330,12 @@ impl Holding {
         // The one copy of a range goes on without its holder only where another can read its archive.
         let nobody_returns = self.sole && ctx.around.factor == 1 && !limits.shared;
         let bytes = if nobody_returns { limits.backlog_bytes.min(FOR_NOBODY) } else { limits.backlog_bytes };
-        self.backlog.trim(floor, bytes, limits.backlog_writes, last);
+        let untold = self.untold_after().filter(|after| *after < floor);
+        self.backlog.trim(untold.unwrap_or(floor), bytes, limits.backlog_writes, last);
+        if untold == Some(self.backlog.base().sequence) {
+            self.copy_untold();
+            self.backlog.trim(floor, bytes, limits.backlog_writes, last);
+        }
     }
 
     /// Whether a command looks at a key that is dirty.

@@ -379,3 +379,35 @@ fn what_the_archive_has_comes_too_late_once_the_range_has_gone_on() {
     world.adopt_all();
     world.equal(&[A, B]);
 }
+
+#[test]
+fn the_archive_has_every_write_however_few_the_backlog_keeps() {
+    let long = format!("SET long {}", "v".repeat(5_000));
+    let others = ["MSET a 1 b 2", "DEL a", &long, "INCR n", "EXPIRE b 1000", "APPEND k0 more", "FLUSHALL", "SET a 3"];
+    for backlog_writes in [0, 3, 10_000] {
+        let mut world = World::with_limits(2, 2, Limits { archiving: BEHIND, backlog_writes, ..unhurried() });
+        world.adopt_all();
+        world.join(B);
+        world.keep_all(&[A, B]);
+        world.promote(B);
+        world.advance(600);
+        for (round, other) in others.iter().cycle().take(40).enumerate() {
+            world.lease_all();
+            for place in 0..round % 9 + 1 {
+                let set = format!("SET k{place} {round}");
+                let ticket = world.ask(A, if place == round % 5 { other } else { &set });
+                world.deliver();
+                assert!(
+                    matches!(world.outcome(ticket), Some(Outcome::Replied(reply)) if !matches!(reply, Reply::Error(_)))
+                );
+            }
+            world.advance(200);
+            world.keep_all(&[A, B]);
+            for id in [A, B] {
+                let (archived, keyspace) = mirror(&world.nodes[&id].kept).expect("it was told of");
+                let held = world.nodes[&id].store.keyspace(R).expect("it holds it");
+                assert_eq!((archived.applied, format!("{keyspace:?}")), (world.see(id).applied, format!("{held:?}")));
+            }
+        }
+    }
+}
