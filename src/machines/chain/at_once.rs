@@ -97,13 +97,10 @@ impl Holding {
         }
     }
 
-    /// And after that: the oldest write, which may go; `is_new`: and where one more will lie.
+    /// And after that: where one more write will lie.
     #[inline]
-    pub fn approach_ends(&self, is_new: bool) {
-        self.backlog.approach_base();
-        if is_new {
-            self.backlog.approach_end();
-        }
+    pub fn approach_end(&self) {
+        self.backlog.approach_end();
     }
 
     /// What a key holds, if the client may be told so at this instant; `here`: by any member that serves.

@@ -46,7 +46,7 @@ struct Piece {
     /// Where each ends there.
     ends: Vec<u32>,
     /// The last, if it lies apart, behind what it costs there.
-    apart: Option<(usize, Write)>,
+    apart: Option<Box<(usize, Write)>>,
 }
 
 /// Writes that are sent together.
@@ -67,7 +67,7 @@ impl Piece {
 
     /// What all writes have cost up to that one.
     fn cost(&self, count: usize) -> u64 {
-        let apart = self.apart.as_ref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        let apart = self.apart.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
         self.before + (self.end(count) + count * WRITE_BYTES + apart) as u64
     }
 
@@ -120,7 +120,7 @@ impl Backlog {
         piece.ends.push(piece.text.len() as u32);
         if write.is_apart() {
             let write = write.to_write();
-            piece.apart = Some((size(&write), write));
+            piece.apart = Some(Box::new((size(&write), write)));
         }
         (self.last, self.total) = (stamp, piece.cost(piece.ends.len()));
         // Nothing more goes there: room that is not used would be kept, and not be counted.
@@ -168,8 +168,9 @@ impl Backlog {
             }
             text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
             (last, until) = (piece.stamp(count).sequence, piece.cost(count));
-            apart
-                .extend(piece.apart.as_ref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)));
+            apart.extend(
+                piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
+            );
         }
         let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
         let last = Stamp { epoch, sequence: last };
@@ -198,10 +199,19 @@ impl Backlog {
         self.bytes() < bytes || self.bytes_after(sequence) < bytes
     }
 
-    /// Brings near the newest piece, and the oldest.
+    /// Whether no more than so many bytes and writes are kept.
+    pub fn is_within(&self, bytes: usize, count: usize) -> bool {
+        self.bytes() <= bytes && self.count() <= count
+    }
+
+    fn count(&self) -> usize {
+        (self.last.sequence.0 - self.base.sequence.0) as usize
+    }
+
+    /// Brings near the newest piece.
     #[inline]
     pub fn approach(&self) {
-        self.pieces.back().into_iter().chain(self.pieces.front()).for_each(near::all);
+        self.pieces.back().into_iter().for_each(near::all);
     }
 
     /// After that: where the next write will lie.
@@ -212,19 +222,10 @@ impl Backlog {
         piece.ends.last().into_iter().for_each(near::all);
     }
 
-    /// Or what is known of the write that goes next.
-    #[inline]
-    pub fn approach_base(&self) {
-        let end = self.pieces.front().and_then(|piece| piece.ends.get(piece.count_until(self.base.sequence)));
-        end.into_iter().for_each(near::all);
-    }
-
     /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
     pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
-        let (total, newest) = (self.total, self.last.sequence);
         while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {
-            let kept = (newest.0 - self.base.sequence.0) as usize;
-            if kept <= last || kept <= count && (total - self.gone) as usize <= bytes {
+            if self.count() <= last || self.is_within(bytes, count) {
                 return;
             }
             let gone = piece.count_until(self.base.sequence) + 1;

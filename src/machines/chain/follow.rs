@@ -3,7 +3,8 @@
 //! It is told like a joiner is: the keys a chunk at a time, in the order of the keyspace, and before each chunk what was
 //! written since the one before. So each answer leaves the asker with a copy that is right at one stamp for all keys up to one of
 //! them. Nothing is kept here for the asker but recent writes, which any head has: it says itself how far it has come, and
-//! whoever heads the range by then goes on. If recent writes do not reach back that far, its copy begins anew.
+//! whoever heads the range by then goes on. If recent writes do not reach back that far, its copy begins anew: a head that was asked
+//! keeps more of them than the next one has.
 //!
 //! These answers are reads: they are given under the leases of the head, and when all that they tell of is clean (`write`).
 

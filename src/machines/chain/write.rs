@@ -15,6 +15,12 @@ use crate::types::{Sequence, Stamp};
 /// Bytes of recent writes that stay where nobody will ask for any: with none, each write would need memory anew.
 const FOR_NOBODY: usize = 2 << 10;
 
+/// Bytes of recent writes that stay however small the copy is: so few are sent sooner than a streaming is begun and ended.
+const FOR_ANY_COPY: usize = 16 << 10;
+
+/// One in so many recent writes goes when they are too many.
+const AT_A_TIME: usize = 8;
+
 impl Holding {
     /// Carries a command out, and answers it, or keeps its answer until it may be given. Hands it back if it has to wait
     /// as a whole: nothing of it has happened then.
@@ -322,20 +328,36 @@ impl Holding {
             self.dirty.clear();
             self.dirty.note_all(self.applied.sequence);
         }
+        let (bytes, writes) = (limits.backlog_bytes.min(self.worth_keeping(ctx)), limits.backlog_writes);
+        if self.backlog.is_within(bytes, writes) {
+            return;
+        }
+        // Some more go than have to: the oldest lie far away, and each write would wait for one of them.
+        let (bytes, writes) = (bytes - bytes / AT_A_TIME, writes - writes / AT_A_TIME);
         let floor = self.streaming_floor().map_or(clean, |sent| sent.min(clean));
         let in_step = self.successor.as_ref().filter(|successor| successor.in_step);
         let floor = in_step.map_or(floor, |successor| floor.min(successor.sent.sequence));
         // Who copies the range from outside would begin anew after each large value.
         let last = usize::from(self.followed_until.is_some());
-        // The one copy of a range goes on without its holder only where another can read its archive.
-        let nobody_returns = self.sole && ctx.around.factor == 1 && !limits.shared;
-        let bytes = if nobody_returns { limits.backlog_bytes.min(FOR_NOBODY) } else { limits.backlog_bytes };
         let untold = self.untold_after().filter(|after| *after < floor);
-        self.backlog.trim(untold.unwrap_or(floor), bytes, limits.backlog_writes, last);
+        self.backlog.trim(untold.unwrap_or(floor), bytes, writes, last);
         if untold == Some(self.backlog.base().sequence) {
             self.copy_untold();
-            self.backlog.trim(floor, bytes, limits.backlog_writes, last);
+            self.backlog.trim(floor, bytes, writes, last);
         }
+    }
+
+    /// Bytes of recent writes beyond which none is of use to anybody, if it is clean.
+    fn worth_keeping(&self, ctx: &Context) -> usize {
+        // A backup that has its cut cannot begin anew without losing it. A joiner may name the last write of its copy long after it was given
+        // that: another copy would end the same way.
+        if self.followed_until.is_some() || self.successor.as_ref().is_some_and(|successor| !successor.serves) {
+            return usize::MAX;
+        }
+        // The one copy of a range goes on without its holder only where another can read its archive.
+        let nobody_returns = self.sole && ctx.around.factor == 1 && !ctx.around.limits.shared;
+        // Who has missed more than the copy is, is sooner given that.
+        if nobody_returns { FOR_NOBODY } else { self.copy_bytes().max(FOR_ANY_COPY) }
     }
 
     /// Whether a command looks at a key that is dirty.

@@ -43,7 +43,7 @@ impl Store {
             *approach = way.as_ref().and_then(|way| Some(Approach::new(holding(way)?.keyspace(), way.hint)));
         }
         Approach::go(group);
-        shared().for_each(|holding| holding.approach_ends(true));
+        shared().for_each(Holding::approach_end);
         for (way, approach) in ways.iter_mut().zip(group) {
             if let (Some(way), Some(approach)) = (way, approach) {
                 way.hint = approach.hint();
@@ -63,7 +63,7 @@ impl Store {
         }
         holdings.iter().flatten().for_each(|(holding, _)| holding.approach_lists());
         Approach::go(group);
-        holdings.iter().flatten().for_each(|(holding, is_new)| holding.approach_ends(*is_new));
+        holdings.iter().flatten().filter(|(_, writes)| *writes).for_each(|(holding, _)| holding.approach_end());
     }
 
     /// `GET key` for a session of this thread: what the key holds, if the client may be told so now. None: nothing is known, and

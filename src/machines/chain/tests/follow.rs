@@ -172,3 +172,14 @@ fn a_head_says_how_far_it_is_and_whether_writes_are_paused() {
     let asked = world.ask(A, "MESH STAMPS");
     assert_eq!(world.outcome(asked), None);
 }
+
+#[test]
+fn a_head_that_was_asked_keeps_more_writes_than_its_copy_is_worth() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let mut follower = Follower::default();
+    while follower.ask(&mut world, A, None) {}
+    world.overwrite(1, 100);
+    while follower.ask(&mut world, A, None) {}
+    assert!(follower.has(&world, A));
+    assert_eq!(follower.begun, 1);
+}

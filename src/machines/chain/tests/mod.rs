@@ -414,6 +414,14 @@ impl World {
         ticket
     }
 
+    /// So many writes of 1,000 bytes at A, to so many keys in turn; each is delivered before the next.
+    pub fn overwrite(&mut self, keys: usize, writes: usize) {
+        for number in 0..writes {
+            self.ask(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
+            self.deliver();
+        }
+    }
+
     pub fn outcome(&self, ticket: u64) -> Option<&Outcome> {
         self.outcomes.get(&ticket)
     }

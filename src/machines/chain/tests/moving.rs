@@ -303,3 +303,38 @@ fn who_gives_up_half_a_copy_says_so_before_it_hears_a_forward() {
     let hello = ChainMessage::Hello { applied: Stamp::default(), refused: 1 };
     assert_eq!(said(&mut world).first(), Some(&hello));
 }
+
+#[test]
+fn no_more_recent_writes_are_kept_than_the_copy_is_worth() {
+    // An eighth goes at a time, and up to one write more.
+    for (keys, kept) in [(1, 13 << 10..=16 << 10), (100, 97_000..=114_000)] {
+        let mut world = World::chain_of(&[A, B], 2, 2);
+        world.overwrite(keys, 400);
+        for member in [A, B] {
+            let bytes = world.nodes[&member].store.progress(R).expect("it serves").backlog;
+            assert!(kept.contains(&bytes), "{bytes} bytes for {keys} keys");
+        }
+    }
+}
+
+#[test]
+fn a_joiner_that_hears_late_what_followed_its_copy_is_not_given_another() {
+    let mut world = World::chain_of(&[A], 2, 2);
+    world.overwrite(1, 100);
+    world.commit_join(B);
+    world.adopt(A);
+    world.adopt(B);
+    world.lease_all();
+    // The copy arrives, and its source hears that; nothing that follows it does.
+    while !world.see(B).whole || world.links.get(&(B, A, false)).is_some_and(|link| !link.is_empty()) {
+        assert!(world.deliver_one(B, A, false) || world.deliver_one(A, B, true) || world.deliver_one(A, B, false));
+    }
+    for _ in 0..100 {
+        world.ask(A, &format!("SET k0 {}", "w".repeat(1_000)));
+    }
+    world.advance(world.timing().beat().as_millis() as u64 + 1);
+    assert!(world.deliver_one(B, A, false), "it says again what it has");
+    world.deliver();
+    world.equal(&[A, B]);
+    assert_eq!(world.nodes[&A].store.transfers().streamings, 1);
+}
