@@ -141,7 +141,13 @@ async fn hear(buffer: &mut BytesMut, party: Party, postroom: &Postroom, back: &A
     let mut chains = Vec::new();
     while let Some(frame) = frames.next(buffer)? {
         match frame::message(&frame, party.lane)? {
-            PeerMessage::Chain(frame) => chains.push(frame),
+            PeerMessage::Chain(said) => {
+                if chains.is_empty() {
+                    // Those that follow are much like the first.
+                    chains.reserve_exact(buffer.len().min(FIRST) / frame.len() + 1);
+                }
+                chains.push(said);
+            }
             message => {
                 said(postroom.deliver_frames(party, std::mem::take(&mut chains)).await)?;
                 said(postroom.deliver(party, message, back).await)?;

@@ -16,6 +16,7 @@ use crate::actors::post::deliver;
 use crate::actors::session::{Numbered, Session};
 use crate::actors::switchboard;
 use crate::machines::door;
+use crate::machines::store::Outcomes;
 use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
 use crate::types::NodeId;
@@ -54,7 +55,7 @@ pub struct Asked {
 }
 
 /// Outcomes that follow each other in a batch, the first of them at that place.
-pub type Run = (u32, Vec<Outcome>);
+pub type Run = (u32, Outcomes);
 
 /// All who wait for one store.
 #[derive(Default)]
@@ -78,7 +79,7 @@ impl Waiting {
     }
 
     /// Keeps outcomes until all of a turn are there, beside those they follow.
-    pub fn keep(&self, ticket: u64, from: u32, outcomes: Vec<Outcome>) {
+    pub fn keep(&self, ticket: u64, from: u32, outcomes: Outcomes) {
         let mut runs = self.runs.borrow_mut();
         match runs.last_mut() {
             Some((last, (place, run))) if *last == ticket && *place as usize + run.len() == from as usize => {
@@ -90,14 +91,13 @@ impl Waiting {
 
     /// Says all that was kept.
     pub fn answer_all(&self) {
-        let mut runs = self.runs.take();
+        let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
-        let mut runs = runs.into_iter().peekable();
-        while let Some((ticket, first)) = runs.next() {
-            let mut all = vec![first];
-            all.extend(std::iter::from_fn(|| runs.next_if(|(other, _)| *other == ticket)).map(|(_, run)| run));
-            self.answer(ticket, all);
+        for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
+            self.answer(batch[0].0, batch.iter_mut().map(|(_, run)| std::mem::take(run)).collect());
         }
+        // Its memory is for the next turn.
+        runs.clear();
     }
 
     fn answer(&self, ticket: u64, mut runs: Vec<Run>) {
@@ -116,12 +116,12 @@ impl Waiting {
 }
 
 /// Outcomes of a part, as runs in the batch it was cut from.
-fn spread(places: &[u32], from: u32, outcomes: Vec<Outcome>) -> Vec<Run> {
+fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (place, outcome) in places[from as usize..].iter().zip(outcomes) {
         match runs.last_mut() {
             Some((from, run)) if *from as usize + run.len() == *place as usize => run.push(outcome),
-            _ => runs.push((*place, vec![outcome])),
+            _ => runs.push((*place, [outcome].into())),
         }
     }
     runs
@@ -134,11 +134,11 @@ impl Asker {
             Self::Session(session) => deliver(session, Numbered(runs)),
             Self::Door { door, ticket } => {
                 for (from, outcomes) in runs {
-                    deliver(door, door::Input::Outcomes { ticket: *ticket, from, outcomes });
+                    deliver(door, door::Input::Outcomes { ticket: *ticket, from, outcomes: outcomes.into_vec() });
                 }
             }
             Self::Peer { back, id, .. } => {
-                runs.into_iter().for_each(|(from, outcomes)| pass_back(back, *id, from, outcomes));
+                runs.into_iter().for_each(|(from, outcomes)| pass_back(back, *id, from, outcomes.into_vec()));
             }
         }
     }
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn outcomes_of_a_part_find_their_places() {
         let outcome = |n: i64| Outcome::Replied(Reply::Integer(n));
-        let runs = spread(&[0, 2, 3, 7], 1, vec![outcome(2), outcome(3), outcome(7)]);
-        assert_eq!(runs, vec![(2, vec![outcome(2), outcome(3)]), (7, vec![outcome(7)])]);
+        let runs = spread(&[0, 2, 3, 7], 1, vec![outcome(2), outcome(3), outcome(7)].into());
+        assert_eq!(runs, vec![(2, vec![outcome(2), outcome(3)].into()), (7, [outcome(7)].into())]);
     }
 }

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use fixedbitset::FixedBitSet;
 
 use crate::keyspace::Keyspace;
 use crate::machines::Machine;
@@ -36,7 +37,7 @@ pub use at_once::{GROUP, Way};
 pub use recall::Lookup;
 use recall::{Salvage, Unread};
 use relief::Relief;
-pub use terms::{Config, Effect, Input};
+pub use terms::{Config, Effect, Input, Outcomes};
 
 pub use crate::machines::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, Told, Transfers, Written};
 
@@ -55,8 +56,8 @@ pub struct Store {
     relief: Relief,
     /// Ranges touched in this step.
     touched: Vec<RangeId>,
-    /// Ranges in which a command or an answer waits.
-    stalled: BTreeSet<RangeId>,
+    /// Ranges in which a command or an answer waits, by their numbers: each write that others hear of enters its range, and takes it out.
+    stalled: FixedBitSet,
     alarms: BTreeSet<(Instant, RangeId)>,
     /// Ranges of which the archive has copies that are still to be read.
     unread: Unread,
@@ -176,7 +177,7 @@ impl Store {
             limits,
             relief: Relief::default(),
             touched: Vec::new(),
-            stalled: BTreeSet::new(),
+            stalled: FixedBitSet::new(),
             alarms: BTreeSet::new(),
             unread: Unread::default(),
             salvages: BTreeMap::new(),
@@ -401,7 +402,7 @@ impl Store {
                 self.adopt_chain(now, place, range, chain, &adoption.promises, effects);
             }
         }
-        self.touched.extend(&self.stalled);
+        self.touch_stalled();
     }
 
     fn adopt_chain(
@@ -440,14 +441,19 @@ impl Store {
         if let Some(alarm) = holding.alarm {
             self.alarms.remove(&(alarm, range));
         }
-        self.stalled.remove(&range);
+        mark(&mut self.stalled, range, false);
         holding.free(&mut Context { now, around: &mut self.around, effects, expected: 1 });
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
         self.around.leases = leases;
         self.around.round += 1;
-        self.touched.extend(&self.stalled);
+        self.touch_stalled();
+    }
+
+    /// What they wait for may have come.
+    fn touch_stalled(&mut self) {
+        self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
     }
 
     /// G19: which of these ranges this incarnation serves, in exactly the epoch asked for.
@@ -546,11 +552,7 @@ impl Store {
             let Some(place) = self.place(range) else { continue };
             let Some(holding) = self.holdings[place].as_deref_mut() else { continue };
             let next = holding.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
-            if holding.waits_for_right() {
-                self.stalled.insert(range);
-            } else if !self.stalled.is_empty() {
-                self.stalled.remove(&range);
-            }
+            mark(&mut self.stalled, range, holding.waits_for_right());
             // An alarm that stands earlier is left: it rings once for nothing, which is cheaper than to move it each step.
             let Some(next) = next.filter(|next| holding.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
             if let Some(alarm) = holding.alarm.replace(next) {
@@ -560,6 +562,11 @@ impl Store {
         }
         self.touched = touched;
     }
+}
+
+fn mark(ranges: &mut FixedBitSet, range: RangeId, is_among: bool) {
+    ranges.grow(usize::from(range.0) + 1);
+    ranges.set(usize::from(range.0), is_among);
 }
 
 fn chain_of(adoption: &Adoption, range: RangeId) -> Option<&Arc<Chain>> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory};
 use crate::machines::dictionary::Dictionary;
 use crate::machines::heartbeat::Leases;
-use crate::machines::store::Effect;
+use crate::machines::store::{Effect, Outcomes};
 use crate::messages::client::Outcome;
 use crate::messages::ownership::{MeshSettings, Pause, ReplicationMode};
 use crate::types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
@@ -196,7 +196,7 @@ impl Context<'_> {
             outcomes.push(outcome);
             return;
         }
-        let mut outcomes = Vec::with_capacity(self.expected.max(1));
+        let mut outcomes = Outcomes::with_capacity(self.expected);
         outcomes.push(outcome);
         self.effects.push(Effect::Outcomes { ticket, from: place, outcomes });
     }

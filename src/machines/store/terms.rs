@@ -5,12 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::recall::Lookup;
+use smallvec::SmallVec;
+
 use crate::keyspace::Keyspace;
 use crate::machines::heartbeat::{Adoption, Leases};
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::{ChainFrame, Counted};
 use crate::messages::client::{Outcome, Request};
 use crate::types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
+
+/// What became of commands that follow each other in a batch. Writes that waited for their chain come one by one, and take no memory of their own.
+pub type Outcomes = SmallVec<[Outcome; 1]>;
 
 /// Who this store is.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +134,7 @@ pub enum Effect {
         /// Place in the batch of the first outcome here.
         from: u32,
         /// One a command, neighbours in the batch.
-        outcomes: Vec<Outcome>,
+        outcomes: Outcomes,
     },
     /// Say this to another member of a chain; in order on a link, lost only with it.
     Send {

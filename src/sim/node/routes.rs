@@ -121,7 +121,9 @@ impl Node {
 
     pub(super) fn route_store(&mut self, worker: usize, effect: store::Effect, out: &mut Vec<Out>) {
         match effect {
-            store::Effect::Outcomes { ticket, from, outcomes } => self.on_outcomes(ticket, from, outcomes, out),
+            store::Effect::Outcomes { ticket, from, outcomes } => {
+                self.on_outcomes(ticket, from, outcomes.into_vec(), out)
+            }
             store::Effect::Send { to, frame } => self.send(to, PeerMessage::Chain(frame), out),
             store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };

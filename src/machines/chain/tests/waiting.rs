@@ -344,7 +344,7 @@ fn a_range_of_another_worker_is_refused() {
     let mut effects = Vec::new();
     store.step(Now::default(), Input::Batch { ticket: 1, from: A, requests: vec![request("GET k")] }, &mut effects);
     let outcomes = vec![Outcome::NotApplied(NotApplied::NotHead(Epoch(0)))];
-    assert_eq!(effects, vec![Effect::Outcomes { ticket: 1, from: 0, outcomes }]);
+    assert_eq!(effects, vec![Effect::Outcomes { ticket: 1, from: 0, outcomes: outcomes.into() }]);
 }
 
 #[test]
