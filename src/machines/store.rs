@@ -497,7 +497,7 @@ impl Store {
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
-        let mut shared = std::mem::take(&mut self.told);
+        let (mut shared, limits) = (std::mem::take(&mut self.told), self.limits);
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
@@ -505,7 +505,7 @@ impl Store {
             ahead(1).into_iter().for_each(Holding::approach_untold);
             // What was given up since is told of as gone.
             let Some(holding) = self.holding_mut(range) else { continue };
-            summed += holding.sum_up();
+            summed += holding.sum_up(&limits);
             let (record, place) = holding.tell_archive(&mut shared);
             copies.push((range, place));
             records.push(record);

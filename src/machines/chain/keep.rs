@@ -10,7 +10,6 @@
 //! acknowledged long ago, and it may soon be the only one that has it. Clients do not wait for that.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,11 +28,11 @@ use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 /// So much is handed over before its time has come, so that no record is very large.
 const GATHERED: usize = 2 << 20;
 
-/// A copy is summed up when the archive was told so many times of what it holds...
+/// A copy is summed up when the archive was told so many times of what it holds, and of a chunk at least...
 const TOLD_AGAIN: usize = 3;
 
-/// ...and this much at least, if it holds no more than that: larger ones would hold up their store.
-const SUMMED: RangeInclusive<usize> = 4 << 10..=256 << 10;
+/// ...if it holds no more than this: larger ones would hold up their store.
+const SUMMED: usize = 256 << 10;
 
 /// What a change costs beside its key and value, about.
 const CHANGE_BYTES: usize = 32;
@@ -314,11 +313,12 @@ impl Holding {
 
     /// Where much more was told of a small copy than it holds, all that it holds is told in place of the latest changes: the archive
     /// can forget what was before, and need not read it through. Gives the bytes of it.
-    pub fn sum_up(&mut self) -> usize {
+    pub fn sum_up(&mut self, limits: &Limits) -> usize {
         let holds = self.keyspace.data_bytes() + self.keyspace.len() * CHANGE_BYTES;
+        let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
         // Ranges that are written to alike are not all summed up at the same time.
-        let most = holds * TOLD_AGAIN + holds / 4 * usize::from(self.range.0 % 4);
-        if holds > *SUMMED.end() || self.tape.told <= most.max(*SUMMED.start()) {
+        let most = least + least / 12 * usize::from(self.range.0 % 4);
+        if holds > SUMMED || self.tape.told <= most {
             return 0;
         }
         (self.tape.changes, self.tape.untold_after, self.tape.told) = (self.all_told(), None, holds);

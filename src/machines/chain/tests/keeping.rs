@@ -170,7 +170,8 @@ fn what_is_kept_is_the_copy_as_it_was() {
 
 #[test]
 fn what_is_written_again_and_again_is_summed_up() {
-    let mut world = founder(BEHIND);
+    let limits = Limits { archiving: BEHIND, chunk_bytes: 4 << 10, ..unhurried() };
+    let mut world = World::with_limits(3, 2, limits).chained(&[A]);
     world.at_once(A, &format!("SET other {}", "o".repeat(2_000)));
     for n in 0..300 {
         world.at_once(A, &format!("SET k{} {}", n % 3, "v".repeat(100 + n)));
