@@ -1,5 +1,6 @@
 //! A client of a ring: a connection to a door, over which the simulator's clients work (`sim::client`).
 
+use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -58,6 +59,12 @@ impl Connection {
         let lost = timeout(patience, self.call(all, &mut told)).await.is_ok();
         told.resize(count, if lost { Told::Lost } else { Told::Nothing });
         told
+    }
+
+    /// Says these bytes, and hears as many as fit there. No memory is taken for it.
+    pub async fn exchange(&mut self, said: &[u8], heard: &mut [u8]) -> io::Result<()> {
+        self.stream.write_all(said).await?;
+        self.stream.read_exact(heard).await.map(drop)
     }
 
     /// Ends when all is answered, or nothing more will be.

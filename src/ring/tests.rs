@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use tokio::time::interval;
+
+use super::client::Connection;
 use super::place::Over;
 use super::world::{Plan, WELL_WITHIN, World, play};
 use crate::actors::harm::{Harm, Victim};
@@ -226,4 +229,41 @@ fn what_is_deleted_behind_the_clients_backs_is_found() {
         );
         assert!(judged.is_err_and(|why| why.contains(rule)), "{kind}");
     }
+}
+
+/// How often a node and its client take memory in a life in which the client says a command so many times at once, a thousand times over.
+fn allocations(command: &str, reply: &str, times: usize) -> u64 {
+    let (said, expected) = (command.repeat(times), reply.repeat(times));
+    let mut heard = vec![0; expected.len()];
+    let life = async |world: &mut World| {
+        world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await.expect("one node is soon whole");
+        world.pass(Duration::from_secs(2)).await.expect("nothing happens");
+        let set = world.ask(0, &["SET".into(), "k".into(), "value".into()]).await;
+        assert!(matches!(set, Told::Reply(Reply::Simple(_))), "{set:?}");
+        let door = world.places[0].settings.client.listen;
+        let mut connection = Connection::to(&world.network, 0, door).await.expect("it listens");
+        // All lives are equally long, so the node does as much by itself in each.
+        let mut turns = interval(Duration::from_millis(10));
+        for _ in 0..1_000 {
+            turns.tick().await;
+            connection.exchange(said.as_bytes(), &mut heard).await.expect("it answers");
+            assert_eq!(heard, expected.as_bytes());
+        }
+        turns.tick().await;
+    };
+    let plan = Plan { places: 1, copies: 1, workers: 1, ..Plan::USUAL };
+    allocation_counter::measure(|| play(7, |_| plan, life)).count_total
+}
+
+#[test]
+fn a_get_takes_no_memory() {
+    const GET: &str = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
+    let at_rest = allocations("", "", 0);
+    for times in [1, 64] {
+        let more = allocations(GET, "$5\r\nvalue\r\n", times).saturating_sub(at_rest);
+        // The first ones make the buffers.
+        assert!(more < 30, "{more} allocations for {times} thousand GETs");
+    }
+    let long_way = allocations("*2\r\n$6\r\nSTRLEN\r\n$1\r\nk\r\n", ":5\r\n", 1).saturating_sub(at_rest);
+    assert!(long_way >= 1_000, "those of other commands are not counted: {long_way}");
 }
