@@ -117,7 +117,7 @@ fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
 #[test]
 fn very_many_keys_that_end_at_once_hold_up_nobody() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
-    let count = number_from_environment("KEYVAL_KEYS", 200_000);
+    let count = number_from_environment("KEYVAL_ENDING", 200_000);
     let begun = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     let end = begun + Duration::from_secs(4 + count / 100_000);
     let (mut asking, end_ms) = (mesh.client(0), end.as_millis());
@@ -147,7 +147,9 @@ fn very_many_keys_that_end_at_once_hold_up_nobody() {
     let after = p99(waits(&mesh, gone));
     eprintln!("{count} keys end at once: 99 of 100 waited for {before:?} before, {after:?} then");
     // 1.3 ms for a million of them where nothing else runs. It was most of a second when all went in one step.
-    assert!(after < before + Duration::from_millis(50), "{before:?} before, {after:?} then");
+    // Who says how many end runs this alone; else other tests share the processors.
+    let more = Duration::from_millis(if std::env::var_os("KEYVAL_ENDING").is_some() { 5 } else { 50 });
+    assert!(after < before + more, "{before:?} before, {after:?} then");
 }
 
 #[test]
