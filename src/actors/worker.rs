@@ -26,6 +26,7 @@ use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::PeerMessage;
+use crate::settings::ArchiveMode;
 use crate::types::{Incarnation, Instant, NodeId, Now};
 
 /// Which worker: of which node, in which life.
@@ -213,7 +214,9 @@ impl Worker {
                 deliver(&self.node.crew().ownership, ownership::Input::Recollected { id, copies });
             }
             Effect::Archive { number, records } => {
-                turns::attend(self.node.now().instant);
+                if self.node.settings.archive.mode == ArchiveMode::Through {
+                    turns::attend(self.node.now().instant);
+                }
                 self.node.tell_archivist(Told::Keep { worker: self.number, number, records });
             }
             Effect::Recall(ranges) => archivist::recall(&self.node, self.number, ranges),

@@ -498,15 +498,17 @@ impl Store {
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
         let (mut shared, limits) = (std::mem::take(&mut self.told), self.limits);
+        Changes::make_room(&mut shared, self.around.keeping.gathered());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
-            ahead(2).into_iter().for_each(near::all);
+            ahead(3).into_iter().for_each(near::all);
+            ahead(2).into_iter().for_each(Holding::approach_tape);
             ahead(1).into_iter().for_each(Holding::approach_untold);
             // What was given up since is told of as gone.
             let Some(holding) = self.holding_mut(range) else { continue };
-            summed += holding.sum_up(&limits);
-            let (record, place) = holding.tell_archive(&mut shared);
+            let (record, place, more) = holding.tell_archive(&limits, &mut shared);
+            summed += more;
             copies.push((range, place));
             records.push(record);
         }

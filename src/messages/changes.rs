@@ -18,6 +18,9 @@ pub const LARGE: usize = 4 << 10;
 /// So much is written in one piece of memory.
 const FULL: usize = 64 << 10;
 
+/// The memory that the changes of many ranges share is no larger, and is kept for the next.
+const SHARED: usize = 3 << 20;
+
 /// No more memory is kept for the next changes when some were taken.
 const KEPT: usize = 4 << 10;
 
@@ -91,9 +94,12 @@ impl Changes {
         Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text: shared.split() }
     }
 
-    /// Nothing counts that was before, and about so many bytes will follow.
-    pub fn anew(bytes: usize) -> Self {
-        Self { is_anew: true, parts: Vec::new(), text: BytesMut::with_capacity(bytes.min(FULL + LARGE)) }
+    /// Makes room for about so many bytes in the memory that many share: the same as before, where nobody has those any more. What the
+    /// allocator is given back goes to the system within moments, and each page of it would have to be asked for again.
+    pub fn make_room(shared: &mut BytesMut, bytes: usize) {
+        if !shared.try_reclaim(bytes.min(SHARED)) {
+            *shared = BytesMut::with_capacity((bytes + bytes / 2).clamp(FULL, SHARED));
+        }
     }
 
     /// Those that somebody pushes, in memory that they share with others.
@@ -104,7 +110,7 @@ impl Changes {
         let mut changes = Self { text: std::mem::take(shared), ..Self::default() };
         push(&mut changes);
         // What one write of very many keys took is not kept for others.
-        if changes.text.capacity() <= 4 * FULL {
+        if changes.text.capacity() <= SHARED {
             *shared = changes.text.split_off(changes.text.len());
         }
         changes
@@ -124,7 +130,11 @@ impl Changes {
     /// Adds one behind the others.
     pub fn push<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
-            ChangeRef::Clear => *self = Self { is_anew: true, ..Self::default() },
+            ChangeRef::Clear => {
+                self.is_anew = true;
+                self.parts.clear();
+                self.text.clear();
+            }
             change if change.data_bytes() >= LARGE => self.push_large(change.to_change()),
             change => {
                 let text = self.open();
@@ -145,14 +155,14 @@ impl Changes {
         if self.text.len() >= FULL {
             self.close();
             // Who has filled one fills the next.
-            self.text = BytesMut::with_capacity(FULL + LARGE);
+            self.text.reserve(FULL + LARGE);
         }
         &mut self.text
     }
 
     fn close(&mut self) {
         if !self.text.is_empty() {
-            self.parts.push(Part::Small(std::mem::take(&mut self.text)));
+            self.parts.push(Part::Small(self.text.split()));
         }
     }
 
@@ -423,6 +433,26 @@ mod tests {
             2 => (key(), any::<Option<u64>>()).prop_map(|(key, end)| Change::Expire(key, end)),
             1 => Just(Change::Clear),
         ]
+    }
+
+    #[test]
+    fn shared_memory_is_used_again_once_nobody_has_what_lay_there() {
+        let mut shared = BytesMut::new();
+        let mut tell = |byte| {
+            Changes::make_room(&mut shared, 1 << 20);
+            let value = [byte; 1_000];
+            let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
+            [5, 500, 400].map(|count| Changes::among(&mut shared, |all| (0..count).for_each(|_| all.push(put))))
+        };
+        let (first, second) = (tell(1), tell(2));
+        let is_all = |told: &[Changes; 3], byte| {
+            let is_it = |change: &Change| matches!(change, Change::Put(_, value) if value.data[..] == [byte; 1_000]);
+            told.iter().flat_map(Changes::iter).filter(is_it).count() == 905
+        };
+        assert!(is_all(&first, 1) && is_all(&second, 2));
+        drop((first, second));
+        let counted = allocation_counter::measure(|| drop(tell(3)));
+        assert!(counted.bytes_total < 4 << 10, "{counted:?}");
     }
 
     proptest! {

@@ -222,6 +222,17 @@ impl Backlog {
         piece.ends.last().into_iter().for_each(near::all);
     }
 
+    /// Or the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
+    pub fn approach_after(&self, sequence: Sequence) {
+        let mut left = (self.last.sequence.0 - sequence.0) as usize;
+        for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
+            let before = ends.len().saturating_sub(left);
+            near::all(&ends[before..]);
+            near::all(&text[text.len() * before / ends.len()..]);
+            left = left.saturating_sub(ends.len());
+        }
+    }
+
     /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
     pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
         while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {

@@ -126,6 +126,11 @@ impl Keeping {
         self.gathered + self.waiting
     }
 
+    /// How much of that has not been handed over.
+    pub fn gathered(&self) -> usize {
+        self.gathered
+    }
+
     /// When there is something to be handed over.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
@@ -301,7 +306,9 @@ impl Holding {
     /// The archive has lost what it had of this copy: it is told all of it.
     pub fn keep_anew(&mut self, ctx: &mut Context) {
         self.begin_copy(ctx);
-        self.all_told().iter().for_each(|change| self.keep((&change).into(), ctx));
+        let mut all = Changes::default();
+        self.tell_all(&mut all);
+        all.iter().for_each(|change| self.keep((&change).into(), ctx));
     }
 
     /// The node gives the range up.
@@ -311,35 +318,39 @@ impl Holding {
         }
     }
 
-    /// Where much more was told of a small copy than it holds, all that it holds is told in place of the latest changes: the archive
-    /// can forget what was before, and need not read it through. Gives the bytes of it.
-    pub fn sum_up(&mut self, limits: &Limits) -> usize {
+    /// Where much more was told of a small copy than it holds, all that it holds is to be told in place of the latest changes, which go: the
+    /// archive can forget what was before, and need not read it through. Gives the bytes of it.
+    fn sum_up(&mut self, limits: &Limits) -> Option<usize> {
         let holds = self.keyspace.data_bytes() + self.keyspace.len() * CHANGE_BYTES;
         let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
         // Ranges that are written to alike are not all summed up at the same time.
         let most = least + least / 12 * usize::from(self.range.0 % 4);
         if holds > SUMMED || self.tape.told <= most {
-            return 0;
+            return None;
         }
-        (self.tape.changes, self.tape.untold_after, self.tape.told) = (self.all_told(), None, holds);
-        holds
+        (self.tape.changes, self.tape.untold_after, self.tape.told) = (Changes::default(), None, holds);
+        Some(holds)
     }
 
     /// What makes the copy out of nothing, as the archive is told it.
-    fn all_told(&self) -> Changes {
-        let mut changes = Changes::anew(self.keyspace.data_bytes() + self.keyspace.len() * CHANGE_BYTES);
+    fn tell_all(&self, changes: &mut Changes) {
+        changes.push(ChangeRef::Clear);
         self.keyspace.as_changes().for_each(|change| changes.push(change));
-        changes
     }
 
-    /// Brings near what is told next.
-    pub fn approach_untold(&self) {
+    /// Brings near what says where the writes lie that are told next.
+    pub fn approach_tape(&self) {
         near::all(&self.chain.epoch);
         self.backlog.approach();
     }
 
-    /// What has to be told of this copy. `shared`: memory for all that is told at this time.
-    pub fn tell_archive(&mut self, shared: &mut BytesMut) -> (Record, Place) {
+    /// After that: these writes.
+    pub fn approach_untold(&self) {
+        self.tape.untold_after.into_iter().for_each(|after| self.backlog.approach_after(after));
+    }
+
+    /// What has to be told of this copy. `shared`: memory for all that is told at this time. Says how many bytes of it were not gathered.
+    pub fn tell_archive(&mut self, limits: &Limits, shared: &mut BytesMut) -> (Record, Place, usize) {
         self.tape.is_noted = false;
         let copy = Archived {
             epoch: self.chain.epoch,
@@ -347,7 +358,9 @@ impl Holding {
             applied: self.applied,
             whole: self.whole,
         };
+        let summed = self.sum_up(limits);
         let changes = match self.tape.untold_after.take_if(|_| self.tape.changes.is_empty()) {
+            None if summed.is_some() => Changes::among(shared, |all| self.tell_all(all)),
             Some(after) => {
                 Changes::among(shared, |all| self.backlog.changes_after(after, |some| all.push_written(some)))
             }
@@ -357,7 +370,7 @@ impl Holding {
             }
         };
         let record = Record { range: self.range, copy: Some(copy), changes };
-        (record, Place { copy: self.tape.copy, sequence: self.applied.sequence })
+        (record, Place { copy: self.tape.copy, sequence: self.applied.sequence }, summed.unwrap_or(0))
     }
 
     /// Brings near what is looked at when the archive has answered.
