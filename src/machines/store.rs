@@ -20,7 +20,6 @@ mod terms;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use fixedbitset::FixedBitSet;
 
 use crate::keyspace::Keyspace;
@@ -32,6 +31,7 @@ use crate::messages::chain::Change;
 use crate::messages::changes::Changes;
 use crate::messages::client::Request;
 use crate::messages::ownership::{Chain, ReplicationMode};
+use crate::messages::pool::Pool;
 use crate::types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
 pub use at_once::{GROUP, Way};
 pub use recall::Lookup;
@@ -43,6 +43,9 @@ pub use crate::machines::chain::{Archiving, FULL, Gone, Inspect, Limits, Progres
 
 /// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
 const BACKLOG_BYTES: usize = 256 << 20;
+
+/// Bytes of a piece of the memory in which the archive is told, at least.
+const TOLD_PIECE: usize = 64 << 10;
 
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
@@ -64,7 +67,7 @@ pub struct Store {
     /// Ranges that nobody holds any more, which a shared archive was asked for.
     salvages: BTreeMap<RangeId, Salvage>,
     /// Memory for the changes that the archive is told next.
-    told: BytesMut,
+    told: Pool,
 }
 
 impl Machine for Store {
@@ -181,7 +184,7 @@ impl Store {
             alarms: BTreeSet::new(),
             unread: Unread::default(),
             salvages: BTreeMap::new(),
-            told: BytesMut::new(),
+            told: Pool::new(TOLD_PIECE),
         }
     }
 
@@ -497,8 +500,7 @@ impl Store {
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
         let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
-        let (mut shared, limits) = (std::mem::take(&mut self.told), self.limits);
-        Changes::make_room(&mut shared, self.around.keeping.gathered());
+        self.told.make_room(self.around.keeping.gathered());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
@@ -506,13 +508,13 @@ impl Store {
             ahead(2).into_iter().for_each(Holding::approach_tape);
             ahead(1).into_iter().for_each(Holding::approach_untold);
             // What was given up since is told of as gone.
-            let Some(holding) = self.holding_mut(range) else { continue };
-            let (record, place, more) = holding.tell_archive(&limits, &mut shared);
+            let holding = self.place(range).and_then(|place| self.holdings.get_mut(place)?.as_deref_mut());
+            let Some(holding) = holding else { continue };
+            let (record, place, more) = holding.tell_archive(&self.limits, &mut self.told);
             summed += more;
             copies.push((range, place));
             records.push(record);
         }
-        self.told = shared;
         let number = self.around.keeping.hand_over(copies, summed);
         effects.push(Effect::Archive { number, records });
     }

@@ -11,15 +11,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::messages::chain::{Change, ChangeRef, DataRef, Value};
+use crate::messages::pool::Pool;
 
 /// From here on a value is shared rather than copied.
 pub const LARGE: usize = 4 << 10;
 
 /// So much is written in one piece of memory.
 const FULL: usize = 64 << 10;
-
-/// The memory that the changes of many ranges share is no larger, and is kept for the next.
-const SHARED: usize = 3 << 20;
 
 /// No more memory is kept for the next changes when some were taken.
 const KEPT: usize = 4 << 10;
@@ -82,38 +80,24 @@ impl<'a> Text<'a> {
 impl Changes {
     /// Takes all of them. A few are copied into memory that they share with others, and their own stays here for the next: so neither is
     /// found anew each time, nor given back by another thread.
-    pub fn take(&mut self, shared: &mut BytesMut) -> Self {
+    pub fn take(&mut self, pool: &mut Pool) -> Self {
         if self.text.capacity() > KEPT || !self.parts.is_empty() {
             return std::mem::take(self);
         }
-        if shared.capacity() < self.text.len() {
-            *shared = BytesMut::with_capacity(FULL);
-        }
-        shared.extend_from_slice(&self.text);
+        let text = pool.text(|text| text.extend_from_slice(&self.text));
         self.text.clear();
-        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text: shared.split() }
-    }
-
-    /// Makes room for about so many bytes in the memory that many share: the same as before, where nobody has those any more. What the
-    /// allocator is given back goes to the system within moments, and each page of it would have to be asked for again.
-    pub fn make_room(shared: &mut BytesMut, bytes: usize) {
-        if !shared.try_reclaim(bytes.min(SHARED)) {
-            *shared = BytesMut::with_capacity((bytes + bytes / 2).clamp(FULL, SHARED));
-        }
+        Self { is_anew: std::mem::take(&mut self.is_anew), parts: Vec::new(), text }
     }
 
     /// Those that somebody pushes, in memory that they share with others.
-    pub fn among(shared: &mut BytesMut, push: impl FnOnce(&mut Self)) -> Self {
-        if shared.capacity() < KEPT {
-            *shared = BytesMut::with_capacity(FULL);
-        }
-        let mut changes = Self { text: std::mem::take(shared), ..Self::default() };
-        push(&mut changes);
-        // What one write of very many keys took is not kept for others.
-        if changes.text.capacity() <= SHARED {
-            *shared = changes.text.split_off(changes.text.len());
-        }
-        changes
+    pub fn among(pool: &mut Pool, push: impl FnOnce(&mut Self)) -> Self {
+        let mut changes = Self::default();
+        let text = pool.text(|text| {
+            std::mem::swap(text, &mut changes.text);
+            push(&mut changes);
+            std::mem::swap(text, &mut changes.text);
+        });
+        Self { text, ..changes }
     }
 
     /// Whether nothing at all is said.
@@ -130,11 +114,12 @@ impl Changes {
     /// Adds one behind the others.
     pub fn push<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
-            ChangeRef::Clear => {
+            ChangeRef::Clear if self.parts.is_empty() => {
                 self.is_anew = true;
-                self.parts.clear();
                 self.text.clear();
             }
+            // The room behind a part would keep all of that part's memory.
+            ChangeRef::Clear => *self = Self { is_anew: true, ..Self::default() },
             change if change.data_bytes() >= LARGE => self.push_large(change.to_change()),
             change => {
                 let text = self.open();
@@ -437,12 +422,12 @@ mod tests {
 
     #[test]
     fn shared_memory_is_used_again_once_nobody_has_what_lay_there() {
-        let mut shared = BytesMut::new();
+        let mut pool = Pool::new(FULL);
         let mut tell = |byte| {
-            Changes::make_room(&mut shared, 1 << 20);
+            pool.make_room(1 << 20);
             let value = [byte; 1_000];
             let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
-            [5, 500, 400].map(|count| Changes::among(&mut shared, |all| (0..count).for_each(|_| all.push(put))))
+            [5, 500, 400].map(|count| Changes::among(&mut pool, |all| (0..count).for_each(|_| all.push(put))))
         };
         let (first, second) = (tell(1), tell(2));
         let is_all = |told: &[Changes; 3], byte| {
@@ -463,10 +448,10 @@ mod tests {
             let since = &changes[last.map_or(0, |last| last + 1)..];
             prop_assert_eq!(packed.is_anew(), last.is_some());
             prop_assert_eq!(packed.iter().collect::<Vec<_>>(), &changes[last.unwrap_or(0)..]);
-            let (mut gathered, mut shared) = (Changes::default(), BytesMut::new());
+            let (mut gathered, mut pool) = (Changes::default(), Pool::new(FULL));
             let taken = changes.chunks(7).map(|some| {
                 some.iter().for_each(|change| gathered.push(change));
-                gathered.take(&mut shared)
+                gathered.take(&mut pool)
             });
             let taken: Vec<Changes> = taken.collect();
             let both = Changes::from(taken.iter().flat_map(Changes::iter).collect::<Vec<_>>());

@@ -15,5 +15,6 @@ pub mod heartbeat;
 pub mod orders;
 pub mod ownership;
 pub mod peer;
+pub mod pool;
 pub mod status;
 pub mod writes;

@@ -13,14 +13,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-
 use crate::keyspace::Keyspace;
 use crate::machines::chain::{Context, Holding, Limits};
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::ChangeRef;
 use crate::messages::changes::Changes;
 use crate::messages::ownership::{Holder, Standing};
+use crate::messages::pool::Pool;
 use crate::messages::writes::WriteRef;
 use crate::planted::{self, Bug};
 use crate::types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
@@ -349,8 +348,8 @@ impl Holding {
         self.tape.untold_after.into_iter().for_each(|after| self.backlog.approach_after(after));
     }
 
-    /// What has to be told of this copy. `shared`: memory for all that is told at this time. Says how many bytes of it were not gathered.
-    pub fn tell_archive(&mut self, limits: &Limits, shared: &mut BytesMut) -> (Record, Place, usize) {
+    /// What has to be told of this copy. `pool`: memory for all that is told at this time. Says how many bytes of it were not gathered.
+    pub fn tell_archive(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Place, usize) {
         self.tape.is_noted = false;
         let copy = Archived {
             epoch: self.chain.epoch,
@@ -360,13 +359,11 @@ impl Holding {
         };
         let summed = self.sum_up(limits);
         let changes = match self.tape.untold_after.take_if(|_| self.tape.changes.is_empty()) {
-            None if summed.is_some() => Changes::among(shared, |all| self.tell_all(all)),
-            Some(after) => {
-                Changes::among(shared, |all| self.backlog.changes_after(after, |some| all.push_written(some)))
-            }
+            None if summed.is_some() => Changes::among(pool, |all| self.tell_all(all)),
+            Some(after) => Changes::among(pool, |all| self.backlog.changes_after(after, |some| all.push_written(some))),
             None => {
                 self.copy_untold();
-                self.tape.changes.take(shared)
+                self.tape.changes.take(pool)
             }
         };
         let record = Record { range: self.range, copy: Some(copy), changes };

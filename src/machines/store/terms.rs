@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::recall::Lookup;
 use smallvec::SmallVec;
 
+use super::recall::Lookup;
 use crate::keyspace::Keyspace;
 use crate::machines::heartbeat::{Adoption, Leases};
 use crate::messages::archive::{Archived, Record};
