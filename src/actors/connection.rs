@@ -13,6 +13,7 @@ use crate::actors::outbox::{Bundle, Kind, Outbox, Taken};
 use crate::actors::postroom::Postroom;
 use crate::actors::switchboard::Heard;
 use crate::io::streams::{Reader, Stream, Writer};
+use crate::messages::chain::ChainFrame;
 use crate::messages::peer::{Lane, PeerMessage};
 use crate::types::{Incarnation, NodeId};
 use crate::wire::frame::{self, FrameError, Frames};
@@ -28,6 +29,9 @@ const USUAL: usize = 64 << 10;
 
 /// More is made at once for what was announced, up to so many times what has come of it.
 const PROMISED: usize = 16;
+
+/// Room for so many frames of chains is kept from one read to the next.
+const FRAMES: usize = 512;
 
 /// Makes room to read on where so much is still wanting. A buffer that grows in small steps copies what it has at each, and all others of
 /// its thread wait meanwhile; yet nobody makes us spend by announcing alone.
@@ -115,9 +119,9 @@ async fn read(
     back: &Arc<Outbox>,
     last: &Heard,
 ) -> Ended {
-    let mut has_grown = false;
+    let (mut has_grown, mut chains) = (false, Vec::new());
     loop {
-        if let Err(ended) = hear(&mut buffer, party, postroom, back).await {
+        if let Err(ended) = hear(&mut buffer, &mut chains, party, postroom, back).await {
             return ended;
         }
         // The same memory again is near.
@@ -136,28 +140,30 @@ async fn read(
 }
 
 /// Delivers all whole frames: what follows each other for the stores together, all in the order in which it came.
-async fn hear(buffer: &mut BytesMut, party: Party, postroom: &Postroom, back: &Arc<Outbox>) -> Result<(), Ended> {
+/// `chains` is empty before and after: its memory serves for each read.
+async fn hear(
+    buffer: &mut BytesMut,
+    chains: &mut Vec<ChainFrame>,
+    party: Party,
+    postroom: &Postroom,
+    back: &Arc<Outbox>,
+) -> Result<(), Ended> {
     let frames = Frames::of(party.lane);
-    let mut chains = Vec::new();
     while let Some(frame) = frames.next(buffer)? {
         match frame::message(&frame, party.lane)? {
-            PeerMessage::Chain(said) => {
-                if chains.is_empty() {
-                    // Those that follow are much like the first.
-                    chains.reserve_exact(buffer.len().min(FIRST) / frame.len() + 1);
-                }
-                chains.push(said);
-            }
+            PeerMessage::Chain(said) => chains.push(said),
             message => {
-                said(postroom.deliver_frames(party, std::mem::take(&mut chains)).await)?;
-                said(postroom.deliver(party, message, back).await)?;
+                delivered(postroom.deliver_frames(party, chains).await)?;
+                delivered(postroom.deliver(party, message, back).await)?;
             }
         }
     }
-    said(postroom.deliver_frames(party, chains).await)
+    delivered(postroom.deliver_frames(party, chains).await)?;
+    chains.shrink_to(FRAMES);
+    Ok(())
 }
 
-fn said(is_delivered: bool) -> Result<(), Ended> {
+fn delivered(is_delivered: bool) -> Result<(), Ended> {
     if is_delivered { Ok(()) } else { Err(Ended::Deaf) }
 }
 

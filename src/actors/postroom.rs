@@ -79,21 +79,27 @@ impl Postroom {
                 }
                 true
             }
-            PeerMessage::Chain(frame) => self.deliver_frames(from, vec![frame]).await,
+            PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
             PeerMessage::Relay(message) => self.on_relay(from, message, back).await,
         }
     }
 
-    /// Brings frames that came together to the stores, one message each. False: they could not be, and may not be lost.
-    pub async fn deliver_frames(&self, from: Party, frames: Vec<ChainFrame>) -> bool {
+    /// Takes frames that came together to the stores, one message each. False: they could not be, and may not be lost.
+    pub async fn deliver_frames(&self, from: Party, frames: &mut Vec<ChainFrame>) -> bool {
         let Party { node: peer, incarnation, .. } = from;
         let crew = self.node.crew();
         if frames.is_empty() {
             return true;
         }
-        for (store, frames) in by_store(frames, self.node.workers) {
+        if self.node.workers == 1
+            && let Some(worker) = Worker::beside(&self.node, self.worker, 0)
+        {
+            worker.hear(peer, incarnation, frames);
+            return true;
+        }
+        for (store, mut frames) in by_store(frames, self.node.workers) {
             if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
-                worker.hear(peer, incarnation, frames);
+                worker.hear(peer, incarnation, &mut frames);
                 continue;
             }
             if !patiently(&crew.stores[store], Said { from: peer, incarnation, frames }).await {
@@ -136,12 +142,9 @@ impl Postroom {
     }
 }
 
-fn by_store(frames: Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<ChainFrame>)> {
-    if workers == 1 {
-        return vec![(0, frames)];
-    }
+fn by_store(frames: &mut Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<ChainFrame>)> {
     let mut parts: Vec<(usize, Vec<ChainFrame>)> = (0..workers).map(|store| (store, Vec::new())).collect();
-    for frame in frames {
+    for frame in frames.drain(..) {
         parts[usize::from(frame.range.0) % workers].1.push(frame);
     }
     parts.retain(|(_, frames)| !frames.is_empty());

@@ -112,8 +112,8 @@ impl Worker {
     }
 
     /// The same for what members of chains say, of whom many may speak at once.
-    pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: Vec<ChainFrame>) {
-        let mut frames = frames.into_iter();
+    pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
+        let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
             self.store().approach_frames(frames.as_slice());
             self.step(frames.by_ref().take(GROUP).map(|frame| Input::Peer { from, incarnation, frame }));

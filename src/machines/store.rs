@@ -47,6 +47,9 @@ const BACKLOG_BYTES: usize = 256 << 20;
 /// Bytes of a piece of the memory in which the archive is told, at least.
 const TOLD_PIECE: usize = 64 << 10;
 
+/// The same for writes that are sent: little enough to be near when it is used again.
+const SENT_PIECE: usize = 8 << 10;
+
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -169,6 +172,7 @@ impl Store {
                 memory: Memory::default(),
                 dictionary: None,
                 transfers: Transfers::default(),
+                sent: Pool::new(SENT_PIECE),
                 garbage: Garbage::default(),
                 #[cfg(test)]
                 long_way: false,

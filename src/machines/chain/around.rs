@@ -10,6 +10,7 @@ use crate::machines::heartbeat::Leases;
 use crate::machines::store::{Effect, Outcomes};
 use crate::messages::client::Outcome;
 use crate::messages::ownership::{MeshSettings, Pause, ReplicationMode};
+use crate::messages::pool::Pool;
 use crate::types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
 
 /// Bounds on what a store keeps for ranges whose commands or copies have to wait.
@@ -143,6 +144,8 @@ pub struct Around {
     /// What was adopted last.
     pub dictionary: Option<Arc<Dictionary>>,
     pub transfers: Transfers,
+    /// Memory for writes that are sent: they are gone when the effects of their step are carried out.
+    pub sent: Pool,
     /// Copies to be freed.
     pub garbage: Garbage,
     /// Nothing is carried out `at_once`.

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use twox_hash::XxHash3_64;
 
 use crate::messages::chain::{ChangeRef, Recipe, Write};
+use crate::messages::pool::Pool;
 use crate::messages::writes::{WriteRef, Writes, changes_of, put_write};
 use crate::planted::{self, Bug};
 use crate::types::{Epoch, Sequence, Stamp, near};
@@ -140,41 +141,43 @@ impl Backlog {
     }
 
     /// The writes behind one of them, or behind the base, until they cost `limit` or more; at least one, unless there is none. As values.
-    pub fn batch_after(&self, previous: Stamp, limit: usize) -> Run {
-        self.run(previous, limit, |_, write| Write { recipe: None, ..write.clone() })
+    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> Run {
+        self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
     }
 
     /// The same for a member that serves: behind `values_until`, where there is a recipe, that alone.
-    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize) -> Run {
-        self.run(previous, limit, |sequence, write| match &write.recipe {
+    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> Run {
+        self.run(previous, limit, pool, |sequence, write| match &write.recipe {
             Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
             _ => Write { recipe: None, ..write.clone() },
         })
     }
 
     /// `told`: what becomes of one that lies apart.
-    fn run(&self, previous: Stamp, limit: usize, told: impl Fn(Sequence, &Write) -> Write) -> Run {
+    fn run(&self, previous: Stamp, limit: usize, pool: &mut Pool, told: impl Fn(Sequence, &Write) -> Write) -> Run {
         // Who hears them counts from there: others would be taken for those that follow it.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
-        let (mut text, mut apart, mut until) = (Vec::new(), Vec::new(), from);
-        while until - from < limit as u64
-            && let Some(piece) = self.piece(last.next())
-        {
-            let first = piece.count_until(last);
-            let mut count = first + 1;
-            while count < piece.ends.len() && piece.cost(count) - from < limit as u64 {
-                count += 1;
+        let (mut apart, mut until) = (Vec::new(), from);
+        let text = pool.text(|text| {
+            while until - from < limit as u64
+                && let Some(piece) = self.piece(last.next())
+            {
+                let first = piece.count_until(last);
+                let mut count = first + 1;
+                while count < piece.ends.len() && piece.cost(count) - from < limit as u64 {
+                    count += 1;
+                }
+                text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
+                (last, until) = (piece.stamp(count).sequence, piece.cost(count));
+                apart.extend(
+                    piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
+                );
             }
-            text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
-            (last, until) = (piece.stamp(count).sequence, piece.cost(count));
-            apart.extend(
-                piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
-            );
-        }
+        });
         let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
         let last = Stamp { epoch, sequence: last };
-        Run { writes: Writes::new(text.into(), apart), last, bytes: (until - from) as usize }
+        Run { writes: Writes::new(text.freeze(), apart), last, bytes: (until - from) as usize }
     }
 
     /// The changes of each write behind a place, as their bytes. None of these writes lies apart.
@@ -222,7 +225,7 @@ impl Backlog {
         piece.ends.last().into_iter().for_each(near::all);
     }
 
-    /// Or the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
+    /// Brings near the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
     pub fn approach_after(&self, sequence: Sequence) {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
         for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
@@ -358,6 +361,10 @@ mod tests {
         Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
     }
 
+    fn pool() -> Pool {
+        Pool::new(1 << 10)
+    }
+
     fn backlog() -> Backlog {
         let mut backlog = Backlog::default();
         backlog.begin_after(stamp(1, 3));
@@ -385,19 +392,19 @@ mod tests {
     #[test]
     fn what_is_behind_a_place_is_told_with_its_stamps() {
         let backlog = backlog();
-        let all = backlog.batch_after(stamp(1, 3), usize::MAX);
+        let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
         let expected: Vec<_> =
             (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
         assert_eq!((told(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
-        let one = backlog.batch_after(stamp(2, 5), 1);
+        let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
         assert_eq!((told(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
-        assert!(backlog.batch_after(stamp(2, 8), 1).writes.is_empty());
+        assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
     }
 
     #[test]
     #[should_panic(expected = "do not reach 1.4")]
     fn nothing_is_told_behind_a_write_that_never_was() {
-        backlog().batch_after(stamp(1, 4), usize::MAX);
+        backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
     }
 
     #[test]
@@ -411,7 +418,7 @@ mod tests {
         backlog.trim(Sequence(5), 0, 0, 0);
         assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
         assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
-        assert_eq!(told(&backlog.batch_after(stamp(2, 6), usize::MAX), stamp(2, 6)).len(), 2);
+        assert_eq!(told(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
         backlog.trim(Sequence(8), 2 * each, 100, 0);
         assert_eq!(kept(&backlog), 2);
         backlog.trim(Sequence(8), 0, 0, 1);
@@ -431,14 +438,14 @@ mod tests {
         backlog.push(stamp(3, 10), WriteRef::Apart(&made));
         backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
         let writes = |run: Run| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
-        let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX));
+        let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
         let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
         let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
         assert_eq!(value.data.as_ptr(), data.as_ptr());
         assert_eq!((&second.changes, &second.recipe, &third.changes[..]), (&made.changes, &None, &[Change::Clear][..]));
-        let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX));
+        let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX, &mut pool()));
         assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
-        assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX)), values);
+        assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
         backlog.trim(Sequence(9), 0, 0, 0);
         assert_eq!((backlog.pieces.len(), backlog.base()), (2, stamp(2, 9)));
     }
@@ -458,7 +465,7 @@ mod tests {
         for (from, limit, count) in
             [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
         {
-            let run = backlog.batch_after(stamp(1 + from / 900, from), limit);
+            let run = backlog.batch_after(stamp(1 + from / 900, from), limit, &mut pool());
             let stamps: Vec<Stamp> = run.writes.behind(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
             let expected: Vec<Stamp> = (from + 1..=from + count).map(|it| stamp(1 + it / 900, it)).collect();
             assert_eq!((stamps, run.bytes), (expected, count as usize * each));

@@ -17,6 +17,7 @@ use crate::machines::chain::{Context, Holding};
 use crate::messages::chain::{Change, ChangeRef};
 use crate::messages::client::Reply;
 use crate::messages::follow::{Followed, Headed, Place};
+use crate::messages::pool::Pool;
 use crate::resp::integer;
 use crate::types::{Epoch, Sequence, Stamp};
 use crate::wire::codec;
@@ -50,7 +51,7 @@ impl Holding {
             let place = Place { applied: self.applied, after: None };
             return self.with_keys(Followed { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
         };
-        let run = self.backlog.batch_after(place.applied, limit);
+        let run = self.backlog.batch_after(place.applied, limit, &mut Pool::new(0));
         let (mut applied, mut changes) = (place.applied, Vec::new());
         for (stamp, write) in run.writes.behind(place.applied).take_while(|(stamp, _)| stamp.sequence <= last) {
             applied = stamp;

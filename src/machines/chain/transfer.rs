@@ -261,9 +261,9 @@ impl Holding {
         let mut spent = 0;
         let message = if writes {
             let run = if planted::is(Bug::RecipesToJoiner) {
-                self.backlog.recipes_after(stream.sent, Sequence(0), limit)
+                self.backlog.recipes_after(stream.sent, Sequence(0), limit, &mut ctx.around.sent)
             } else {
-                self.backlog.batch_after(stream.sent, limit)
+                self.backlog.batch_after(stream.sent, limit, &mut ctx.around.sent)
             };
             stream.writes += run.bytes;
             let previous = std::mem::replace(&mut stream.sent, run.last);

@@ -206,9 +206,9 @@ impl Holding {
             let Some(successor) = &mut self.successor else { return };
             let limit = if sites::fires(Site::OneAtATime) { 1 } else { ctx.around.limits.chunk_bytes };
             let run = if successor.serves {
-                self.backlog.recipes_after(successor.sent, successor.values_until, limit)
+                self.backlog.recipes_after(successor.sent, successor.values_until, limit, &mut ctx.around.sent)
             } else {
-                self.backlog.batch_after(successor.sent, limit)
+                self.backlog.batch_after(successor.sent, limit, &mut ctx.around.sent)
             };
             ctx.around.transfers.recipes_sent += run.writes.recipes() as u64;
             assert!(!run.writes.is_empty(), "{}: what was applied after {} is not kept", self.range, successor.sent);
