@@ -118,7 +118,7 @@ impl Postroom {
                 if !back.has_room() {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
                     Asker::Peer { node: from.node, back: back.clone(), id }
-                        .answer(vec![(0, vec![busy; requests.len()].into())]);
+                        .answer([(0, vec![busy; requests.len()].into())]);
                     return true;
                 }
                 let asker = Asker::Peer { node: from.node, back: back.clone(), id };

@@ -4,16 +4,17 @@
 //! at once would else be woken for each of them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 
 use actix::Addr;
+use rustc_hash::FxHashMap;
 
 use crate::actors::door::Door;
 use crate::actors::outbox::{Outbox, Unsaid};
 use crate::actors::post::deliver;
-use crate::actors::session::{Numbered, Session};
 use crate::actors::switchboard;
 use crate::machines::door;
 use crate::machines::store::Outcomes;
@@ -21,7 +22,7 @@ use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
 use crate::types::NodeId;
 
-/// Who waits for outcomes.
+/// Who waits for outcomes, on whatever thread.
 #[derive(Clone, Debug)]
 pub enum Asker {
     /// A door of this node.
@@ -31,8 +32,6 @@ pub enum Asker {
         /// Its name for the batch.
         ticket: u64,
     },
-    /// A session of this thread, whose writes were numbered where they were read.
-    Session(Addr<Session>),
     /// Another node, over the connection by which it asked. When that has ended, it knows.
     Peer {
         /// Which.
@@ -44,14 +43,25 @@ pub enum Asker {
     },
 }
 
+/// Where a session finds what became of writes that were numbered where they were read. It lives on the store's thread, so this takes neither a
+/// message nor memory.
+#[derive(Default)]
+pub struct Tray {
+    runs: RefCell<Vec<Run>>,
+    session: RefCell<Option<Waker>>,
+}
+
 /// A batch that is not wholly answered.
-pub struct Asked {
-    /// Who asked.
-    pub asker: Asker,
-    /// Where its commands stood in the asker's batch, when that was split.
-    pub places: Option<Vec<u32>>,
-    /// How many are not answered.
-    pub left: usize,
+struct Asked {
+    by: By,
+    /// How many of its commands are not answered.
+    left: usize,
+}
+
+enum By {
+    Session(Rc<Tray>),
+    /// With where its commands stood in the asker's batch, when that was split.
+    Asker(Asker, Option<Vec<u32>>),
 }
 
 /// Outcomes that follow each other in a batch, the first of them at that place.
@@ -60,7 +70,8 @@ pub type Run = (u32, Outcomes);
 /// All who wait for one store.
 #[derive(Default)]
 pub struct Waiting {
-    asked: RefCell<HashMap<u64, Asked>>,
+    /// By tickets, which nobody but this chooses: their hash has to withstand no attack.
+    asked: RefCell<FxHashMap<u64, Asked>>,
     /// What became certain and has not been said, with the ticket of each.
     runs: RefCell<Vec<(u64, Run)>>,
     last: Cell<u64>,
@@ -73,9 +84,14 @@ impl Waiting {
         self.last.get()
     }
 
-    /// Somebody waits for the outcomes of a batch.
-    pub fn enter(&self, ticket: u64, asked: Asked) {
-        self.asked.borrow_mut().insert(ticket, asked);
+    /// Somebody waits for the outcomes of so many commands. `places`: where they stood in the asker's batch, when that was split.
+    pub fn enter(&self, ticket: u64, asker: Asker, places: Option<Vec<u32>>, count: usize) {
+        self.asked.borrow_mut().insert(ticket, Asked { by: By::Asker(asker, places), left: count });
+    }
+
+    /// A session of this thread waits for the outcomes of so many writes.
+    pub fn enter_session(&self, ticket: u64, tray: &Rc<Tray>, count: usize) {
+        self.asked.borrow_mut().insert(ticket, Asked { by: By::Session(tray.clone()), left: count });
     }
 
     /// Keeps outcomes until all of a turn are there, beside those they follow.
@@ -94,24 +110,47 @@ impl Waiting {
         let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
-            self.answer(batch[0].0, batch.iter_mut().map(|(_, run)| std::mem::take(run)).collect());
+            self.answer(batch);
         }
         // Its memory is for the next turn.
         runs.clear();
     }
 
-    fn answer(&self, ticket: u64, mut runs: Vec<Run>) {
+    /// All of them are of one batch.
+    fn answer(&self, runs: &mut [(u64, Run)]) {
         let mut all = self.asked.borrow_mut();
-        let Entry::Occupied(mut asked) = all.entry(ticket) else { return };
-        if let Some(places) = &asked.get().places {
-            runs = runs.into_iter().flat_map(|(from, outcomes)| spread(places, from, outcomes)).collect();
+        let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
+        let Asked { by, left } = entry.get_mut();
+        *left = left.saturating_sub(runs.iter().map(|(_, (_, outcomes))| outcomes.len()).sum());
+        let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
+        match by {
+            By::Session(tray) => tray.put(runs),
+            By::Asker(asker, None) => asker.answer(runs),
+            By::Asker(asker, Some(places)) => {
+                asker.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
+            }
         }
-        let left = &mut asked.get_mut().left;
-        *left = left.saturating_sub(runs.iter().map(|(_, outcomes)| outcomes.len()).sum());
         if *left == 0 {
-            return asked.remove().asker.answer(runs);
+            entry.remove();
         }
-        asked.get().asker.answer(runs);
+    }
+}
+
+impl Tray {
+    fn put(&self, runs: impl Iterator<Item = Run>) {
+        self.runs.borrow_mut().extend(runs);
+        self.session.borrow().iter().for_each(Waker::wake_by_ref);
+    }
+
+    /// Takes each outcome that is there, with the place of its command, and says whether there was any. Who asks is woken when more come.
+    pub fn take(&self, session: &Waker, mut each: impl FnMut(usize, Outcome)) -> bool {
+        self.session.borrow_mut().get_or_insert_with(|| session.clone()).clone_from(session);
+        let mut runs = self.runs.borrow_mut();
+        let has_any = !runs.is_empty();
+        for (from, outcomes) in runs.drain(..) {
+            (from as usize..).zip(outcomes).for_each(|(place, outcome)| each(place, outcome));
+        }
+        has_any
     }
 }
 
@@ -129,9 +168,8 @@ fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
 
 impl Asker {
     /// Says what became of commands.
-    pub fn answer(&self, runs: Vec<Run>) {
+    pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
-            Self::Session(session) => deliver(session, Numbered(runs)),
             Self::Door { door, ticket } => {
                 for (from, outcomes) in runs {
                     deliver(door, door::Input::Outcomes { ticket: *ticket, from, outcomes: outcomes.into_vec() });

@@ -21,7 +21,7 @@ use crate::actors::node::Node;
 use crate::actors::post::{deliver, step_all};
 use crate::actors::store::{Batch, Settle};
 use crate::actors::turns;
-use crate::actors::waiting::{Asked, Asker, Waiting};
+use crate::actors::waiting::{Asker, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
@@ -181,11 +181,10 @@ impl Worker {
     pub fn enter(&self, batch: Batch) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.asker {
-            Asker::Door { .. } | Asker::Session(_) => self.node.me.id,
+            Asker::Door { .. } => self.node.me.id,
             Asker::Peer { node, .. } => *node,
         };
-        let asked = Asked { asker: batch.asker, places: batch.places, left: batch.requests.len() };
-        self.waiting.enter(ticket, asked);
+        self.waiting.enter(ticket, batch.asker, batch.places, batch.requests.len());
         Input::Batch { ticket, from, requests: batch.requests }
     }
 

@@ -7,11 +7,8 @@
 
 use std::ops::Range;
 
-use actix::{AsyncContext, Context};
-
 use super::{COMMANDS, Session, UNREAD};
 use crate::actors::turns;
-use crate::actors::waiting::{Asked, Asker};
 use crate::actors::worker::Use;
 use crate::commands::{Ask, Brief, brief};
 use crate::machines::store::{GROUP, Store, Told, Way, Written};
@@ -94,7 +91,7 @@ impl Session {
     }
 
     /// Deals with the commands at the front of the input. `now` was read after the input.
-    pub(super) fn carry_out_at_once(&mut self, input: &[u8], now: Now, context: &mut Context<Self>) -> Done {
+    pub(super) fn carry_out_at_once(&mut self, input: &[u8], now: Now) -> Done {
         let mut done = Done::default();
         if !self.speaker.is_known() || self.speaker.refuses || input.is_empty() {
             return done;
@@ -143,8 +140,7 @@ impl Session {
         let unsettled = store.is_unsettled();
         drop(store);
         if numbered > 0 {
-            let asker = Asker::Session(context.address());
-            worker.waiting.enter(ticket, Asked { asker, places: None, left: numbered });
+            worker.waiting.enter_session(ticket, &self.tray, numbered);
         }
         if unsettled {
             worker.settle();

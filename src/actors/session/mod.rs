@@ -33,7 +33,7 @@ use crate::actors::node::Node;
 use crate::actors::post::deliver;
 use crate::actors::supervisor::PARTING;
 use crate::actors::turns::{self, Spoke};
-use crate::actors::waiting::Run;
+use crate::actors::waiting::Tray;
 use crate::actors::worker::{Use, Worker};
 use crate::commands::errors;
 use crate::io::streams::{Reader, Stream, Writer};
@@ -89,11 +89,6 @@ pub(crate) struct Later {
     reply: Reply,
 }
 
-/// What became of writes that were numbered where they were read.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Numbered(pub Vec<Run>);
-
 /// The actor of one connection.
 pub struct Session {
     node: Arc<Node>,
@@ -111,13 +106,14 @@ pub struct Session {
     speaker: Speaker,
     shelf: Rc<RefCell<Shelf>>,
     worker: Rc<Worker>,
+    tray: Rc<Tray>,
     output: BytesMut,
     /// How much was written last: room for the next answers.
     usual: usize,
     /// Commands were answered, and nothing of it is written yet.
     answered: bool,
     /// The same, where they were answered when they were read, and others are heard first.
-    heard: Option<Now>,
+    heard: bool,
     /// The input is one command, which has waited until others were heard.
     announced: bool,
     /// A future waits for the client to read on.
@@ -157,10 +153,11 @@ impl Session {
             speaker,
             shelf,
             worker,
+            tray: Rc::default(),
             output: BytesMut::new(),
             usual: 0,
             answered: false,
-            heard: None,
+            heard: false,
             announced: false,
             draining: false,
             closing: false,
@@ -179,7 +176,7 @@ impl Session {
         self.worker.approach_expected();
         let now = self.node.now();
         let input = std::mem::take(&mut self.input);
-        let done = self.carry_out_at_once(&input, now, context);
+        let done = self.carry_out_at_once(&input, now);
         self.input = input;
         if done.bytes > 0 {
             self.input.advance(done.bytes);
@@ -197,7 +194,7 @@ impl Session {
             return true;
         }
         let now = self.node.now();
-        let done = self.carry_out_at_once(buffer, now, context);
+        let done = self.carry_out_at_once(buffer, now);
         if done.bytes > 0 {
             self.parser.begin_anew();
         }
@@ -222,9 +219,9 @@ impl Session {
         // Where many speak, all are heard before the first is told: who is told first is still awake for the next.
         let has_waited = std::mem::take(&mut self.announced);
         if !has_waited && turns::are_many() && self.batch.is_done() && self.output.len() <= BRIEF {
-            self.heard = Some(now);
+            self.heard = true;
         } else {
-            self.settle_at(now, context);
+            self.settle(context);
         }
         commands > 0
     }
@@ -273,10 +270,6 @@ impl Session {
 
     /// Writes what is known, sets the next deadline, and closes when all is said.
     fn settle(&mut self, context: &mut Context<Self>) {
-        self.settle_at(self.node.now(), context);
-    }
-
-    fn settle_at(&mut self, now: Now, context: &mut Context<Self>) {
         // What is known and not read waits as it is, which takes no memory for values that are held anyway.
         loop {
             let more = self.batch.write(&mut self.output, UNREAD, |text| self.node.clients.erred(text));
@@ -296,7 +289,7 @@ impl Session {
             () if self.closing || !self.input.is_empty() => Some(STALLED),
             () => settings.idle_timeout,
         };
-        self.client.set_deadline(patience.map(|patience| now.instant + patience));
+        self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
         if self.closing && self.batch.is_done() && self.output.is_empty() {
             self.say_goodbye(context);
         }
@@ -357,12 +350,17 @@ impl ActorFuture<Session> for Settling {
         self: Pin<&mut Self>,
         session: &mut Session,
         context: &mut Context<Session>,
-        _task: &mut Task<'_>,
+        task: &mut Task<'_>,
     ) -> Poll<()> {
-        let answered = std::mem::take(&mut session.answered);
-        if let Some(now) = session.heard.take() {
-            session.settle_at(now, context);
-        } else if answered {
+        let numbered = session.tray.take(task.waker(), |place, outcome| {
+            let reply = match outcome {
+                Outcome::Replied(reply) => reply,
+                // What was numbered is never surely not applied.
+                Outcome::Uncertain | Outcome::NotApplied(_) => errors::uncertain(),
+            };
+            session.batch.answer_later(place, reply);
+        });
+        if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.heard) {
             session.settle(context);
         }
         Poll::Pending
@@ -431,22 +429,6 @@ impl Handler<Answers> for Session {
     }
 }
 
-impl Handler<Numbered> for Session {
-    type Result = ();
-
-    fn handle(&mut self, Numbered(runs): Numbered, _context: &mut Context<Self>) {
-        for (place, outcome) in runs.into_iter().flat_map(|(from, outcomes)| (from as usize..).zip(outcomes)) {
-            let reply = match outcome {
-                Outcome::Replied(reply) => reply,
-                // What was numbered is never surely not applied.
-                Outcome::Uncertain | Outcome::NotApplied(_) => errors::uncertain(),
-            };
-            self.batch.answer_later(place, reply);
-        }
-        self.answered = true;
-    }
-}
-
 impl Handler<Later> for Session {
     type Result = ();
 
@@ -461,7 +443,7 @@ impl Handler<Overdue> for Session {
 
     fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
         // It has spoken since, and is about to be answered.
-        if self.heard.is_some() || self.announced && self.hears() {
+        if self.heard || self.announced && self.hears() {
             return;
         }
         match self.output.len() + self.batch.known() {

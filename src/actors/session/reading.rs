@@ -46,7 +46,7 @@ impl ActorFuture<Session> for Reading {
         let mut had_turn = false;
         for _ in 0..16 {
             // It goes on when the others have been heard, and before more is read.
-            if session.heard.is_some() || session.announced && had_turn {
+            if session.heard || session.announced && had_turn {
                 task.waker().wake_by_ref();
                 return Poll::Pending;
             }
