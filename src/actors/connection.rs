@@ -33,6 +33,9 @@ const PROMISED: usize = 16;
 /// Room for so many frames of chains is kept from one read to the next.
 const FRAMES: usize = 512;
 
+/// After so many reads the operating system is told again to delay its acknowledgements: it forgets that in each lull.
+const READS: usize = 64;
+
 /// Makes room to read on where so much is still wanting. A buffer that grows in small steps copies what it has at each, and all others of
 /// its thread wait meanwhile; yet nobody makes us spend by announcing alone.
 pub fn make_room(buffer: &mut BytesMut, wanting: usize) {
@@ -119,7 +122,7 @@ async fn read(
     back: &Arc<Outbox>,
     last: &Heard,
 ) -> Ended {
-    let (mut has_grown, mut chains) = (false, Vec::new());
+    let (mut has_grown, mut chains, mut reads) = (false, Vec::new(), 0_usize);
     loop {
         if let Err(ended) = hear(&mut buffer, &mut chains, party, postroom, back).await {
             return ended;
@@ -135,6 +138,10 @@ async fn read(
             Ok(0) => return Ended::Closed,
             Ok(_) => last.again(postroom.now()),
             Err(error) => return error.into(),
+        }
+        reads += 1;
+        if party.lane == Lane::Data && reads.is_multiple_of(READS) {
+            reader.delay_acks();
         }
     }
 }

@@ -76,6 +76,17 @@ pub fn tune_peer<'s>(stream: impl Into<SockRef<'s>>, patience: Duration) -> io::
     tune(&socket, PEER_KEEPALIVE)
 }
 
+/// Has the operating system acknowledge every second segment that comes, rather than each, until nothing has come for some tens of milliseconds.
+/// It does so by itself only where it sees replies go back by the same connection. An acknowledgement that leaves alone costs both ends about half of
+/// what a message does.
+pub fn delay_acks<'s>(stream: impl Into<SockRef<'s>>) {
+    // Refused only where the connection is gone, which the next read tells.
+    #[cfg(target_os = "linux")]
+    let _ = stream.into().set_tcp_quickack(false);
+    #[cfg(not(target_os = "linux"))]
+    let _ = stream;
+}
+
 fn tune(socket: &SockRef<'_>, (idle, interval): (Duration, Duration)) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(interval))

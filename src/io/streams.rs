@@ -204,6 +204,15 @@ impl Parcel {
 }
 
 impl Reader {
+    /// See [`sockets::delay_acks`].
+    pub fn delay_acks(&self) {
+        match self {
+            Self::Socket(reader) => sockets::delay_acks(reader.as_ref()),
+            #[cfg(test)]
+            Self::Pipe(_) => {}
+        }
+    }
+
     /// Ready when something may have come: before that a buffer need not be had. A pipe says so always.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
