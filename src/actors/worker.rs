@@ -26,7 +26,6 @@ use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::PeerMessage;
-use crate::settings::ArchiveMode;
 use crate::types::{Incarnation, Instant, NodeId, Now};
 
 /// Which worker: of which node, in which life.
@@ -212,8 +211,8 @@ impl Worker {
             Effect::Recollected { id, copies } => {
                 deliver(&self.node.crew().ownership, ownership::Input::Recollected { id, copies });
             }
-            Effect::Archive { number, records } => {
-                if self.node.settings.archive.mode == ArchiveMode::Through {
+            Effect::Archive { number, records, is_awaited } => {
+                if is_awaited {
                     turns::attend(self.node.now().instant);
                 }
                 self.node.tell_archivist(Told::Keep { worker: self.number, number, records });

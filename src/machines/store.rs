@@ -520,7 +520,7 @@ impl Store {
             records.push(record);
         }
         let number = self.around.keeping.hand_over(copies, summed);
-        effects.push(Effect::Archive { number, records });
+        effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
     }
 
     fn holding_mut(&mut self, range: RangeId) -> Option<&mut Holding> {

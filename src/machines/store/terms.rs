@@ -185,6 +185,8 @@ pub enum Effect {
         number: u64,
         /// What changed, range by range.
         records: Vec<Record>,
+        /// Clients are answered only then.
+        is_awaited: bool,
     },
     /// Read these from the archive, in this order, and say `Recalled` of each.
     Recall(Vec<RangeId>),

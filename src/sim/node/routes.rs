@@ -141,7 +141,7 @@ impl Node {
             store::Effect::Recollected { id, copies } => {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Recollected { id, copies }));
             }
-            store::Effect::Archive { number, records } => out.push(Out::Archive(worker, number, records)),
+            store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {

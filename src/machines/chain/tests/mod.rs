@@ -208,7 +208,7 @@ impl World {
                 Effect::Counted { counted, .. } => {
                     self.nodes.get_mut(&id).expect("a node").counted.push(counted);
                 }
-                Effect::Archive { number, records } => {
+                Effect::Archive { number, records, .. } => {
                     self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
                 }
                 // Who has to know of it is told by hand.
