@@ -10,15 +10,19 @@ use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+/// So many bytes are read at a time.
+pub(super) const READ: usize = 64 << 10;
+
 /// Where, and how long requests and replies are.
 #[derive(Debug, Args)]
+#[group(skip)]
 pub(super) struct Arguments {
     #[arg(long)]
-    at: String,
+    pub(super) at: String,
     #[arg(long)]
-    request: usize,
+    pub(super) request: usize,
     #[arg(long)]
-    reply: usize,
+    pub(super) reply: usize,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
@@ -37,7 +41,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
 async fn serve(stream: TcpStream, request: usize, reply: usize) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let (mut reader, mut writer) = stream.into_split();
-    let (mut input, mut output) = (BytesMut::with_capacity(64 << 10), Vec::new());
+    let (mut input, mut output) = (BytesMut::with_capacity(READ), Vec::new());
     let mut left = 0;
     loop {
         input.clear();

@@ -18,6 +18,7 @@ mod memory;
 mod moves;
 mod peers;
 mod plot;
+mod relay;
 mod replicated;
 mod report;
 mod results;
@@ -58,6 +59,9 @@ enum What {
     /// A bare echo, which `run` measures as a limit.
     #[command(hide = true)]
     Echo(echo::Arguments),
+    /// The same for two copies.
+    #[command(hide = true)]
+    Relay(relay::Arguments),
     /// Another program, which ends with the process that started it.
     #[command(hide = true)]
     Tied(Tied),
@@ -117,6 +121,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         What::Run(arguments) => measure(arguments),
         What::Report(arguments) => report::run(arguments),
         What::Echo(arguments) => echo::run(arguments),
+        What::Relay(arguments) => relay::run(arguments),
         What::Tied(tied) => tie(tied),
     };
     match done {

@@ -72,10 +72,13 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
         Some(cluster) => results.met(cluster),
         None => results.lacks("redis-server"),
     }
-    // The limit: three processes on the same cores, which answer at once and tell nobody else.
+    // The limits: three processes on the same cores, which answer at once; and three that tell one other first.
     let (request, reply) = lengths(Verb::Set);
     let echoes = (0..3).map(|_| peers::echo(request, reply, folder, cores)).collect::<Result<_, _>>()?;
-    let echoes = peers::together("echo", echoes);
+    let mut limits = vec![("echo", peers::together("echo", echoes))];
+    if copies == 2 {
+        limits.push(("relay", peers::relays(3, (request, reply), folder, cores)?));
+    }
     for (pipeline, connections) in SHAPES {
         let case = case("replicated", &what(copies), (pipeline, connections, VALUE));
         if !stage.wants(&case.title()) {
@@ -90,11 +93,8 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
             }
         }
         if pipeline == 1 && connections > 1 {
-            entries.push(Entry {
-                name: "echo",
-                peer: &echoes,
-                load: of_echo(&echoes, Verb::Set, (1, connections, VALUE)),
-            });
+            let load = |peer| of_echo(peer, Verb::Set, (1, connections, VALUE));
+            entries.extend(limits.iter().map(|(name, peer)| Entry { name, peer, load: load(peer) }));
         }
         results.cases.push(contest(stage, &entries, case, cores)?);
     }
