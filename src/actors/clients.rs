@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::actors::buffers::Buffers;
 use crate::commands::view::{ClientInfo, ConnectionState, Door};
 use crate::types::Instant;
 
@@ -34,10 +35,13 @@ pub struct Client {
 /// All clients of this node.
 #[derive(Debug, Default)]
 pub struct Clients {
+    /// What they have it hold.
+    pub buffers: Buffers,
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
     count: AtomicUsize,
     last: AtomicU64,
     refused: AtomicU64,
+    evicted: AtomicU64,
     commands: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
@@ -95,6 +99,7 @@ impl Clients {
 
     /// One less.
     pub fn leave(&self, id: u64) {
+        self.buffers.forget(id);
         if self.lock().remove(&id).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
@@ -103,6 +108,16 @@ impl Clients {
     /// One was not let in.
     pub fn refuse(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// One was cut off for what all of them hold.
+    pub fn evict(&self) {
+        self.evicted.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How many were.
+    pub fn evicted(&self) -> u64 {
+        self.evicted.load(Ordering::Relaxed)
     }
 
     /// A batch was read.

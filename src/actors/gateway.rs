@@ -64,6 +64,11 @@ pub struct Close;
 #[rtype(result = "()")]
 pub struct Ended(pub u64);
 
+/// All clients together hold too much, and the one with this id the most.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Evict(pub u64);
+
 /// The actor at the clients' doors of one worker.
 pub struct Gateway {
     node: Arc<Node>,
@@ -129,9 +134,13 @@ async fn listen(node: Arc<Node>, listener: Listener, kind: Door, gateways: Vec<A
         let local = stream.local_addr().unwrap_or(from);
         let Ok(stream) = stream.pack() else { continue };
         let client = node.clients.enter(from, local, kind, node.now().wall_ms);
-        let gateway = &gateways[(client.id % gateways.len() as u64) as usize];
-        deliver(gateway, Accepted { stream, client });
+        deliver(of_client(&gateways, client.id), Accepted { stream, client });
     }
+}
+
+/// Which of all gateways has the session of a client.
+pub fn of_client(gateways: &[Addr<Gateway>], id: u64) -> &Addr<Gateway> {
+    &gateways[(id % gateways.len() as u64) as usize]
 }
 
 /// Why this client is not heard at all.
@@ -209,6 +218,16 @@ impl Handler<Ended> for Gateway {
     fn handle(&mut self, Ended(id): Ended, _context: &mut Context<Self>) {
         self.sessions.remove(&id);
         self.node.clients.leave(id);
+    }
+}
+
+impl Handler<Evict> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, evict: Evict, _context: &mut Context<Self>) {
+        if let Some((_, session)) = self.sessions.get(&evict.0) {
+            deliver(session, evict);
+        }
     }
 }
 

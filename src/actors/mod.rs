@@ -9,6 +9,7 @@
 //! Not here: what any of it means (`machines`, `commands`), and how it looks as bytes (`wire`, `resp`).
 
 pub(crate) mod archivist;
+mod buffers;
 mod calling;
 mod clients;
 mod connection;

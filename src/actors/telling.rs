@@ -20,6 +20,8 @@ pub fn facts(node: &Node) -> Facts {
         max_clients: node.settings.client.max_clients as u64,
         connections,
         connections_refused,
+        client_bytes: node.clients.buffers.bytes() as u64,
+        clients_evicted: node.clients.evicted(),
         commands,
         commands_per_second: node.clients.rate(),
         bytes_in,
@@ -102,6 +104,8 @@ pub fn metrics(node: &Node) -> String {
     tell("memory_resident_bytes", "gauge", "Memory that the operating system gave.", facts.rss_bytes as f64);
     tell("cpu_seconds_total", "counter", "Processor time.", facts.cpu_user_s + facts.cpu_system_s);
     tell("clients", "gauge", "Clients connected.", facts.clients as f64);
+    tell("client_buffer_bytes", "gauge", "Commands and replies held for clients.", facts.client_bytes as f64);
+    tell("clients_evicted_total", "counter", "Clients cut off by client.memory_limit.", facts.clients_evicted as f64);
     tell("connections_total", "counter", "Clients that have connected.", facts.connections as f64);
     tell("connections_refused_total", "counter", "Clients that were refused.", facts.connections_refused as f64);
     tell("commands_total", "counter", "Commands from clients.", facts.commands as f64);

@@ -132,6 +132,7 @@ fn memory(view: &View, facts: &Facts, text: &mut String) {
         "maxmemory_policy": view.me.eviction.name(),
         // Recent writes that are kept for other holders, and what is being freed.
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
+        "mem_clients_normal": facts.client_bytes,
         "mem_fragmentation_ratio": format_args!("{:.2}", facts.rss_bytes as f64 / facts.used_bytes.max(1) as f64),
     );
 }
@@ -169,6 +170,7 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
         "rejected_connections": facts.connections_refused,
         "expired_keys": facts.expired,
         "evicted_keys": facts.evicted,
+        "evicted_clients": facts.clients_evicted,
         "pubsub_channels": 0,
         "pubsub_patterns": 0,
         "total_error_replies": facts.errors.values().sum::<u64>(),

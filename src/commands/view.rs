@@ -134,6 +134,10 @@ pub struct Facts {
     pub clients: u64,
     /// How many there may be.
     pub max_clients: u64,
+    /// Bytes of commands and replies that are held for them.
+    pub client_bytes: u64,
+    /// Clients that were cut off because that was too much.
+    pub clients_evicted: u64,
     /// Connections accepted since it started.
     pub connections: u64,
     /// Connections refused.

@@ -119,6 +119,19 @@ impl Reply {
             _ => 0,
         }
     }
+
+    /// About how many bytes of memory would be free without it: a long value that it shares with its key is not among them.
+    pub fn footprint(&self) -> usize {
+        let own = match self {
+            Self::Bulk(bytes) if bytes.is_unique() => bytes.len(),
+            Self::Simple(text) | Self::Error(text) => text.len(),
+            Self::Verbatim(text) => text.len(),
+            Self::Array(all) | Self::Set(all) => all.iter().map(Self::footprint).sum(),
+            Self::Map(pairs) => pairs.iter().map(|(key, value)| key.footprint() + value.footprint()).sum(),
+            Self::Bulk(_) | Self::Integer(_) | Self::Null | Self::Double(_) | Self::Boolean(_) => 0,
+        };
+        size_of::<Self>() + own
+    }
 }
 
 /// Between the node that a client asked and the node that heads the range.

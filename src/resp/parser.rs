@@ -79,6 +79,12 @@ impl Parser {
         end.saturating_sub(input.len()).max(1)
     }
 
+    /// About how many bytes it keeps of a command that is not complete, beside the input.
+    pub fn held(&self) -> usize {
+        let copied = if self.aside.is_empty() { 0 } else { self.at };
+        size_of_val(&self.aside[..]) + size_of_val(&self.words[..]) + copied
+    }
+
     fn read(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         loop {
             if self.missing == 0 {

@@ -139,6 +139,7 @@ fn check_clients(settings: &Settings) -> Verdict {
     require(settings, client.park <= LONGEST_PARK, &["client.park"], || "must be at most 60s".into())?;
     require(settings, client.max_clients > 0, &["client.max_clients"], || "must be at least 1".into())?;
     require(settings, client.query_limit >= 64 << 10, &["client.query_limit"], || "must be at least 64KiB".into())?;
+    require(settings, client.memory_limit >= 1 << 20, &["client.memory_limit"], || "must be at least 1MiB".into())?;
     require(settings, client.output_limit >= 1 << 20, &["client.output_limit"], || "must be at least 1MiB".into())
 }
 

@@ -76,6 +76,7 @@ keys! {
     Node "client.max_clients" client.max_clients,
     Node "client.output_limit" client.output_limit as Bytes,
     Node "client.query_limit" client.query_limit as Bytes,
+    Node "client.memory_limit" client.memory_limit as Bytes,
     Node "client.idle_timeout" client.idle_timeout,
     Node "cluster.listen" cluster.listen,
     Node "cluster.announce" cluster.announce,

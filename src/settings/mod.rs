@@ -79,6 +79,8 @@ pub struct ClientSettings {
     pub output_limit: usize,
     /// In bytes.
     pub query_limit: usize,
+    /// In bytes.
+    pub memory_limit: usize,
     /// None: never.
     pub idle_timeout: Option<Duration>,
 }
@@ -534,6 +536,7 @@ impl Default for ClientSettings {
             max_clients: 10_000,
             output_limit: 1 << 30,
             query_limit: 1 << 30,
+            memory_limit: 2 << 30,
             idle_timeout: None,
         }
     }

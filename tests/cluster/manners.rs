@@ -243,6 +243,48 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
 }
 
 #[test]
+fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
+    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__NODE__WORKERS", "2");
+    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
+    let value = "v".repeat(12 << 20);
+    assert_eq!(mesh.ask(0, &["SET", "large", &value]).expect("a reply"), Reply::Simple("OK".into()));
+    let (held, evicted) =
+        (|| mesh.info(0, "memory", "mem_clients_normal"), || mesh.info(0, "stats", "evicted_clients"));
+    let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$12582913\r\n{value}");
+    let (before, mut modest) = (most_resident(&mesh, 0), mesh.client(0));
+    modest.raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$100000\r\n{}", &value[..99_998]).as_bytes()).expect("sent");
+    let longest = beside_another(&mesh, || {
+        for asked in [unfinished.as_str(), "GET large\r\n"] {
+            let (mut greedy, before) = (Vec::new(), evicted());
+            for count in 1..=20_u64 {
+                greedy.push(mesh.client(0));
+                // It may be the one that is cut off.
+                greedy.last_mut().map(|client| client.raw(asked.as_bytes()));
+                let (stay, gone) = (count.min(3), count.saturating_sub(3));
+                until("three have room", PATIENCE, || evicted() == before + gone && held() >> 20 == stay * 12);
+            }
+            drop(greedy);
+            until("what they held is free", PATIENCE, || held() >> 20 == 0);
+            modest.raw(b"v").expect("it goes on");
+        }
+        // All at once: nobody has the time to be told that another has to go.
+        let (mut crowd, before) = ((0..60).map(|_| mesh.client(0)).collect::<Vec<_>>(), evicted());
+        crowd.iter_mut().for_each(|client| client.raw(b"GET large\r\n").expect("sent"));
+        until("three have room", PATIENCE, || evicted() == before + 57);
+        drop(crowd);
+        until("what they held is free", PATIENCE, || held() >> 20 == 0);
+    });
+    modest.raw(b"\r\n").expect("sent");
+    assert_eq!(modest.reply().expect("a reply"), Reply::Simple("OK".into()));
+    // Replies that wait share a long value with its key.
+    modest.raw(&b"GET large\r\n".repeat(5)).expect("sent");
+    (0..5).for_each(|_| assert!(matches!(modest.reply(), Ok(Reply::Bulk(read)) if read == value)));
+    let most = most_resident(&mesh, 0);
+    assert!(most < before + 120, "720 MiB were asked for at once: {before} MiB before, {most} at most");
+    assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
+}
+
+#[test]
 fn who_says_nothing_is_cut_off_after_a_while() {
     let mesh = mesh();
     let (mut silent, begun) = (mesh.client(0), Instant::now());

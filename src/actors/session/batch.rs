@@ -26,6 +26,8 @@ pub struct Batch {
     submitted: Range<usize>,
     /// How many of those are not answered.
     out: usize,
+    /// The sum of what the slots hold.
+    held: usize,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,8 @@ struct Slot {
     /// Whether an unknown outcome must be called so.
     write: bool,
     state: State,
+    /// Bytes of memory that its replies took when they came.
+    held: usize,
 }
 
 #[derive(Debug)]
@@ -82,19 +86,26 @@ impl Batch {
         known.sum()
     }
 
+    /// About how many bytes of memory replies take that are known and not wholly written.
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
     /// A command that is answered at once.
     pub fn ready(&mut self, protocol: Protocol, reply: Reply) {
-        self.slots.push_back(Slot { protocol, write: false, state: State::Ready(reply) });
+        let held = reply.footprint();
+        self.held += held;
+        self.slots.push_back(Slot { protocol, write: false, state: State::Ready(reply), held });
     }
 
     /// A command that is answered at once, by bytes that were encoded before.
     pub fn encoded(&mut self, bytes: bytes::Bytes) {
-        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes) });
+        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held: 0 });
     }
 
     /// A command that an actor answers later. Gives its place.
     pub fn later(&mut self, protocol: Protocol) -> usize {
-        self.slots.push_back(Slot { protocol, write: true, state: State::Waiting });
+        self.slots.push_back(Slot { protocol, write: true, state: State::Waiting, held: 0 });
         self.written + self.slots.len() - 1
     }
 
@@ -108,7 +119,7 @@ impl Batch {
         let write = request.write;
         self.places.push((self.next_place(), 0));
         self.requests.push(request);
-        self.slots.push_back(Slot { protocol, write, state: State::Waiting });
+        self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
     }
 
     /// A command for several ranges, perhaps none.
@@ -122,7 +133,7 @@ impl Batch {
         self.places.extend((0..left as u32).map(|part| (slot, part)));
         self.requests.extend(requests);
         let replies = vec![Reply::Null; left];
-        self.slots.push_back(Slot { protocol, write, state: State::Many { merge, replies, left } });
+        self.slots.push_back(Slot { protocol, write, state: State::Many { merge, replies, left }, held: 0 });
     }
 
     /// Whether requests wait whose turn has come: all before them are answered.
@@ -163,6 +174,9 @@ impl Batch {
         let Some(slot) = (slot as usize).checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) else {
             return;
         };
+        let held = reply.footprint();
+        slot.held += held;
+        self.held += held;
         match &mut slot.state {
             State::Many { replies, left, .. } => {
                 replies[part as usize] = reply;
@@ -180,6 +194,9 @@ impl Batch {
     /// The answer to a command that was to be answered later.
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
         if let Some(slot) = place.checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) {
+            let held = reply.footprint();
+            slot.held += held;
+            self.held += held;
             slot.state = State::Ready(reply);
         }
     }
@@ -214,6 +231,7 @@ impl Batch {
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
                 State::Waiting | State::Many { .. } => return false,
             }
+            self.held -= slot.held;
             self.slots.pop_front();
             self.written += 1;
         }
@@ -336,6 +354,20 @@ mod tests {
         assert!(batch.write(&mut output, 5, |_| {}));
         assert_eq!((&output[..], batch.known()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
         assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
+    }
+
+    #[test]
+    fn replies_count_for_the_memory_that_is_theirs_alone_also_behind_one_that_waits() {
+        let (mut batch, key) = (Batch::default(), bytes::Bytes::from(vec![7; 1 << 20]));
+        let first = batch.later(Protocol::Resp2);
+        batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
+        batch.ready(Protocol::Resp2, Reply::Verbatim("v".repeat(2 << 20)));
+        batch.one(Protocol::Resp2, request(false));
+        batch.take_requests();
+        batch.answer(0, Reply::Array(vec![Reply::bulk(vec![7; 4 << 20])]));
+        assert_eq!((written(&mut batch).len(), batch.held() >> 20), (0, 6));
+        batch.answer_later(first, Reply::ok());
+        assert_eq!((written(&mut batch).len() >> 20, batch.held()), (7, 0));
     }
 
     #[test]

@@ -26,9 +26,10 @@ use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handl
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncWrite;
 
+use crate::actors::buffers::STEP;
 use crate::actors::clients::Client;
 use crate::actors::door::{Answers, Door, Submit};
-use crate::actors::gateway::{Ended, Gateway};
+use crate::actors::gateway::{self, Ended, Evict, Gateway};
 use crate::actors::node::Node;
 use crate::actors::post::deliver;
 use crate::actors::supervisor::PARTING;
@@ -55,6 +56,9 @@ const UNREAD: usize = 256 << 10;
 
 /// Answers that are longer do not wait until others have been heard.
 const BRIEF: usize = 16 << 10;
+
+/// Commands of more bytes have come in many reads, into a buffer that grew for them.
+const LONG: usize = 128 << 10;
 
 /// Between the parts of a batch of very many words. The runtime makes a millisecond of it.
 const BETWEEN: Duration = Duration::from_micros(100);
@@ -103,11 +107,17 @@ pub struct Session {
     /// Input that was read may hold a whole command.
     unparsed: bool,
     batch: Batch,
+    /// Bytes of the input that became the commands of the batch.
+    parsed: usize,
+    /// What this client was last said to hold (`actors::buffers`).
+    held: usize,
     speaker: Speaker,
     shelf: Rc<RefCell<Shelf>>,
     worker: Rc<Worker>,
     tray: Rc<Tray>,
     output: BytesMut,
+    /// The most that it has held since it was last empty: that memory is still there.
+    longest: usize,
     /// How much was written last: room for the next answers.
     usual: usize,
     /// Commands were answered, and nothing of it is written yet.
@@ -150,11 +160,14 @@ impl Session {
             input: BytesMut::new(),
             unparsed: false,
             batch: Batch::default(),
+            parsed: 0,
+            held: 0,
             speaker,
             shelf,
             worker,
             tray: Rc::default(),
             output: BytesMut::new(),
+            longest: 0,
             usual: 0,
             answered: false,
             heard: false,
@@ -210,10 +223,11 @@ impl Session {
             commands += self.parse(context);
         }
         self.speaker.note(&self.client, now.wall_ms);
-        self.node.clients.heard(commands, (before - self.input.len()) as u64);
-        if self.input.is_empty() {
-            // A connection that has nothing to say holds no buffer.
-            self.input = BytesMut::new();
+        self.parsed = before - self.input.len();
+        self.node.clients.heard(commands, self.parsed as u64);
+        if self.input.is_empty() || self.parsed > LONG {
+            // A connection that has nothing to say holds no buffer, nor that of a long command for the few bytes behind it.
+            self.input = BytesMut::from(&self.input[..]);
         }
         self.submit(context);
         // Where many speak, all are heard before the first is told: who is told first is still awake for the next.
@@ -232,7 +246,7 @@ impl Session {
         let mut commands = 0;
         while !self.closing {
             let full = self.batch.len() >= COMMANDS || self.batch.requests() >= COMMANDS;
-            if full || self.output.len() >= UNREAD {
+            if full || self.output.len() + self.batch.held() >= UNREAD {
                 self.unparsed = true;
                 break;
             }
@@ -290,12 +304,38 @@ impl Session {
             () => settings.idle_timeout,
         };
         self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
+        self.count_held(context);
         if self.closing && self.batch.is_done() && self.output.is_empty() {
             self.say_goodbye(context);
         }
     }
 
+    /// Says what is held for this client, if that has changed much.
+    fn count_held(&mut self, context: &mut Context<Self>) {
+        let unanswered = if self.batch.is_done() { 0 } else { self.parsed };
+        let held = self.input.len() + self.parser.held() + unanswered + self.batch.held() + self.longest;
+        let held = held - held % STEP;
+        if std::mem::replace(&mut self.held, held) == held {
+            return;
+        }
+        match self.node.clients.buffers.hold(self.client.id, held, self.node.settings.client.memory_limit) {
+            Some(id) if id == self.client.id => self.evict(context),
+            Some(id) => deliver(gateway::of_client(self.node.gateways(), id), Evict(id)),
+            None => {}
+        }
+    }
+
+    fn evict(&mut self, context: &mut Context<Self>) {
+        if context.state().alive() {
+            let (client, bytes) = (self.client.from, self.held);
+            tracing::warn!(%client, bytes, "cut off: all clients together hold more than client.memory_limit, this one much of it");
+            self.node.clients.evict();
+            context.stop();
+        }
+    }
+
     fn flush(&mut self, context: &mut Context<Self>) {
+        self.longest = self.longest.max(self.output.len());
         while !self.output.is_empty() {
             let Some(writer) = &mut self.writer else {
                 self.output.clear();
@@ -313,6 +353,7 @@ impl Session {
             }
         }
         // A buffer is not kept by a connection that has nothing to say, nor a large one by anybody.
+        self.longest = 0;
         let output = std::mem::take(&mut self.output);
         if (1..=UNREAD).contains(&output.capacity()) {
             self.worker.give_back(Use::Output, output);
@@ -451,6 +492,14 @@ impl Handler<Overdue> for Session {
             unread => tracing::info!(client = %self.client.from, unread, "cut off: it does not read what it asked for"),
         }
         context.stop();
+    }
+}
+
+impl Handler<Evict> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: Evict, context: &mut Context<Self>) {
+        self.evict(context);
     }
 }
 
