@@ -367,8 +367,7 @@ fn welcome(state: &ConnectionState, view: &View) -> Reply {
 }
 
 fn set_name(state: &mut ConnectionState, name: &Bytes) -> Result<Reply, Reply> {
-    state.name = printable(name)
-        .ok_or_else(|| Reply::error("ERR Client names cannot contain spaces, newlines or special characters."))?;
+    state.name = printable(name, "Client names")?;
     Ok(Reply::ok())
 }
 
@@ -385,15 +384,20 @@ fn set_info(state: &mut ConnectionState, words: &[Bytes]) -> Result<Reply, Reply
             return Err(Reply::error(format!("ERR Unrecognized option '{name}'")));
         }
     };
-    *place = printable(&words[3])
-        .ok_or_else(|| Reply::error(format!("ERR {name} cannot contain spaces, newlines or special characters.")))?;
+    *place = printable(&words[3], name)?;
     Ok(Reply::ok())
 }
 
-/// The bytes as text that can stand in a line of `CLIENT LIST`.
-fn printable(bytes: &[u8]) -> Option<String> {
-    let is_printable = bytes.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    is_printable.then(|| String::from_utf8_lossy(bytes).into_owned())
+/// The bytes as text that can stand in a line of `CLIENT LIST`, and is kept for as long as its connection. `what` names it in a refusal.
+fn printable(bytes: &[u8], what: &str) -> Result<String, Reply> {
+    const LONGEST: usize = 1_024;
+    if bytes.len() > LONGEST {
+        return Err(Reply::error(format!("ERR {what} cannot be longer than {LONGEST} bytes.")));
+    }
+    if !bytes.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
+        return Err(Reply::error(format!("ERR {what} cannot contain spaces, newlines or special characters.")));
+    }
+    Ok(String::from_utf8_lossy(bytes).into_owned())
 }
 
 fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {

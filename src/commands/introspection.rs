@@ -79,7 +79,16 @@ const SUBCOMMANDS: &[Spec] = &[
     },
 ];
 
+/// What is told of a command takes kilobytes, and one command has room for a million names. No library asks for more than Redis has.
+fn too_many(names: &[Bytes]) -> Option<Reply> {
+    const MOST: usize = 1_024;
+    (names.len() > MOST).then(|| Reply::error(format!("ERR ask about at most {MOST} commands at a time")))
+}
+
 fn infos(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
+    if let Some(refusal) = too_many(&words[2..]) {
+        return refusal.into();
+    }
     let told = if words.len() == 2 {
         TABLE.iter().map(|spec| info(spec)).collect()
     } else {
@@ -136,6 +145,9 @@ fn simple(text: &'static str) -> Reply {
 }
 
 fn all_docs(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
+    if let Some(refusal) = too_many(&words[2..]) {
+        return refusal.into();
+    }
     let asked: Vec<&Spec> = match &words[2..] {
         [] => TABLE.to_vec(),
         names => names.iter().filter_map(|name| find(name)).collect(),

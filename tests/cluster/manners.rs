@@ -226,7 +226,18 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
         client.raw(format!("*{}\r\n$3\r\nDEL\r\n{}", pairs + 1, keys("")).as_bytes()).expect("sent");
         assert_eq!(client.reply().expect("a reply"), Reply::Integer(pairs as i64));
-        // More are none.
+        // What would be kept for as long as the connection, or make a reply of gigabytes, is refused.
+        let (name, names) = ("n".repeat(1 << 20), vec!["client"; 100_000]);
+        let about = |what| [&["COMMAND", what][..], &names].concat();
+        for words in [
+            vec!["CLIENT", "SETNAME", &name],
+            vec!["CLIENT", "SETINFO", "LIB-VER", &name],
+            about("INFO"),
+            about("DOCS"),
+        ] {
+            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.contains("1024")), "{}", words[1]);
+        }
+        // More than 1,048,576 words are no command.
         client.raw(b"*1048577\r\n").expect("sent");
         assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.contains("invalid multibulk length")));
         assert!(client.reply().is_err(), "the connection is closed");
