@@ -48,6 +48,20 @@ pub fn encode_array(count: usize, out: &mut BytesMut) {
     head(b'*', count as i64, out);
 }
 
+/// Appends the beginning of a [`Reply::Bulk`]: so many bytes follow, by [`encode_piece`].
+pub fn encode_length(length: usize, out: &mut BytesMut) {
+    head(b'$', length as i64, out);
+}
+
+/// Appends some of these bytes.
+pub fn encode_piece(bytes: &[u8], is_last: bool, out: &mut BytesMut) {
+    out.reserve(bytes.len() + 2);
+    bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    if is_last {
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
 /// The bytes of one reply, for those that are kept encoded.
 pub fn encode_flat(reply: &Reply, protocol: Protocol) -> bytes::Bytes {
     let mut out = BytesMut::new();

@@ -18,7 +18,7 @@ mod parser;
 mod tests;
 
 pub use decode::decode;
-pub use encode::{encode, encode_array, encode_bytes, encode_flat};
+pub use encode::{encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece};
 pub use glance::{Glance, glance, glance_along};
 pub use parser::Parser;
 pub(crate) use parser::integer;

@@ -272,7 +272,7 @@ fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
                 // It may be the one that is cut off.
                 greedy.last_mut().map(|client| client.raw(asked.as_bytes()));
                 let (stay, gone) = (count.min(3), count.saturating_sub(3));
-                until("three have room", PATIENCE, || evicted() == before + gone && held() >> 20 == stay * 12);
+                until("three have room", PATIENCE, || evicted() == before + gone && held() / (12 << 20) == stay);
             }
             drop(greedy);
             until("what they held is free", PATIENCE, || held() >> 20 == 0);

@@ -7,10 +7,12 @@
 
 use std::ops::Range;
 
+use super::long::PIECE;
 use super::{COMMANDS, Session, UNREAD};
 use crate::actors::turns;
 use crate::actors::worker::Use;
 use crate::commands::{Ask, Brief, brief};
+use crate::keyspace::Entry;
 use crate::machines::store::{GROUP, Store, Told, Way, Written};
 use crate::messages::client::Reply;
 use crate::resp;
@@ -114,7 +116,7 @@ impl Session {
             match brief.ask {
                 Ask::Get => {
                     let Some(entry) = store.get_at_once(now, way, brief.key, here) else { break };
-                    if self.batch.is_done() {
+                    if self.batch.is_done() && is_short(entry) {
                         resp::encode_bytes(entry.map(|entry| entry.data()), protocol, &mut self.output);
                     } else {
                         self.batch.ready(protocol, entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data())));
@@ -170,7 +172,8 @@ impl Session {
             for (key, way) in keys.iter().zip(ways) {
                 // The long way shares long values, and writes them as they are read.
                 let way = way.filter(|_| self.output.len() - before < UNREAD);
-                let Some(entry) = way.and_then(|way| store.get_at_once(now, way, key, here)) else {
+                let entry = way.and_then(|way| store.get_at_once(now, way, key, here));
+                let Some(entry) = entry.filter(|entry| is_short(*entry)) else {
                     self.output.truncate(before);
                     return None;
                 };
@@ -180,4 +183,10 @@ impl Session {
         self.speaker.command = "mget";
         Some(length)
     }
+}
+
+/// Whether it is copied into the output at once.
+#[inline]
+fn is_short(entry: Option<Entry<'_>>) -> bool {
+    entry.is_none_or(|entry| entry.data().len() <= PIECE)
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 
+use super::long::Long;
 use crate::commands::{Merge, errors};
 use crate::messages::client::{Reply, Request};
 use crate::resp::{self, Protocol};
@@ -28,6 +29,8 @@ pub struct Batch {
     out: usize,
     /// The sum of what the slots hold.
     held: usize,
+    /// Of the first slot; it comes before what else that has to say.
+    long: Long,
 }
 
 #[derive(Debug)]
@@ -46,7 +49,7 @@ enum State {
     Ready(Reply),
     /// Bytes that were encoded before.
     Encoded(bytes::Bytes),
-    /// What is not yet written of an array, and its weight. One long value may be in it many times.
+    /// What is not yet begun of an array, and its weight; nothing, of a long value. One long value may be in it many times.
     Rest(std::vec::IntoIter<Reply>, usize),
     /// One range answers, or an actor.
     Waiting,
@@ -83,12 +86,12 @@ impl Batch {
             State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
             State::Waiting => 0,
         });
-        known.sum()
+        known.sum::<usize>() + self.long.left()
     }
 
     /// About how many bytes of memory replies take that are known and not wholly written.
     pub fn held(&self) -> usize {
-        self.held
+        self.held + self.long.held()
     }
 
     /// A command that is answered at once.
@@ -209,6 +212,10 @@ impl Batch {
                 return true;
             }
             match &mut slot.state {
+                _ if self.long.left() > 0 => {
+                    self.long.go_on(output);
+                    continue;
+                }
                 State::Ready(Reply::Array(all)) => {
                     resp::encode_array(all.len(), output);
                     let left = all.iter().map(Reply::weight).sum();
@@ -218,7 +225,7 @@ impl Batch {
                 State::Rest(rest, left) => {
                     if let Some(reply) = rest.next() {
                         *left -= reply.weight();
-                        resp::encode(&reply, slot.protocol, output);
+                        self.long.begin(&reply, slot.protocol, output);
                         continue;
                     }
                 }
@@ -226,7 +233,11 @@ impl Batch {
                     if let Reply::Error(text) = reply {
                         on_error(text);
                     }
-                    resp::encode(reply, slot.protocol, output);
+                    self.long.begin(reply, slot.protocol, output);
+                    if self.long.left() > 0 {
+                        slot.state = State::Rest(Vec::new().into_iter(), 0);
+                        continue;
+                    }
                 }
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
                 State::Waiting | State::Many { .. } => return false,
@@ -259,6 +270,7 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use super::super::long::PIECE;
     use super::*;
     use crate::types::RangeId;
 
@@ -354,6 +366,25 @@ mod tests {
         assert!(batch.write(&mut output, 5, |_| {}));
         assert_eq!((&output[..], batch.known()), (&b"*3\r\n$1\r\na\r\n"[..], 2));
         assert_eq!(written(&mut batch), "$2\r\nbc\r\n$-1\r\n");
+    }
+
+    #[test]
+    fn long_values_are_written_in_pieces_and_come_to_the_same() {
+        let value = |length: usize| Reply::bulk((0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>());
+        let list = Reply::Array(vec![value(PIECE + 1), Reply::Null, value(3 * PIECE), value(PIECE)]);
+        let (mut batch, mut whole) = (Batch::default(), BytesMut::new());
+        for reply in [value(4 * PIECE), list, value(2 * PIECE - 1), Reply::ok()] {
+            resp::encode(&reply, Protocol::Resp2, &mut whole);
+            batch.ready(Protocol::Resp2, reply);
+        }
+        let mut told = Vec::new();
+        while !batch.is_done() {
+            let mut output = BytesMut::new();
+            batch.write(&mut output, 100, |_| {});
+            assert!(output.len() < PIECE + 200, "{}", output.len());
+            told.extend_from_slice(&output);
+        }
+        assert!(told == whole && (batch.known(), batch.held()) == (0, 0));
     }
 
     #[test]

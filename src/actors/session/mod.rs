@@ -10,6 +10,7 @@
 
 mod at_once;
 mod batch;
+mod long;
 mod reading;
 mod running;
 mod shelf;

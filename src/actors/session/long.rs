@@ -1,0 +1,53 @@
+//! A long value on its way to a client, a piece at a time.
+//!
+//! To copy all of it into the output at once would hold up the other clients of the thread, and take as much memory again for each who asks.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::messages::client::Reply;
+use crate::resp::{self, Protocol};
+
+/// A value of more bytes is written in pieces of so many.
+pub const PIECE: usize = 256 << 10;
+
+/// What is not written yet of a value. Mostly nothing.
+#[derive(Debug, Default)]
+pub struct Long {
+    rest: Bytes,
+    /// How long all of it is, if it shares its memory with its key.
+    shared: usize,
+}
+
+impl Long {
+    /// Appends a reply, or the beginning of a long value. Nothing is left of the one before.
+    pub fn begin(&mut self, reply: &Reply, protocol: Protocol, output: &mut BytesMut) {
+        match reply {
+            Reply::Bulk(value) if value.len() > PIECE => {
+                resp::encode_length(value.len(), output);
+                self.shared = if value.is_unique() { 0 } else { value.len() };
+                self.rest = value.clone();
+            }
+            _ => resp::encode(reply, protocol, output),
+        }
+    }
+
+    /// Appends the next piece.
+    pub fn go_on(&mut self, output: &mut BytesMut) {
+        let length = self.rest.len().min(PIECE);
+        resp::encode_piece(&self.rest[..length], length == self.rest.len(), output);
+        self.rest.advance(length);
+        if self.rest.is_empty() {
+            *self = Self::default();
+        }
+    }
+
+    /// How many bytes are not written.
+    pub fn left(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Bytes that it keeps in memory whatever becomes of its key, and that its reply is not counted for.
+    pub fn held(&self) -> usize {
+        self.shared
+    }
+}
