@@ -255,43 +255,50 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
 
 #[test]
 fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
+    const LARGE: u64 = 12 << 20;
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__NODE__WORKERS", "2");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
-    let value = "v".repeat(12 << 20);
-    assert_eq!(mesh.ask(0, &["SET", "large", &value]).expect("a reply"), Reply::Simple("OK".into()));
+    let (value, keys) = ("v".repeat(LARGE as usize), ["0", "1", "2", "3", "4"]);
+    keys.iter()
+        .for_each(|key| assert_eq!(mesh.ask(0, &["SET", key, &value]).expect("a reply"), Reply::Simple("OK".into())));
     let (held, evicted) =
         (|| mesh.info(0, "memory", "mem_clients_normal"), || mesh.info(0, "stats", "evicted_clients"));
-    let unfinished = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$12582913\r\n{value}");
-    let (before, mut modest) = (most_resident(&mesh, 0), mesh.client(0));
-    modest.raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$100000\r\n{}", &value[..99_998]).as_bytes()).expect("sent");
+    let saying = |text: &str| {
+        let mut client = mesh.client(0);
+        // It may be the one that is cut off.
+        _ = client.raw(text.as_bytes());
+        client
+    };
+    let unfinished = |length: usize| format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n{}", &value[..length]);
+    let before = most_resident(&mesh, 0);
     let longest = beside_another(&mesh, || {
-        for asked in [unfinished.as_str(), "GET large\r\n"] {
-            let (mut greedy, before) = (Vec::new(), evicted());
-            for count in 1..=20_u64 {
-                greedy.push(mesh.client(0));
-                // It may be the one that is cut off.
-                greedy.last_mut().map(|client| client.raw(asked.as_bytes()));
-                let (stay, gone) = (count.min(3), count.saturating_sub(3));
-                until("three have room", PATIENCE, || evicted() == before + gone && held() / (12 << 20) == stay);
-            }
-            drop(greedy);
-            until("what they held is free", PATIENCE, || held() >> 20 == 0);
-            modest.raw(b"v").expect("it goes on");
+        let (mut modest, mut greedy) = (saying(&unfinished(100_000)), Vec::new());
+        for count in 1..=20 {
+            greedy.push(saying(&unfinished(value.len())));
+            until("three have room", PATIENCE, || held() / LARGE == count.min(3) && evicted() == count - count.min(3));
         }
-        // All at once: nobody has the time to be told that another has to go.
-        let (mut crowd, before) = ((0..60).map(|_| mesh.client(0)).collect::<Vec<_>>(), evicted());
-        crowd.iter_mut().for_each(|client| client.raw(b"GET large\r\n").expect("sent"));
-        until("three have room", PATIENCE, || evicted() == before + 57);
-        drop(crowd);
-        until("what they held is free", PATIENCE, || held() >> 20 == 0);
+        modest.raw(b"\r\n").expect("sent");
+        assert_eq!(modest.reply().expect("a reply"), Reply::Simple("OK".into()));
+        drop(greedy);
+        until("what they held is free", PATIENCE, || held() == 0);
+        // Replies share a long value with its key.
+        let crowd: Vec<Client> = (0..20).map(|_| saying("GET 0\r\n")).collect();
+        crowd
+            .into_iter()
+            .for_each(|mut client| assert!(matches!(client.reply(), Ok(Reply::Bulk(read)) if read == value)));
+        until("what they held is free", PATIENCE, || held() == 0);
+        // Until the key is gone.
+        let mut deaf = Vec::new();
+        for key in keys {
+            deaf.push(saying(&format!("GET {key}\r\nSET {{{key}}}read yes\r\n")));
+            let is_read = || matches!(mesh.ask(0, &["GET", &format!("{{{key}}}read")]), Ok(Reply::Bulk(_)));
+            until("its value is read", PATIENCE, is_read);
+        }
+        assert_eq!((evicted(), mesh.ask(0, &[&["DEL"], &keys[..]].concat()).ok()), (17, Some(Reply::Integer(5))));
+        until("three have room", PATIENCE, || held() / LARGE == 3 && evicted() == 19);
     });
-    modest.raw(b"\r\n").expect("sent");
-    assert_eq!(modest.reply().expect("a reply"), Reply::Simple("OK".into()));
-    // Replies that wait share a long value with its key.
-    modest.raw(&b"GET large\r\n".repeat(5)).expect("sent");
-    (0..5).for_each(|_| assert!(matches!(modest.reply(), Ok(Reply::Bulk(read)) if read == value)));
     let most = most_resident(&mesh, 0);
-    assert!(most < before + 120, "720 MiB were asked for at once: {before} MiB before, {most} at most");
+    assert!(most < before + 120, "240 MiB were sent, and as much asked for: {before} MiB before, {most} at most");
     assert!(longest < Duration::from_millis(500), "another client waited for {longest:?}");
 }
 

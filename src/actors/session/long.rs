@@ -14,7 +14,7 @@ pub const PIECE: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub struct Long {
     rest: Bytes,
-    /// How long all of it is, if it shares its memory with its key.
+    /// How long all of it is, if it shared its memory with its key when it was begun.
     shared: usize,
 }
 
@@ -46,8 +46,8 @@ impl Long {
         self.rest.len()
     }
 
-    /// Bytes that it keeps in memory whatever becomes of its key, and that its reply is not counted for.
+    /// Bytes that its reply was not counted for, and that nothing else keeps in memory by now: its key is gone, or has another value.
     pub fn held(&self) -> usize {
-        self.shared
+        if self.shared > 0 && self.rest.is_unique() { self.shared } else { 0 }
     }
 }

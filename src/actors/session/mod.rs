@@ -10,6 +10,7 @@
 
 mod at_once;
 mod batch;
+mod draining;
 mod long;
 mod reading;
 mod running;
@@ -25,7 +26,6 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
 use bytes::{Buf, BytesMut};
-use tokio::io::AsyncWrite;
 
 use crate::actors::buffers::STEP;
 use crate::actors::clients::Client;
@@ -44,6 +44,7 @@ use crate::resp::{Parser, ProtocolError};
 use crate::types::Now;
 use at_once::Done;
 use batch::Batch;
+use draining::Draining;
 use reading::Reading;
 use running::Speaker;
 pub use shelf::Shelf;
@@ -54,6 +55,9 @@ const COMMANDS: usize = 256;
 
 /// Nothing more is read while so much waits to be written.
 const UNREAD: usize = 256 << 10;
+
+/// So many times that much is written in a turn, however fast the client reads.
+const ROUNDS: usize = 4;
 
 /// Answers that are longer do not wait until others have been heard.
 const BRIEF: usize = 16 << 10;
@@ -286,8 +290,13 @@ impl Session {
     /// Writes what is known, sets the next deadline, and closes when all is said.
     fn settle(&mut self, context: &mut Context<Self>) {
         // What is known and not read waits as it is, which takes no memory for values that are held anyway.
-        loop {
+        for round in 0.. {
             let more = self.batch.write(&mut self.output, UNREAD, |text| self.node.clients.erred(text));
+            self.longest = self.longest.max(self.output.len());
+            if round >= ROUNDS && !self.output.is_empty() {
+                self.drain(context);
+                break;
+            }
             self.flush(context);
             if !more || !self.output.is_empty() {
                 break;
@@ -336,7 +345,6 @@ impl Session {
     }
 
     fn flush(&mut self, context: &mut Context<Self>) {
-        self.longest = self.longest.max(self.output.len());
         while !self.output.is_empty() {
             let Some(writer) = &mut self.writer else {
                 self.output.clear();
@@ -344,12 +352,7 @@ impl Session {
             };
             match writer.try_write(&self.output) {
                 Ok(count) => self.wrote(count),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    if !std::mem::replace(&mut self.draining, true) {
-                        context.spawn(Draining);
-                    }
-                    return;
-                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return self.drain(context),
                 Err(_) => return context.stop(),
             }
         }
@@ -358,6 +361,13 @@ impl Session {
         let output = std::mem::take(&mut self.output);
         if (1..=UNREAD).contains(&output.capacity()) {
             self.worker.give_back(Use::Output, output);
+        }
+    }
+
+    /// What is in the output is written later.
+    fn drain(&mut self, context: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.draining, true) {
+            context.spawn(Draining::default());
         }
     }
 
@@ -406,39 +416,6 @@ impl ActorFuture<Session> for Settling {
             session.settle(context);
         }
         Poll::Pending
-    }
-}
-
-/// Writes on when the client has read.
-struct Draining;
-
-impl ActorFuture<Session> for Draining {
-    type Output = ();
-
-    fn poll(
-        self: Pin<&mut Self>,
-        session: &mut Session,
-        context: &mut Context<Session>,
-        task: &mut Task<'_>,
-    ) -> Poll<()> {
-        loop {
-            let Some(writer) = &mut session.writer else { return Poll::Ready(()) };
-            match Pin::new(writer).poll_write(task, &session.output) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(count)) => session.wrote(count),
-                Poll::Ready(Err(_)) => {
-                    context.stop();
-                    return Poll::Ready(());
-                }
-            }
-            session.settle(context);
-            if session.output.is_empty() {
-                session.draining = false;
-                // Reading may go on.
-                task.waker().wake_by_ref();
-                return Poll::Ready(());
-            }
-        }
     }
 }
 
