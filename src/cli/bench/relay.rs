@@ -1,6 +1,6 @@
 //! `keyval bench relay`: the least that servers on our runtime can do for two copies, as a limit for all that do more.
 //!
-//! An [echo](super::echo) that answers a request only when another relay has had as many bytes, and has said so. Nothing is parsed, looked up or kept.
+//! An [echo] that answers a request only when another relay has had as many bytes, and has said so. Nothing is parsed, looked up or kept.
 //! Two relays share one connection, and all that one has for the other in a turn of its thread leaves in one write.
 
 use std::cell::{Cell, RefCell};
