@@ -54,9 +54,11 @@ const SENT_PIECE: usize = 8 << 10;
 #[derive(Clone, Debug)]
 pub struct Store {
     config: Config,
-    /// By range divided by the number of workers. None where this node neither is a member nor keeps a copy.
+    /// By range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
     holdings: Vec<Option<Box<Holding>>>,
     adoption: Option<Arc<Adoption>>,
+    /// How many ranges the mesh has by that: each key is asked for it.
+    ranges: Option<usize>,
     around: Around,
     limits: Limits,
     relief: Relief,
@@ -146,6 +148,7 @@ impl Store {
             config,
             holdings: Vec::new(),
             adoption: None,
+            ranges: None,
             around: Around {
                 me: config.me,
                 incarnation: config.incarnation,
@@ -199,9 +202,9 @@ impl Store {
     }
 
     /// The range of a key, by the dictionary adopted.
+    #[inline]
     fn range_of(&self, key: &[u8]) -> Option<RangeId> {
-        let adoption = self.adoption.as_ref()?;
-        Some(RangeId::of_key(key, adoption.published.dictionary.chains.len()))
+        self.ranges.map(|ranges| RangeId::of_key(key, ranges))
     }
 
     /// What can be seen of a range; none where this node neither is a member nor keeps a copy.
@@ -246,8 +249,11 @@ impl Store {
 
     /// The ranges of which this node holds anything.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
-        let owned = (self.config.worker..).step_by(self.config.workers);
-        owned.zip(&self.holdings).filter(|(_, holding)| holding.is_some()).map(|(range, _)| RangeId(range as u16))
+        self.holdings
+            .iter()
+            .enumerate()
+            .filter(|(_, holding)| holding.is_some())
+            .map(|(range, _)| RangeId(range as u16))
     }
 
     /// What a holder keeps of a range, key by key: for checkers.
@@ -257,8 +263,7 @@ impl Store {
 
     /// Changes a copy behind everybody's back, as a flipped bit or a fault of ours would: for stories that show it found out.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
-        let place = self.place(range).and_then(|place| self.holdings.get_mut(place)?.as_deref_mut());
-        place.into_iter().for_each(|holding| holding.tamper(change));
+        self.holding_mut(range).into_iter().for_each(|holding| holding.tamper(change));
     }
 
     /// Counters of what was sent to other members.
@@ -303,14 +308,18 @@ impl Store {
         self.around.waiting.0
     }
 
+    #[inline]
     fn holding(&self, range: RangeId) -> Option<&Holding> {
-        self.holdings.get(self.place(range)?)?.as_deref()
+        self.holdings.get(usize::from(range.0))?.as_deref()
     }
 
-    /// Where a range stands here, if this store owns it.
-    fn place(&self, range: RangeId) -> Option<usize> {
-        let (range, workers) = (u32::from(range.0), self.config.workers as u32);
-        (range % workers == self.config.worker as u32).then_some((range / workers) as usize)
+    fn holding_mut(&mut self, range: RangeId) -> Option<&mut Holding> {
+        held(&mut self.holdings, range)
+    }
+
+    /// Whether a range is this worker's.
+    fn owns(&self, range: RangeId) -> bool {
+        usize::from(range.0) % self.config.workers == self.config.worker
     }
 
     fn with(
@@ -320,8 +329,7 @@ impl Store {
         effects: &mut Vec<Effect>,
         act: impl FnOnce(&mut Holding, &mut Context),
     ) {
-        let Some(place) = self.place(range) else { return };
-        let Some(holding) = self.holdings.get_mut(place).and_then(Option::as_deref_mut) else { return };
+        let Some(holding) = held(&mut self.holdings, range) else { return };
         act(holding, &mut Context { now, around: &mut self.around, effects, expected: 1 });
         self.touched.push(range);
     }
@@ -351,10 +359,7 @@ impl Store {
                 asked.refuse_busy(&mut ctx);
                 continue;
             }
-            let index = range.0 as usize;
-            let index = (index % self.config.workers == self.config.worker).then_some(index / self.config.workers);
-            let holding = index.and_then(|index| self.holdings.get_mut(index)).and_then(Option::as_deref_mut);
-            let Some(holding) = holding else {
+            let Some(holding) = held(&mut self.holdings, range) else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
                 asked.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
@@ -387,8 +392,9 @@ impl Store {
         if before.is_none() && self.holdings.iter().any(Option::is_some) {
             self.expect_recall(now, &dictionary);
         }
-        let owned = dictionary.chains.len().saturating_sub(self.config.worker).div_ceil(self.config.workers);
-        self.holdings.resize_with(owned.max(self.holdings.len()), || None);
+        let ranges = *self.ranges.insert(dictionary.chains.len());
+        let owned = (self.config.worker..ranges).step_by(self.config.workers);
+        self.holdings.resize_with(ranges.max(self.holdings.len()), || None);
         self.around.version = dictionary.version;
         self.around.dictionary = Some(dictionary.clone());
         self.around.timing = dictionary.settings.timing;
@@ -399,14 +405,13 @@ impl Store {
         self.around.read_by(now.instant, &dictionary.settings);
         self.around.paused = dictionary.paused;
         let recent = BACKLOG_BYTES.min(self.limits.memory / 8);
-        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(recent / owned.max(1));
+        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(recent / owned.len().max(1));
         self.around.round += 1;
-        for place in 0..owned {
-            let range = RangeId((place * self.config.workers + self.config.worker) as u16);
+        for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);
             let known = before.as_ref().and_then(|before| chain_of(before, range));
             if known.is_none_or(|known| !Arc::ptr_eq(known, chain)) {
-                self.adopt_chain(now, place, range, chain, &adoption.promises, effects);
+                self.adopt_chain(now, range, chain, &adoption.promises, effects);
             }
         }
         self.touch_stalled();
@@ -415,7 +420,6 @@ impl Store {
     fn adopt_chain(
         &mut self,
         now: Now,
-        place: usize,
         range: RangeId,
         chain: &Arc<Chain>,
         promises: &BTreeMap<NodeId, Instant>,
@@ -425,7 +429,7 @@ impl Store {
         if self.unread.contains(range) {
             return;
         }
-        let slot = &mut self.holdings[place];
+        let slot = &mut self.holdings[usize::from(range.0)];
         if slot.is_none() && place_in(chain, self.config.me, self.config.incarnation).is_none() {
             return;
         }
@@ -438,13 +442,13 @@ impl Store {
         if holding.adopt(chain, promises, &mut ctx) {
             self.touched.push(range);
         } else {
-            self.free(now, place, range, effects);
+            self.free(now, range, effects);
         }
     }
 
     /// Gives up what this node holds of a range.
-    fn free(&mut self, now: Now, place: usize, range: RangeId, effects: &mut Vec<Effect>) {
-        let Some(holding) = self.holdings[place].take() else { return };
+    fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
+        let Some(holding) = self.holdings[usize::from(range.0)].take() else { return };
         if let Some(alarm) = holding.alarm {
             self.alarms.remove(&(alarm, range));
         }
@@ -512,8 +516,7 @@ impl Store {
             ahead(2).into_iter().for_each(Holding::approach_tape);
             ahead(1).into_iter().for_each(Holding::approach_untold);
             // What was given up since is told of as gone.
-            let holding = self.place(range).and_then(|place| self.holdings.get_mut(place)?.as_deref_mut());
-            let Some(holding) = holding else { continue };
+            let Some(holding) = held(&mut self.holdings, range) else { continue };
             let (record, place, more) = holding.tell_archive(&self.limits, &mut self.told);
             summed += more;
             copies.push((range, place));
@@ -523,16 +526,11 @@ impl Store {
         effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
     }
 
-    fn holding_mut(&mut self, range: RangeId) -> Option<&mut Holding> {
-        let place = self.place(range)?;
-        self.holdings.get_mut(place)?.as_deref_mut()
-    }
-
     /// Ranges whose time has come.
     fn ring(&mut self, now: Now) {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
-            if let Some(holding) = self.place(range).and_then(|place| self.holdings[place].as_deref_mut()) {
+            if let Some(holding) = self.holding_mut(range) {
                 holding.alarm = None;
             }
             self.touched.push(range);
@@ -557,8 +555,7 @@ impl Store {
         touched.sort_unstable();
         touched.dedup();
         for range in touched.drain(..) {
-            let Some(place) = self.place(range) else { continue };
-            let Some(holding) = self.holdings[place].as_deref_mut() else { continue };
+            let Some(holding) = held(&mut self.holdings, range) else { continue };
             let next = holding.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
             mark(&mut self.stalled, range, holding.waits_for_right());
             // An alarm that stands earlier is left: it rings once for nothing, which is cheaper than to move it each step.
@@ -570,6 +567,12 @@ impl Store {
         }
         self.touched = touched;
     }
+}
+
+/// For who needs other parts of the store beside it.
+#[inline]
+fn held(holdings: &mut [Option<Box<Holding>>], range: RangeId) -> Option<&mut Holding> {
+    holdings.get_mut(usize::from(range.0))?.as_deref_mut()
 }
 
 fn mark(ranges: &mut FixedBitSet, range: RangeId, is_among: bool) {

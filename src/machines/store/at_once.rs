@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::commands::{Ask, Brief};
 use crate::keyspace::{Approach, Entry, Hint};
 use crate::machines::chain::{Archiving, Asked, Context, Holding, Written};
-use crate::machines::store::Store;
+use crate::machines::store::{Store, held};
 use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::client::{Request, Words};
-use crate::types::Now;
+use crate::types::{Now, RangeId};
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
 pub const GROUP: usize = 16;
@@ -16,8 +16,7 @@ pub const GROUP: usize = 16;
 /// The way to a key: which range, and where to look for it there. Good for as long as no other thing is said to the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Way {
-    /// Of the range, among those of the store.
-    place: usize,
+    range: RangeId,
     hint: Hint,
     /// Whether it is written, and others hear of that.
     is_shared: bool,
@@ -27,15 +26,15 @@ impl Store {
     /// The way to a key, which is to be written or not; none if this store does not hold its range.
     #[inline]
     pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
-        let place = self.place(self.range_of(key)?)?;
+        let range = self.range_of(key)?;
         let is_shared = writes && (self.around.factor > 1 || self.limits.archiving != Archiving::Off);
-        self.holdings[place].as_ref()?.approach(writes, is_shared);
-        Some(Way { place, hint: Hint::of(key), is_shared })
+        self.holding(range)?.approach(writes, is_shared);
+        Some(Way { range, hint: Hint::of(key), is_shared })
     }
 
     /// These will be gone next, all of them, [`GROUP`] at most: brings near what lies on them ([`Approach`]).
     pub fn approach(&self, ways: &mut [Option<Way>]) {
-        let holding = |way: &Way| self.holdings[way.place].as_deref();
+        let holding = |way: &Way| self.holding(way.range);
         let shared = || ways.iter().flatten().filter(|way| way.is_shared).filter_map(holding);
         shared().for_each(Holding::approach_lists);
         let group = &mut [None; GROUP][..ways.len()];
@@ -71,13 +70,13 @@ impl Store {
     #[inline]
     pub fn get_at_once(&mut self, now: Now, way: Way, key: &[u8], here: bool) -> Option<Option<Entry<'_>>> {
         let ctx = Context { now, around: &mut self.around, effects: &mut Vec::new(), expected: 1 };
-        self.holdings[way.place].as_deref_mut()?.get_at_once(way.hint, key, here, &ctx)
+        held(&mut self.holdings, way.range)?.get_at_once(way.hint, key, here, &ctx)
     }
 
     /// One that writes, for a session of this thread. What was numbered is answered by [`Effect::Outcomes`](super::Effect::Outcomes) of this ticket.
     pub fn write_at_once(&mut self, now: Now, way: Way, brief: &Brief<'_>, (ticket, place): (u64, u32)) -> Written {
-        let Some(holding) = self.holdings[way.place].as_deref_mut() else { return Written::No };
-        let range = holding.range();
+        let Some(holding) = held(&mut self.holdings, way.range) else { return Written::No };
+        let range = way.range;
         let request = Request { range, words: Words::default(), write: true, session: 0 };
         let asked = Asked { ticket, place, since: now.instant, from: self.config.me, request };
         let mut effects = Vec::new();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Effect, Store, chain_of};
+use super::{Effect, Store, chain_of, held};
 use crate::keyspace::Keyspace;
 use crate::machines::chain::{Context, Holding};
 use crate::machines::dictionary::Dictionary;
@@ -55,7 +55,7 @@ impl Store {
     /// The archive has copies of these, which are read while this node takes part in the mesh already. Whatever the mesh has agreed on
     /// such a range is heard here when its copy has been read: until then this node is as one that has not heard of it.
     pub fn expect(&mut self, ranges: impl Iterator<Item = RangeId>) {
-        let ranges: Vec<RangeId> = ranges.filter(|range| self.place(*range).is_some()).collect();
+        let ranges: Vec<RangeId> = ranges.filter(|range| self.owns(*range)).collect();
         self.unread.ranges.extend(ranges);
     }
 
@@ -83,15 +83,18 @@ impl Store {
             // The next life is not to find it either.
             None => self.around.keeping.forget(range, now.instant, &self.limits),
         }
-        let (Some(place), Some(adoption)) = (self.place(range), self.adoption.clone()) else { return };
+        let Some(adoption) = self.adoption.clone() else { return };
         self.expect_recall(now, &adoption.published.dictionary);
         let Some(chain) = chain_of(&adoption, range) else { return };
-        self.adopt_chain(now, place, range, chain, &adoption.promises, effects);
+        self.adopt_chain(now, range, chain, &adoption.promises, effects);
     }
 
     /// Takes what the archive had of a range when this life began, before its chain is adopted. Nobody reads it until that wants it.
     pub fn recall(&mut self, range: RangeId, archived: Archived, keyspace: Keyspace) {
-        let Some(place) = self.place(range).filter(|_| archived.whole) else { return };
+        if !archived.whole || !self.owns(range) {
+            return;
+        }
+        let place = usize::from(range.0);
         if self.holdings.len() <= place {
             self.holdings.resize_with(place + 1, || None);
         }
@@ -112,10 +115,9 @@ impl Store {
         }
         self.around.recall_until = None;
         for range in self.ranges().collect::<Vec<_>>() {
-            let Some(place) = self.place(range) else { continue };
             let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-            if self.holdings[place].as_ref().is_some_and(|holding| holding.is_useless(&ctx)) {
-                self.free(now, place, range, effects);
+            if held(&mut self.holdings, range).is_some_and(|holding| holding.is_useless(&ctx)) {
+                self.free(now, range, effects);
             }
         }
     }
@@ -133,7 +135,7 @@ impl Store {
         let (mut copies, mut lookups) = (Vec::new(), Vec::new());
         for (range, epoch) in ranges.iter().copied() {
             let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
-            if !is_known || self.place(range).is_none() || self.unread.contains(range) {
+            if !is_known || !self.owns(range) || self.unread.contains(range) {
                 continue;
             }
             let until = self.holding_mut(range).and_then(Holding::name);
@@ -163,11 +165,7 @@ impl Store {
         let asked = self.salvages.get_mut(&range).filter(|salvage| salvage.epoch == epoch);
         let Some(salvage) = asked else { return };
         salvage.is_over = true;
-        let (Some((archived, keyspace)), Some(place), Some(adoption)) =
-            (copy, self.place(range), self.adoption.clone())
-        else {
-            return;
-        };
+        let (Some((archived, keyspace)), Some(adoption)) = (copy, self.adoption.clone()) else { return };
         let dictionary = &adoption.published.dictionary;
         // The range has gone on meanwhile, which this node may not know yet, and whoever serves it has more; or what this has was agreed to be
         // lost.
@@ -183,7 +181,7 @@ impl Store {
         self.recall(range, archived, keyspace);
         // The archive is not asked twice in one epoch.
         self.holding_mut(range).into_iter().for_each(|holding| holding.keep_in(epoch));
-        self.adopt_chain(now, place, range, dictionary.chain(range), &adoption.promises, effects);
+        self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
         // The archive has it as another node's.
         self.with(now, range, effects, Holding::keep_anew);
     }
