@@ -64,7 +64,7 @@ pub struct Close;
 #[rtype(result = "()")]
 pub struct Ended(pub u64);
 
-/// All clients together hold too much, and the one with this id the most.
+/// All clients together hold too much, and the one with this id has to go.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Evict(pub u64);

@@ -49,8 +49,10 @@ enum State {
     Ready(Reply),
     /// Bytes that were encoded before.
     Encoded(bytes::Bytes),
-    /// What is not yet begun of an array, and its weight; nothing, of a long value. One long value may be in it many times.
+    /// What is not yet begun of an array, and its weight. One long value may be in it many times.
     Rest(std::vec::IntoIter<Reply>, usize),
+    /// A long value that is begun: [`Long`] has the rest.
+    Begun,
     /// One range answers, or an actor.
     Waiting,
     /// Several ranges do.
@@ -59,6 +61,13 @@ enum State {
         replies: Vec<Reply>,
         left: usize,
     },
+}
+
+impl Slot {
+    /// Whether somebody has still to answer.
+    fn is_open(&self) -> bool {
+        matches!(self.state, State::Waiting | State::Many { .. })
+    }
 }
 
 impl Batch {
@@ -84,7 +93,7 @@ impl Batch {
             State::Encoded(bytes) => bytes.len(),
             State::Rest(_, left) => *left,
             State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
-            State::Waiting => 0,
+            State::Begun | State::Waiting => 0,
         });
         known.sum::<usize>() + self.long.left()
     }
@@ -196,18 +205,13 @@ impl Batch {
 
     /// The answer to a command that was to be answered later.
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
-        if let Some(slot) = place.checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) {
-            let held = reply.footprint();
-            slot.held += held;
-            self.held += held;
-            slot.state = State::Ready(reply);
-        }
+        self.enter((place as u32, 0), reply);
     }
 
     /// Writes what is known from the front on, until there is so much. Whether more is known.
     pub fn write(&mut self, output: &mut BytesMut, enough: usize, mut on_error: impl FnMut(&str)) -> bool {
         while let Some(slot) = self.slots.front_mut() {
-            let is_known = matches!(slot.state, State::Ready(_) | State::Encoded(_) | State::Rest(..));
+            let is_known = !slot.is_open();
             if is_known && output.len() >= enough {
                 return true;
             }
@@ -235,11 +239,12 @@ impl Batch {
                     }
                     self.long.begin(reply, slot.protocol, output);
                     if self.long.left() > 0 {
-                        slot.state = State::Rest(Vec::new().into_iter(), 0);
+                        slot.state = State::Begun;
                         continue;
                     }
                 }
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
+                State::Begun => {}
                 State::Waiting | State::Many { .. } => return false,
             }
             self.held -= slot.held;
@@ -261,7 +266,7 @@ impl Batch {
         self.submitted = 0..0;
         self.requests.clear();
         for slot in &mut self.slots {
-            if matches!(slot.state, State::Waiting | State::Many { .. }) {
+            if slot.is_open() {
                 slot.state = State::Ready(if slot.write { errors::uncertain() } else { errors::try_again() });
             }
         }
