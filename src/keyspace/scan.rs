@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, digest_of, place};
-use crate::messages::chain::{ChangeRef, Contents, Value};
+use crate::messages::chain::{ChangeRef, Contents, DataRef, Value};
 
 /// A step of a scan.
 #[derive(Clone, Debug, PartialEq)]
@@ -90,16 +90,16 @@ impl Keyspace {
             Ok(spot) => Spot { slot: spot.slot + 1, ..spot },
             Err(spot) => spot,
         });
-        let mut size = 0;
-        let mut entries = Vec::new();
+        let (mut size, mut taken, mut last) = (0, Vec::new(), true);
         for entry in self.entries_from(spot) {
-            if !entries.is_empty() && (size >= limit_bytes || entry.data().len() > limit_bytes) {
-                return Portion { entries, last: false };
+            if !taken.is_empty() && (size >= limit_bytes || entry.data().len() > limit_bytes) {
+                last = false;
+                break;
             }
-            entries.push((entry.to_key(), entry.to_value()));
             size += entry.key().len() + entry.data().len();
+            taken.push(entry);
         }
-        Portion { entries, last: true }
+        Portion { entries: together(&taken), last }
     }
 
     /// Some keys from a place on, and from the first on after the last; each at most once. Who takes a place by chance has keys
@@ -197,4 +197,21 @@ impl Keyspace {
             }
         }
     }
+}
+
+/// Entries to keep, for a moment: all that is copied shares one piece of memory.
+fn together(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
+    let among = |data| if let DataRef::Among(slice) = data { Some(slice) } else { None };
+    let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value]).filter_map(among);
+    let mut text = Vec::with_capacity(copied().map(<[u8]>::len).sum());
+    copied().for_each(|slice| text.extend_from_slice(slice));
+    let mut text = Bytes::from(text);
+    let mut kept = |data| match data {
+        DataRef::Among(slice) => text.split_to(slice.len()),
+        DataRef::Alone(bytes) => bytes.clone(),
+    };
+    entries
+        .iter()
+        .map(|entry| (kept(entry.key), Value { data: kept(entry.value), expires_ms: entry.expires_ms }))
+        .collect()
 }

@@ -103,7 +103,8 @@ impl Stream {
         }
         transfers.bytes_streamed +=
             entries.iter().map(|(key, value)| (key.len() + value.data.len()) as u64).sum::<u64>();
-        self.after = entries.last().map(|(key, _)| key.clone()).or(self.after.take());
+        // A share in the chunk would keep all of it.
+        self.after = entries.last().map(|(key, _)| DataRef::of(key).to_bytes()).or(self.after.take());
         self.read = last;
         ChainMessage::Chunk { streaming, part, entries, complete: last.then_some(self.sent) }
     }
