@@ -17,6 +17,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
 use crate::messages::chain::{ChangeRef, DataRef};
@@ -56,7 +57,8 @@ const PLACE_SHIFT: u32 = u64::BITS - PLACE_BITS;
 pub struct Keyspace {
     /// Where each branch begins, as in a branch each page.
     lows: Vec<u64>,
-    branches: Vec<Branch>,
+    /// Up to some thousand keys there is one, and it lies here: the way to a key is shorter by a step.
+    branches: SmallVec<[Branch; 1]>,
     count: usize,
     expiring: usize,
     data: usize,
@@ -101,7 +103,7 @@ impl Keyspace {
     }
 
     fn with_hash(hash: Hash) -> Self {
-        let (lows, branches) = (Vec::new(), Vec::new());
+        let (lows, branches) = (Vec::new(), SmallVec::new());
         Self { lows, branches, count: 0, expiring: 0, data: 0, memory: 0, lists: 0, clock: 0, uses: 0, hash }
     }
 
@@ -155,7 +157,8 @@ impl Keyspace {
 
     fn list_bytes(&self) -> usize {
         let branches: usize = self.branches.iter().map(Branch::memory).sum();
-        branches + self.branches.capacity() * size_of::<Branch>() + self.lows.capacity() * size_of::<u64>()
+        // There is room for as many branches as for their beginnings.
+        branches + self.lows.capacity() * (size_of::<Branch>() + size_of::<u64>())
     }
 
     /// How many bytes keys and values have: the same on every member.
@@ -414,7 +417,7 @@ impl Keyspace {
     }
 
     fn insert_branch(&mut self, at: usize, low: u64, branch: Branch) {
-        if self.branches.len() == self.branches.capacity() {
+        if self.lows.len() == self.lows.capacity() {
             let step = (self.branches.len() / 8).max(1);
             self.lows.reserve_exact(step);
             self.branches.reserve_exact(step);
