@@ -31,6 +31,7 @@ mod entry;
 mod page;
 mod place;
 mod record;
+mod remains;
 mod scan;
 
 #[cfg(test)]
@@ -43,6 +44,7 @@ pub use entry::Entry;
 use page::Page;
 use place::Hash;
 use record::LONG;
+pub use remains::{Amount, Remains};
 pub use scan::{Portion, Sample, Scanned};
 
 /// How many bits a place of a scan has. Together with the number of a range it fits into the 53 bits that clients written in
@@ -238,38 +240,6 @@ impl Keyspace {
         let chance = XxHash3_64::oneshot_with_seed(self.uses, &[]);
         let clock = self.clock;
         move |access| access.used(clock, chance)
-    }
-
-    /// Forgets some keys, at most so many, whichever go fastest: for who gives a keyspace up. Says how many.
-    pub fn forget_some(&mut self, count: usize) -> usize {
-        let count = count.min(self.count);
-        let rest = self.count - count;
-        while self.count > rest {
-            let branch = self.branches.len() - 1;
-            let page = self.branches[branch].pages.len() - 1;
-            let slots = self.branches[branch].pages[page].count();
-            if self.count - slots >= rest {
-                self.forget_page(branch, page);
-            } else {
-                self.remove(Spot { branch, page, slot: slots - 1 });
-            }
-        }
-        count
-    }
-
-    fn forget_page(&mut self, branch: usize, page: usize) {
-        self.branches[branch].pages[page.saturating_sub(1)].approach_all();
-        let forgotten = &self.branches[branch].pages[page];
-        for slot in 0..forgotten.count() {
-            let entry = forgotten.entry(slot);
-            self.data -= entry.key().len() + entry.data().len();
-            self.expiring -= usize::from(entry.expires_ms.is_some());
-        }
-        self.count -= forgotten.count();
-        self.memory -= forgotten.memory();
-        self.branches[branch].remove_page(page);
-        self.rearrange_branches(branch);
-        self.lists = self.list_bytes();
     }
 
     fn put(&mut self, hint: Hint, key: DataRef<'_>, data: DataRef<'_>, end: Option<u64>) {

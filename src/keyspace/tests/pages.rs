@@ -78,7 +78,7 @@ proptest! {
     #[test]
     fn pages_hold_what_a_map_holds(changes in vec(any_change(), 0..900), hash in 0usize..4, gone in any::<u16>()) {
         let hash = HASHES[hash];
-        let (mut keyspace, model) = built(hash, &changes);
+        let (keyspace, model) = built(hash, &changes);
         keyspace.check();
         let wanted = in_order(&model, hash);
         prop_assert_eq!(all(&keyspace), wanted.clone());
@@ -89,12 +89,12 @@ proptest! {
         check_expired(&keyspace, &model, 70, 10)?;
         check_expired(&keyspace, &model, 70, 1_000)?;
 
-        // A clone is on its own, and whatever is left after some are forgotten is still in order.
+        // A clone is on its own, and as many keys are freed as was asked for.
         let before = keyspace.clone();
         let gone = usize::from(gone) % (model.len() + 2);
-        prop_assert_eq!(keyspace.forget_some(gone), gone.min(model.len()));
-        keyspace.check();
-        prop_assert_eq!(keyspace.len(), model.len() - gone.min(model.len()));
+        let mut remains = Remains::from(keyspace);
+        let unused = remains.free(Amount { keys: gone, bytes: usize::MAX });
+        prop_assert_eq!((remains.left().keys, unused.keys), (model.len().saturating_sub(gone), gone.saturating_sub(model.len())));
         before.check();
         prop_assert_eq!(all(&before), wanted);
     }
@@ -265,4 +265,16 @@ fn what_is_held_is_told_and_how_it_lies_is_not() {
     assert_eq!(one.digest(), other.digest());
     other.apply(&Change::Expire(key(3), Some(1)));
     assert_ne!(format!("{one:?}"), format!("{other:?}"));
+}
+
+#[test]
+fn large_values_that_were_given_up_are_freed_a_few_at_a_time() {
+    let (mut keyspace, large) = (Keyspace::new(), Bytes::from(vec![7; 1 << 20]));
+    (1..=20).for_each(|number| keyspace.apply(ChangeRef::Put(&key(number), DataRef::Alone(&large), None)));
+    let mut remains = Remains::from(keyspace);
+    for left in (0..10).rev() {
+        remains.free(Amount { keys: 1_000, bytes: 3 << 19 });
+        assert_eq!((remains.left().keys, remains.left().bytes >> 20), (2 * left, 2 * left));
+    }
+    assert!(large.is_unique());
 }

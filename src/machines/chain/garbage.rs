@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Amount, Keyspace, Remains};
 use crate::types::Instant;
 
 /// Between two turns of freeing.
@@ -17,7 +17,7 @@ pub(super) const A_TURN: usize = 1 << 20;
 /// What is to be freed.
 #[derive(Clone, Debug, Default)]
 pub(in crate::machines) struct Garbage {
-    keyspaces: Vec<Keyspace>,
+    remains: Vec<Remains>,
     /// When it is this store's turn to free some.
     due: Option<Instant>,
 }
@@ -25,30 +25,27 @@ pub(in crate::machines) struct Garbage {
 impl Garbage {
     pub(super) fn add_keyspace(&mut self, keyspace: Keyspace) {
         if !keyspace.is_empty() {
-            self.keyspaces.push(keyspace);
+            self.remains.push(keyspace.into());
         }
     }
 
     /// How much memory is still to be freed.
     pub fn bytes(&self) -> usize {
-        self.keyspaces.iter().map(Keyspace::bytes).sum()
+        self.remains.iter().map(|remains| remains.left().bytes).sum()
     }
 
     /// Frees so many keys, if it is time for it, and more where very many wait: they must not become ever more.
     pub fn free_some(&mut self, now: Instant, count: usize) {
-        if self.due.is_some_and(|due| now < due) {
+        if self.remains.is_empty() || self.due.is_some_and(|due| now < due) {
             return;
         }
-        let keys = self.keyspaces.iter().map(Keyspace::len).sum::<usize>();
-        let (mut left, mut room) = (count.max(keys / TURNS), A_TURN.max(self.bytes() / TURNS));
-        while let Some(keyspace) = self.keyspaces.last_mut().filter(|_| left > 0 && room > 0) {
-            let before = keyspace.bytes();
-            let each = (before / keyspace.len()).max(1);
-            left -= keyspace.forget_some(left.min(room.div_ceil(each)));
-            room = room.saturating_sub(before.saturating_sub(keyspace.bytes()));
-            self.keyspaces.pop_if(|keyspace| keyspace.is_empty());
+        let keys = self.remains.iter().map(|remains| remains.left().keys).sum::<usize>();
+        let mut most = Amount { keys: count.max(keys / TURNS), bytes: A_TURN.max(self.bytes() / TURNS) };
+        while let Some(remains) = self.remains.last_mut().filter(|_| most.is_any()) {
+            most = remains.free(most);
+            self.remains.pop_if(|remains| remains.left().keys == 0);
         }
-        self.due = (!self.keyspaces.is_empty()).then(|| now + BETWEEN);
+        self.due = (!self.remains.is_empty()).then(|| now + BETWEEN);
     }
 
     /// When some is to be freed.
