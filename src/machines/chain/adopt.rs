@@ -29,11 +29,11 @@ struct Before {
 impl Holding {
     /// Takes a newer chain as agreed. Epochs may be skipped, never taken back (G3). Says whether the copy is still wanted.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
-        if chain.epoch <= self.chain.epoch {
+        if chain.epoch <= self.epoch {
             return true;
         }
         let before = Before {
-            chain: std::mem::replace(&mut self.chain, Arc::clone(chain)),
+            chain: self.replace_chain(Arc::clone(chain)),
             role: self.role,
             headed: self.heads(),
             released: self.head_released,
@@ -57,7 +57,7 @@ impl Holding {
 
     /// G23: in a higher generation everything older is worth nothing, but to the one whose copy it began with.
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
-        let has_leapt = is_leap(before.chain.epoch, self.chain.epoch);
+        let has_leapt = is_leap(before.chain.epoch, self.epoch);
         assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.words());
         if self.chain.generation == before.chain.generation || planted::is(Bug::OldCopyKept) && self.whole {
             return;
@@ -73,7 +73,7 @@ impl Holding {
             self.forget_clean();
         } else {
             // One that has given its copy up since cannot begin with nothing. Once this process has started anew, others are asked.
-            let begins = !self.serves() || !is_leap(self.chain.begun, self.chain.epoch);
+            let begins = !self.serves() || !is_leap(self.chain.begun, self.epoch);
             assert!(begins, "{}: was taken for a holder, and has nothing; {}", self.range, self.words());
             self.drop_copy(ctx);
             self.whole = self.serves();
@@ -89,7 +89,7 @@ impl Holding {
 
     /// G13, G14, G21: until when this node does not lead.
     fn fall_quiet(&mut self, before: &Before, promises: &BTreeMap<NodeId, Instant>, ctx: &Context) {
-        let follows = before.chain.epoch.next() == self.chain.epoch;
+        let follows = before.chain.epoch.next() == self.epoch;
         let same_generation = before.chain.generation == self.chain.generation;
         // G13: what was promised to the head of the epoch adopted before is waited out.
         if let Some((place, _)) = before.role
@@ -161,9 +161,9 @@ impl Holding {
             return;
         }
         if !self.heads() {
-            self.queue.dismiss_all(self.chain.epoch, ctx);
+            self.queue.dismiss_all(self.epoch, ctx);
         } else if before.chain.generation != self.chain.generation {
-            self.queue.dismiss_waiting(self.chain.epoch, ctx);
+            self.queue.dismiss_waiting(self.epoch, ctx);
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::machines::chain::{Context, Holding, Limits};
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::ChangeRef;
 use crate::messages::changes::Changes;
+use crate::messages::ownership::Chain;
 use crate::messages::ownership::{Holder, Standing};
 use crate::messages::pool::Pool;
 use crate::messages::writes::WriteRef;
@@ -189,9 +190,9 @@ impl Holding {
     /// A copy that the archive had when this life began. It is unread until the chain wants it.
     pub fn recalled(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
         let mut holding = Self::new(range);
-        let chain = Arc::make_mut(&mut holding.chain);
         // The epoch in which it was kept is adopted again, for this life is no member of it.
-        (chain.epoch, chain.generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
+        let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
+        holding.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&holding.chain) }));
         holding.take_up(archived, keyspace);
         holding.tape.stable = archived.applied.sequence;
         holding
@@ -207,7 +208,7 @@ impl Holding {
         // Parts of its copy may still be on their way from one who is gone: they belong to what was dropped.
         self.predecessor = None;
         self.take_up(archived, keyspace);
-        self.keep_in(self.chain.epoch);
+        self.keep_in(self.epoch);
         self.keep_anew(ctx);
     }
 
@@ -339,7 +340,6 @@ impl Holding {
 
     /// Brings near what says where the writes lie that are told next.
     pub fn approach_tape(&self) {
-        near::all(&self.chain.epoch);
         self.backlog.approach();
     }
 
@@ -351,12 +351,8 @@ impl Holding {
     /// What has to be told of this copy. `pool`: memory for all that is told at this time. Says how many bytes of it were not gathered.
     pub fn tell_archive(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Place, usize) {
         self.tape.is_noted = false;
-        let copy = Archived {
-            epoch: self.chain.epoch,
-            generation: self.chain.generation,
-            applied: self.applied,
-            whole: self.whole,
-        };
+        let copy =
+            Archived { epoch: self.epoch, generation: self.chain.generation, applied: self.applied, whole: self.whole };
         let summed = self.sum_up(limits);
         let changes = match self.tape.untold_after.take_if(|_| self.tape.changes.is_empty()) {
             None if summed.is_some() => Changes::among(pool, |all| self.tell_all(all)),
@@ -406,7 +402,7 @@ impl Holding {
     pub fn name(&mut self) -> Option<Stamp> {
         let counts = self.whole && !self.chain.has_lost(self.applied);
         if counts {
-            self.keep_in(self.chain.epoch);
+            self.keep_in(self.epoch);
         }
         counts.then_some(self.applied)
     }
@@ -439,7 +435,7 @@ impl Holding {
             })
         };
         let lacking = self.chain.serving().filter(serves).count() < ctx.around.factor;
-        let is_kept = self.kept_in == Some(self.chain.epoch);
+        let is_kept = self.kept_in == Some(self.epoch);
         self.is_recalled && self.whole && (listed || lacking || is_kept || ctx.around.recall_until.is_some())
     }
 }

@@ -140,7 +140,7 @@ impl Holding {
             let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.around.me).collect();
             others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
         }
-        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.chain.epoch });
+        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.epoch });
     }
 }
 

@@ -132,6 +132,8 @@ pub(super) struct Holding {
     predecessor: Option<Predecessor>,
     /// The newest chain adopted.
     chain: Arc<Chain>,
+    /// Its epoch, which each write and each frame asks for: the chain lies far away.
+    epoch: Epoch,
     gate: Option<Gate>,
     /// The head of this epoch has said that it never answers in it again (G21).
     head_released: bool,
@@ -216,6 +218,7 @@ impl Holding {
         };
         Self {
             range,
+            epoch: nobody.epoch,
             chain: Arc::new(nobody),
             role: None,
             serving: 0,
@@ -249,6 +252,12 @@ impl Holding {
     /// The newest chain adopted.
     pub fn chain(&self) -> &Arc<Chain> {
         &self.chain
+    }
+
+    /// The one place where chain and epoch change. Gives the chain before.
+    fn replace_chain(&mut self, chain: Arc<Chain>) -> Arc<Chain> {
+        self.epoch = chain.epoch;
+        std::mem::replace(&mut self.chain, chain)
     }
 
     /// Which range.
@@ -305,7 +314,7 @@ impl Holding {
     /// How far the copy has come.
     pub fn progress(&self) -> Progress {
         Progress {
-            epoch: self.chain.epoch,
+            epoch: self.epoch,
             generation: self.chain.generation,
             applied: self.applied,
             clean: self.clean,
@@ -316,7 +325,7 @@ impl Holding {
     /// What can be seen from outside.
     pub fn inspect(&self, now: Now, around: &Around) -> Inspect {
         Inspect {
-            epoch: self.chain.epoch,
+            epoch: self.epoch,
             generation: self.chain.generation,
             state: self.role.map(|(_, state)| state),
             heads: self.heads(),
@@ -338,7 +347,7 @@ impl Holding {
     /// A command for this range. It is answered now, or waits its turn. Says whether the range has to be settled after it.
     pub fn submit(&mut self, asked: Asked, ctx: &mut Context) -> bool {
         if !self.heads() {
-            asked.refuse_not_head(self.chain.epoch, ctx);
+            asked.refuse_not_head(self.epoch, ctx);
             return false;
         }
         let before = self.applied;
@@ -355,10 +364,10 @@ impl Holding {
     pub fn hear(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
         // G3: a higher epoch is not believed before the dictionary says it. G4: a lower one is of a chain that has gone.
         // Either way the next Hello, in the epoch of both, makes good what is missed here.
-        if planted::is(Bug::OldEpoch) && frame.epoch < self.chain.epoch {
+        if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
             return self.hear_old(frame.message, ctx);
         }
-        if frame.epoch != self.chain.epoch {
+        if frame.epoch != self.epoch {
             if let ChainMessage::Released = frame.message {
                 self.on_late_release(frame.epoch, from, incarnation, ctx);
             }
@@ -471,6 +480,7 @@ impl Holding {
 
     /// What must be true after each step; a false belief ends the process rather than the data.
     fn check(&self) {
+        debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
         assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.words());
         assert!(!self.serves() || self.whole, "{}: serves without a whole copy: {}", self.range, self.words());
         assert!(
@@ -491,7 +501,7 @@ impl Holding {
     fn words(&self) -> String {
         format!(
             "epoch {}, generation {}, {:?} of {:?}, applied {}, clean {}, backlog from {}",
-            self.chain.epoch,
+            self.epoch,
             self.chain.generation,
             self.role,
             self.chain.holders,
@@ -502,7 +512,7 @@ impl Holding {
     }
 
     fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
-        let frame = ChainFrame { range: self.range, epoch: self.chain.epoch, message };
+        let frame = ChainFrame { range: self.range, epoch: self.epoch, message };
         ctx.effects.push(Effect::Send { to, frame });
     }
 

@@ -422,7 +422,7 @@ impl Holding {
             let holder = self.chain.holders.last().expect("the joiner is listed");
             ctx.effects.push(Effect::CaughtUp {
                 range: self.range,
-                epoch: self.chain.epoch,
+                epoch: self.epoch,
                 joiner: holder.node,
                 incarnation: holder.incarnation,
                 bytes: self.keyspace.bytes() as u64,

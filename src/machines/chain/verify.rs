@@ -17,7 +17,7 @@ impl Holding {
     /// Somebody asks the head for what its chain holds from a place on. Who is no head in that epoch says nothing: the asker
     /// has to hear of the chain first.
     pub fn count(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {
-        if self.heads() && self.chain.epoch == epoch {
+        if self.heads() && self.epoch == epoch {
             let (keys, bytes) = ctx.around.limits.counted_a_step;
             let (contents, to) = self.keyspace.some_contents(from, keys, bytes);
             self.tell_contents(asker, id, (from, to), contents, ctx);
@@ -41,7 +41,7 @@ impl Holding {
         contents: Contents,
         ctx: &mut Context,
     ) {
-        let (range, epoch, applied) = (self.range, self.chain.epoch, self.applied);
+        let (range, epoch, applied) = (self.range, self.epoch, self.applied);
         ctx.effects.push(Effect::Counted { asker, id, counted: Counted { range, epoch, applied, to, contents } });
         self.forward(ctx);
         // One that has not been sent all of it yet would look at another stamp. The asker asks again.

@@ -119,7 +119,7 @@ impl Holding {
 
     /// What this head gives to its next write.
     pub(super) fn next_stamp(&self) -> Stamp {
-        Stamp { epoch: self.chain.epoch, sequence: self.applied.sequence.next() }
+        Stamp { epoch: self.epoch, sequence: self.applied.sequence.next() }
     }
 
     /// Applies a write that follows the last one applied.
