@@ -50,7 +50,7 @@ pub struct Worker {
     /// The machine's deadline as its actor saw it last: the timer fires no later.
     wound: Cell<Option<Instant>>,
     /// To keys that sessions will ask for when it is their turn again.
-    expected: RefCell<Vec<Option<Way>>>,
+    expected: RefCell<Vec<Way>>,
     /// For a session that reads, and one that writes: so one that has nothing to say needs neither.
     buffers: [Cell<BytesMut>; 2],
 }
@@ -147,7 +147,7 @@ impl Worker {
     /// A session will ask for this key once others have been heard. False: it is not of this store.
     pub fn expect(&self, key: &[u8], writes: bool) -> bool {
         let Some(way) = self.store().way(key, writes) else { return false };
-        self.expected.borrow_mut().push(Some(way));
+        self.expected.borrow_mut().push(way);
         true
     }
 

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::expiry::Unit;
-use crate::resp::integer;
+use crate::resp::{glance, glance_for, integer};
 
 /// The longest has so many words.
 const WORDS: usize = 5;
@@ -51,6 +51,19 @@ pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
         _ => return None,
     };
     Some(Brief { name, key, ask })
+}
+
+/// The same of the command that the input begins with, where it lies; and how many bytes it takes.
+#[inline(always)]
+pub fn brief_at(input: &[u8], wall_ms: u64) -> Option<(Brief<'_>, usize)> {
+    if let Some(([key], length)) = glance_for(input, b"get") {
+        return Some((Brief { name: "get", key, ask: Ask::Get }, length));
+    }
+    if let Some(([key, value], length)) = glance_for(input, b"set") {
+        return Some((Brief { name: "set", key, ask: Ask::Set(value, None) }, length));
+    }
+    let glance = glance(input)?;
+    Some((brief(glance.words(), wall_ms)?, glance.length))
 }
 
 /// The same of words that were taken out of the input.

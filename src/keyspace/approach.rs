@@ -1,9 +1,4 @@
-//! Several keys that will be asked for next: one step of the way for all of them, then the next step.
-//!
-//! Looking a key up is a handful of reads. Each depends on the one before, and in a large keyspace most of them wait for
-//! memory. But the reads for one key do not depend on those for another, and a processor waits for many at the same time if
-//! they come close together. So the way is gone for all keys at once, for nothing but that what lies on it is near when it is
-//! asked for (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
+//! The ways to several keys, gone for nothing but that what lies on them is near when the keys are asked for (`machines::store::approach`).
 
 use super::branch::{Branch, last_by};
 use super::page::Page;
@@ -14,14 +9,35 @@ use crate::types::near;
 #[derive(Clone, Copy, Debug)]
 pub struct Hint {
     pub(super) hash: u64,
-    pub(super) spot: Option<Spot>,
+    // A spot, in as few bytes as it takes.
+    branch: u32,
+    page: u16,
+    slot: u16,
+}
+
+impl Default for Hint {
+    #[inline]
+    fn default() -> Self {
+        Self::anywhere(0)
+    }
 }
 
 impl Hint {
     /// What is known of a key before any keyspace is looked at.
     #[inline]
     pub fn of(key: &[u8]) -> Self {
-        Self { hash: place::hash(key), spot: None }
+        Self::anywhere(place::hash(key))
+    }
+
+    /// With a spot that no keyspace has.
+    #[inline]
+    pub(super) fn anywhere(hash: u64) -> Self {
+        Self { hash, branch: u32::MAX, page: 0, slot: 0 }
+    }
+
+    #[inline]
+    pub(super) fn spot(self) -> Spot {
+        Spot { branch: self.branch as usize, page: self.page.into(), slot: self.slot.into() }
     }
 }
 
@@ -29,10 +45,9 @@ impl Hint {
 #[derive(Clone, Copy, Debug)]
 pub struct Approach<'a> {
     keyspace: &'a Keyspace,
-    hash: u64,
+    hint: Hint,
     branch: Option<&'a Branch>,
     page: Option<&'a Page>,
-    spot: Spot,
 }
 
 impl<'a> Approach<'a> {
@@ -47,47 +62,50 @@ impl<'a> Approach<'a> {
     }
 
     /// Reads nothing of the keyspace yet.
+    #[inline]
     pub fn new(keyspace: &'a Keyspace, hint: Hint) -> Self {
-        Self { keyspace, hash: hint.hash, branch: None, page: None, spot: Spot::default() }
+        Self { keyspace, hint, branch: None, page: None }
     }
 
     /// What is known once all steps are taken.
+    #[inline]
     pub fn hint(&self) -> Hint {
-        Hint { hash: self.hash, spot: self.page.map(|_| self.spot) }
+        self.hint
     }
 
-    #[inline]
+    #[inline(always)]
     fn reach_branch(&mut self) {
         let Keyspace { branches, lows, .. } = self.keyspace;
-        self.spot.branch = last_by(lows, self.hash, |_| true);
-        self.branch = branches.get(self.spot.branch);
-        self.branch.into_iter().for_each(near::all);
+        let branch = last_by(lows, self.hint.hash, |_| true);
+        (self.hint.branch, self.branch) = (branch as u32, branches.get(branch));
+        self.branch.filter(|_| branches.spilled()).into_iter().for_each(near::all);
     }
 
-    #[inline]
+    #[inline(always)]
     fn reach_pages(&mut self) {
         self.branch.into_iter().for_each(Branch::approach);
     }
 
-    #[inline]
+    #[inline(always)]
     fn reach_page(&mut self) {
         let Some(branch) = self.branch else { return };
-        self.spot.page = branch.near(self.hash);
-        self.page = Some(&branch.pages[self.spot.page]);
+        let page = branch.near(self.hint.hash);
+        (self.hint.page, self.page) = (page as u16, branch.pages.get(page));
         self.page.into_iter().for_each(near::all);
     }
 
-    #[inline]
+    #[inline(always)]
     fn reach_slots(&mut self) {
         self.page.into_iter().for_each(Page::approach);
     }
 
-    #[inline]
+    #[inline(always)]
     fn reach_record(&mut self) {
         let Some(page) = self.page else { return };
-        self.spot.slot = page.near(self.hash);
-        if self.spot.slot < page.count() {
-            near::all(page.bytes(self.spot.slot));
+        let slot = page.near(self.hint.hash);
+        self.hint.slot = slot as u16;
+        if slot < page.count() {
+            near::all(page.bytes(slot));
         }
     }
 }

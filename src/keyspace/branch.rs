@@ -9,6 +9,8 @@ use crate::types::near;
 
 /// More pages than these, and a branch is split.
 const MOST: usize = 256;
+/// So few pages are brought near all at once.
+const FEW: usize = 4;
 /// So many places are allocated at a time.
 const STEP: usize = 16;
 
@@ -54,6 +56,10 @@ impl Branch {
     pub fn approach(&self) {
         let quarter = self.lows.len() / 4;
         (1..4).for_each(|part| near::all(&self.lows[part * quarter]));
+        // Whichever it is, it comes meanwhile.
+        if self.pages.len() <= FEW {
+            near::front(&self.pages[0], FEW * size_of::<Page>());
+        }
     }
 
     /// The page of a key with this hash, or one beside it.

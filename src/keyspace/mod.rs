@@ -134,7 +134,7 @@ impl Keyspace {
 
     /// What can be known of where a key stands without a look at anything.
     pub fn hint(&self, key: &[u8]) -> Hint {
-        Hint { hash: (self.hash)(key), spot: None }
+        Hint::anywhere((self.hash)(key))
     }
 
     /// How many keys there are, those whose time has come included.
@@ -207,31 +207,27 @@ impl Keyspace {
 
     /// A key was read. Members count for themselves: this is no change, and in no digest.
     pub fn touch(&mut self, key: &[u8]) {
-        let Ok(spot) = self.find((self.hash)(key), key) else { return };
+        if let Ok(spot) = self.find((self.hash)(key), key) {
+            self.touch_at(spot);
+        }
+    }
+
+    /// What a key holds, whether or not its time has come, for who reads it at this second. Where it `counts` how often a key is used, this is the same as
+    /// [`Keyspace::peek`] and [`Keyspace::touch`]. Else the first read in a second notes the time, and all others write nothing.
+    #[inline(always)]
+    pub fn read(&mut self, hint: Hint, key: &[u8], seconds: u32, counts: bool) -> Option<Entry<'_>> {
+        let spot = self.look_at(hint, key).ok()?;
+        if counts {
+            self.clock = seconds;
+            self.touch_at(spot);
+        }
+        let page = &mut self.branches[spot.branch].pages[spot.page];
+        Some(page.read(spot.slot, seconds))
+    }
+
+    fn touch_at(&mut self, spot: Spot) {
         let used = self.using();
         self.branches[spot.branch].pages[spot.page].touch(spot.slot, used);
-    }
-
-    /// What a key holds, whether or not its time has come, for who reads it at this second: the same as [`Keyspace::peek`] and
-    /// [`Keyspace::touch`].
-    pub fn read(&mut self, hint: Hint, key: &[u8], seconds: u32) -> Option<Entry<'_>> {
-        self.clock = seconds;
-        let spot = self.look_at(hint, key).ok()?;
-        let used = self.using();
-        let page = &mut self.branches[spot.branch].pages[spot.page];
-        page.touch(spot.slot, used);
-        Some(page.entry(spot.slot))
-    }
-
-    /// The same where nobody asks how often: the first read in a second notes the time, and all others write nothing.
-    #[inline]
-    pub fn read_lightly(&mut self, hint: Hint, key: &[u8], seconds: u32) -> Option<Entry<'_>> {
-        let spot = self.look_at(hint, key).ok()?;
-        let page = &mut self.branches[spot.branch].pages[spot.page];
-        if page.access(spot.slot).idle(seconds) > 0 {
-            page.touch(spot.slot, |access| access.seen(seconds));
-        }
-        Some(page.entry(spot.slot))
     }
 
     /// What a use makes of an access.
@@ -312,21 +308,24 @@ impl Keyspace {
         self.branches[spot.branch].end_changed(spot.page, old, new);
     }
 
+    #[inline(always)]
     fn page(&self, spot: Spot) -> &Page {
         &self.branches[spot.branch].pages[spot.page]
     }
 
     /// Where a key stands, or would. Nothing else has the same key, so it is where it is found.
-    #[inline]
+    #[inline(always)]
     fn look_at(&self, hint: Hint, key: &[u8]) -> Result<Spot, Spot> {
-        let stands = |spot: &Spot| self.page(*spot).key(spot.slot) == key;
-        self.hinted(hint).filter(stands).map_or_else(|| self.find(hint.hash, key), Ok)
+        match self.hinted(hint) {
+            Some(spot) if self.page(spot).key(spot.slot) == key => Ok(spot),
+            _ => self.find(hint.hash, key),
+        }
     }
 
     /// The spot of a hint, if any key stands there.
-    #[inline]
+    #[inline(always)]
     fn hinted(&self, hint: Hint) -> Option<Spot> {
-        let spot = hint.spot?;
+        let spot = hint.spot();
         (spot.slot < self.branches.get(spot.branch)?.pages.get(spot.page)?.count()).then_some(spot)
     }
 

@@ -151,12 +151,27 @@ impl Page {
     /// An entry.
     #[inline(always)]
     pub fn entry(&self, slot: usize) -> Entry<'_> {
-        let Record { key, value, expires_ms, .. } = self.record(slot);
+        self.entry_of(self.record(slot))
+    }
+
+    /// The same for who reads it at this second, which is noted.
+    #[inline(always)]
+    pub fn read(&mut self, slot: usize, seconds: u32) -> Entry<'_> {
+        let span = self.span(slot);
+        let access = record::access(&self.buffer[span.clone()]);
+        if access.idle(seconds) > 0 {
+            record::set_access(&mut self.buffer[span.clone()], access.seen(seconds));
+        }
+        self.entry_of(Record::read(&self.buffer[span]))
+    }
+
+    #[inline(always)]
+    fn entry_of<'a>(&'a self, Record { key, value, expires_ms, .. }: Record<'a>) -> Entry<'a> {
         Entry { key: self.held(key), value: self.held(value), expires_ms }
     }
 
     /// The key of an entry.
-    #[inline]
+    #[inline(always)]
     pub fn key(&self, slot: usize) -> &[u8] {
         self.held(record::key(self.bytes(slot))).slice()
     }
@@ -405,7 +420,7 @@ impl Page {
     }
 
     /// The bytes of a record.
-    #[inline]
+    #[inline(always)]
     pub fn bytes(&self, slot: usize) -> &[u8] {
         &self.buffer[self.span(slot)]
     }

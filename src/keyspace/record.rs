@@ -96,7 +96,7 @@ impl Part<'_> {
 }
 
 /// The key of the record that begins here, without a look at the rest.
-#[inline]
+#[inline(always)]
 pub(super) fn key(bytes: &[u8]) -> Part<'_> {
     let flags = bytes[0];
     let (key, at) = number(bytes, ACCESS.end);

@@ -8,10 +8,11 @@
 //! instant, since nothing else changes the store; so leases that are valid at `now` are valid for it (G11), however long
 //! the step or the way of the answer takes.
 //!
-//! What sessions of this thread ask without a step stands in `at_once`, what gives way when memory is full in `relief`, copies of
+//! What sessions of this thread ask without a step stands in `at_once`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
 //! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range (the
 //! postman: range modulo workers).
 
+mod approach;
 mod at_once;
 mod recall;
 mod relief;
@@ -33,7 +34,7 @@ use crate::messages::client::Request;
 use crate::messages::ownership::{Chain, ReplicationMode};
 use crate::messages::pool::Pool;
 use crate::types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
-pub use at_once::{GROUP, Way};
+pub use approach::{GROUP, Way};
 pub use recall::Lookup;
 use recall::{Salvage, Unread};
 use relief::Relief;

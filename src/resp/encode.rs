@@ -36,6 +36,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
 }
 
 /// Appends bytes, or nothing, as [`Reply::Bulk`] and [`Reply::Null`] are written, from where they lie.
+#[inline]
 pub fn encode_bytes(bytes: Option<&[u8]>, protocol: Protocol, out: &mut BytesMut) {
     match bytes {
         Some(bytes) => bulk(b'$', bytes, out),
@@ -87,6 +88,7 @@ fn all(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut) {
     }
 }
 
+#[inline(always)]
 fn bulk(kind: u8, bytes: &[u8], out: &mut BytesMut) {
     out.reserve(bytes.len() + 16);
     match bytes.len() {

@@ -37,6 +37,23 @@ pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
     Some(Glance { words, count, length: at })
 }
 
+/// The same for one command alone, whose name has these three small letters, and which has so many words behind that: up to its first word it is known
+/// byte by byte. Gives those words, and how many bytes of the input it takes.
+#[inline(always)]
+pub fn glance_for<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option<([&'a [u8]; N], usize)> {
+    const SMALL: u8 = b'a' - b'A';
+    let (front, [first, second, third, b'\r', b'\n', ..]) = input.split_first_chunk::<8>()? else { return None };
+    let is_named = [first | SMALL, second | SMALL, third | SMALL] == *name;
+    if *front != [b'*', b'1' + N as u8, b'\r', b'\n', b'$', b'3', b'\r', b'\n'] || !is_named {
+        return None;
+    }
+    let (mut words, mut at) = ([&[][..]; N], front.len() + name.len() + 2);
+    for place in &mut words {
+        (*place, at) = word(input, at)?;
+    }
+    Some((words, at))
+}
+
 /// The same for one command alone, which may have so many words behind its name. Gives those, and how many bytes of the input it takes.
 pub fn glance_along<'a>(input: &'a [u8], name: &str, most: usize) -> Option<(Vec<&'a [u8]>, usize)> {
     let (count, at) = number(input, 0, b'*')?;

@@ -19,7 +19,7 @@ mod tests;
 
 pub use decode::decode;
 pub use encode::{encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece};
-pub use glance::{Glance, glance, glance_along};
+pub use glance::{Glance, glance, glance_along, glance_for};
 pub use parser::Parser;
 pub(crate) use parser::integer;
 

@@ -319,3 +319,28 @@ proptest! {
         }
     }
 }
+
+proptest! {
+    /// The look for one command sees that command where the look for any does, and no other.
+    #[test]
+    fn a_glance_for_a_name_sees_the_same(
+        name in "[sS][eE][tT]|[a-zA-Z]{2,4}",
+        rest in vec(vec(any::<u8>(), 0..20), 1..4),
+        harm in proptest::option::of((any::<prop::sample::Index>(), any::<u8>())),
+        cut in any::<prop::sample::Index>(),
+    ) {
+        let words: Vec<Bytes> = std::iter::once(name.into_bytes()).chain(rest).map(Bytes::from).collect();
+        let mut input = written(&words);
+        if let Some((place, byte)) = harm {
+            let place = place.index(input.len());
+            input[place] = byte;
+        }
+        for input in [&input[..], &input[..cut.index(input.len())]] {
+            let any = glance(input).and_then(|seen| match *seen.words() {
+                [name, key, value] if name.eq_ignore_ascii_case(b"set") => Some(([key, value], seen.length)),
+                _ => None,
+            });
+            prop_assert_eq!(glance_for(input, b"set"), any);
+        }
+    }
+}

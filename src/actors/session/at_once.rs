@@ -5,13 +5,11 @@
 //! other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
 //! store before a later one, and what the machines guarantee holds for both ways.
 
-use std::ops::Range;
-
 use super::long::PIECE;
 use super::{COMMANDS, Session, UNREAD};
 use crate::actors::turns;
 use crate::actors::worker::Use;
-use crate::commands::{Ask, Brief, brief};
+use crate::commands::{Ask, Brief, brief_at};
 use crate::keyspace::Entry;
 use crate::machines::store::{GROUP, Store, Told, Way, Written};
 use crate::messages::client::Reply;
@@ -43,41 +41,32 @@ impl Done {
 struct Group<'a> {
     /// With how many bytes of the input each takes.
     seen: [Option<(Brief<'a>, usize)>; GROUP],
-    ways: [Option<Way>; GROUP],
-    /// Which of them are still to come.
-    left: Range<usize>,
-    /// They were approached with those of other sessions.
-    is_near: bool,
+    ways: [Way; GROUP],
 }
 
 impl<'a> Group<'a> {
-    /// The command that the input begins with, which is where the last one ended.
+    /// Sees commands up to the first that is not to be answered here, and says how many. `is_near`: they were approached with those of other sessions.
     #[inline]
-    fn next(&mut self, input: &'a [u8], store: &Store, now: Now) -> Option<(Brief<'a>, usize, Way)> {
-        if self.left.is_empty() {
-            self.look(input, store, now);
-        }
-        let place = self.left.next()?;
-        let (brief, length) = self.seen[place]?;
-        Some((brief, length, self.ways[place]?))
-    }
-
-    /// Sees commands up to the first that is not to be answered here.
-    fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now) {
+    fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
         let mut count = 0;
         while count < GROUP
-            && let Some(glance) = resp::glance(input)
-            && let Some(brief) = brief(glance.words(), now.wall_ms)
-            && let Some(way) = store.way(brief.key, brief.ask != Ask::Get)
+            && let Some((brief, length)) = brief_at(input, now.wall_ms)
+            && let Some(way) = store.way(brief.key, !matches!(brief.ask, Ask::Get))
         {
-            (self.seen[count], self.ways[count]) = (Some((brief, glance.length)), Some(way));
-            input = &input[glance.length..];
+            (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
+            input = &input[length..];
             count += 1;
         }
-        if !self.is_near {
+        if !is_near {
             store.approach(&mut self.ways[..count]);
         }
-        self.left = 0..count;
+        count
+    }
+
+    /// The first of them, so many.
+    #[inline]
+    fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
+        self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
     }
 }
 
@@ -102,42 +91,31 @@ impl Session {
         if self.output.capacity() == 0 {
             self.output = worker.borrow(Use::Output, self.usual.next_multiple_of(REPLIES).max(REPLIES));
         }
-        let (protocol, here) = (self.speaker.protocol(), self.speaker.reads_here());
         let (ticket, mut numbered) = (worker.waiting.next_ticket(), 0);
-        let mut store = worker.store();
-        let mut group = Group { is_near: self.announced, ..Group::default() };
-        while done.bytes < input.len() && self.output.len() < UNREAD && self.batch.len() < COMMANDS {
+        let (mut store, mut group) = (worker.store(), Group::default());
+        'input: while done.bytes < input.len() && self.has_room() {
             let rest = &input[done.bytes..];
-            let Some((brief, length, way)) = group.next(rest, &store, now) else {
+            let count = group.look(rest, &store, now, self.announced);
+            if count == 0 {
                 let Some(length) = self.read_many(rest, &mut store, now) else { break };
                 done.add(length);
-                continue;
-            };
-            match brief.ask {
-                Ask::Get => {
-                    let Some(entry) = store.get_at_once(now, way, brief.key, here) else { break };
-                    if self.batch.is_done() && is_short(entry) {
-                        resp::encode_bytes(entry.map(|entry| entry.data()), protocol, &mut self.output);
-                    } else {
-                        self.batch.ready(protocol, entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data())));
-                    }
-                }
-                Ask::Set(..) | Ask::Add(_) => {
-                    let place = self.batch.next_place();
-                    match store.write_at_once(now, way, &brief, (ticket, place)) {
-                        Written::No => break,
-                        Written::Clean(told) if !self.batch.is_done() => self.batch.ready(protocol, told.into()),
-                        Written::Clean(Told::Ok) => self.output.extend_from_slice(b"+OK\r\n"),
-                        Written::Clean(told) => resp::encode(&told.into(), protocol, &mut self.output),
-                        Written::Numbered => {
-                            self.batch.later(protocol);
-                            numbered += 1;
-                        }
-                    }
-                }
             }
-            self.speaker.command = brief.name;
-            done.add(length);
+            for ((brief, length), way) in group.first(count) {
+                let is_dealt_with = match brief.ask {
+                    _ if !self.has_room() => false,
+                    Ask::Get => self.read_one(brief.key, way, &mut store, now),
+                    Ask::Set(..) | Ask::Add(_) => {
+                        let written = store.write_at_once(now, way, brief, (ticket, self.batch.next_place()));
+                        numbered += usize::from(written == Written::Numbered);
+                        self.note_written(written)
+                    }
+                };
+                if !is_dealt_with {
+                    break 'input;
+                }
+                self.speaker.command = brief.name;
+                done.add(*length);
+            }
         }
         let unsettled = store.is_unsettled();
         drop(store);
@@ -148,6 +126,39 @@ impl Session {
             worker.settle();
         }
         done
+    }
+
+    /// Whether one more reply may wait to be written.
+    #[inline]
+    fn has_room(&self) -> bool {
+        self.output.len() < UNREAD && self.batch.len() < COMMANDS
+    }
+
+    /// A `GET`. False: it cannot be answered here and now.
+    #[inline(always)]
+    fn read_one(&mut self, key: &[u8], way: Way, store: &mut Store, now: Now) -> bool {
+        let Some(entry) = store.get_at_once(now, way, key, self.speaker.reads_here()) else { return false };
+        let protocol = self.speaker.protocol();
+        if self.batch.is_done() && is_short(entry) {
+            resp::encode_bytes(entry.map(|entry| entry.data()), protocol, &mut self.output);
+        } else {
+            self.batch.ready(protocol, entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data())));
+        }
+        true
+    }
+
+    /// The reply to a write, or its place. False: nothing of it has happened.
+    #[inline]
+    fn note_written(&mut self, written: Written) -> bool {
+        let protocol = self.speaker.protocol();
+        match written {
+            Written::No => return false,
+            Written::Clean(told) if !self.batch.is_done() => self.batch.ready(protocol, told.into()),
+            Written::Clean(Told::Ok) => self.output.extend_from_slice(b"+OK\r\n"),
+            Written::Clean(told) => resp::encode(&told.into(), protocol, &mut self.output),
+            Written::Numbered => drop(self.batch.later(protocol)),
+        }
+        true
     }
 
     /// An `MGET` that the input begins with, if all its keys can be read here and now. Gives how many bytes it takes.
@@ -166,12 +177,12 @@ impl Session {
         let before = self.output.len();
         resp::encode_array(keys.len(), &mut self.output);
         for keys in keys.chunks(GROUP) {
-            let mut ways = [None; GROUP];
-            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false));
+            let mut ways = [Way::default(); GROUP];
+            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false).unwrap_or_default());
             store.approach(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 // The long way shares long values, and writes them as they are read.
-                let way = way.filter(|_| self.output.len() - before < UNREAD);
+                let way = Some(way).filter(|_| self.output.len() - before < UNREAD);
                 let entry = way.and_then(|way| store.get_at_once(now, way, key, here));
                 let Some(entry) = entry.filter(|entry| is_short(*entry)) else {
                     self.output.truncate(before);

@@ -87,10 +87,10 @@ fn samples_of_keys_with_an_end_have_no_others() {
 fn who_reads_a_key_uses_it() {
     let mut keyspace = with_keys(200);
     assert_eq!(
-        keyspace.read(keyspace.hint(b"k7"), b"k7", 1_200).map(|entry| entry.to_data()),
+        keyspace.read(keyspace.hint(b"k7"), b"k7", 1_200, true).map(|entry| entry.to_data()),
         Some(Bytes::from_static(b"value"))
     );
-    assert_eq!(keyspace.read(keyspace.hint(b"nobody"), b"nobody", 1_200), None);
+    assert_eq!(keyspace.read(keyspace.hint(b"nobody"), b"nobody", 1_200, true), None);
     let idle = |key: &[u8]| keyspace.usage(key).map(|usage| usage.idle);
     assert_eq!([idle(b"k7"), idle(b"k8"), idle(b"nobody")], [Some(0), Some(200), None]);
 }

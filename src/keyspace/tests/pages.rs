@@ -146,7 +146,7 @@ proptest! {
         let hints: Vec<Hint> = keys.iter().map(near).collect();
         // Near is mostly there. A key that once was the first of its page may stand at the end of the one before.
         let held: Vec<(&Hint, &Bytes)> = hints.iter().zip(&keys).filter(|(_, key)| model.contains_key(*key)).collect();
-        let there = held.iter().filter(|(hint, key)| keyspace.find(hint.hash, key).ok() == hint.spot).count();
+        let there = held.iter().filter(|(hint, key)| keyspace.find(hint.hash, key) == Ok(hint.spot())).count();
         prop_assert!(hash > 0 || there * 10 >= held.len() * 9, "{there} of {}", held.len());
         for one in &meanwhile {
             keyspace.apply(one);

@@ -52,6 +52,16 @@ pub enum Written {
     No,
 }
 
+/// What a range is about to be used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::machines) enum Touch {
+    Read,
+    /// Of which nobody else hears.
+    Write,
+    /// Of which other members hear, or an archive.
+    SharedWrite,
+}
+
 impl Holding {
     /// Carries out a command that is one of these, if it can be answered, or numbered, at this instant.
     pub(super) fn carry_out_at_once(&mut self, asked: Asked, ctx: &mut Context) -> Result<(), Asked> {
@@ -76,21 +86,26 @@ impl Holding {
         Ok(())
     }
 
-    /// Brings near what a read looks at of this record, or a write that `is_shared` with others, or not. Nothing of it is read for that.
-    #[inline]
-    pub fn approach(&self, writes: bool, is_shared: bool) {
-        match (writes, is_shared) {
-            (false, _) => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<Asked>>()),
-            (true, false) => near::front(self, offset_of!(Self, predecessor)),
-            (true, true) => near::all(self),
+    /// Brings near what is looked at of this record. Nothing of it is read for that.
+    #[inline(always)]
+    pub fn approach(&self, touch: Touch) {
+        match touch {
+            Touch::Read => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<Asked>>()),
+            Touch::Write => near::front(self, offset_of!(Self, predecessor)),
+            Touch::SharedWrite => near::all(self),
         }
     }
 
     /// After that, for a write that others hear of: the lists in which it is noted.
     #[inline]
     pub fn approach_lists(&self) {
-        near::all(&self.chain.epoch);
         self.backlog.approach();
+        self.approach_unclean();
+    }
+
+    /// Of these the ones that an acknowledgement takes it out of.
+    #[inline]
+    pub fn approach_unclean(&self) {
         self.dirty.approach();
         if self.heads() {
             self.queue.approach();
@@ -104,7 +119,7 @@ impl Holding {
     }
 
     /// What a key holds, if the client may be told so at this instant; `here`: by any member that serves.
-    #[inline]
+    #[inline(always)]
     pub fn get_at_once(&mut self, hint: Hint, key: &[u8], here: bool, ctx: &Context) -> Option<Option<Entry<'_>>> {
         // G11: the leases are looked at for the instant of this step, at which the value is read, too.
         let tells = self.answers(ctx) || here && self.is_read(ctx);
@@ -115,10 +130,7 @@ impl Holding {
         if dirty && !planted::is(Bug::DirtyRead) {
             return None;
         }
-        let entry = match ctx.around.limits.eviction.evicts() {
-            true => self.keyspace.read(hint, key, seconds(ctx.now)),
-            false => self.keyspace.read_lightly(hint, key, seconds(ctx.now)),
-        };
+        let entry = self.keyspace.read(hint, key, seconds(ctx.now), ctx.around.limits.eviction.evicts());
         // G9: its deletion would have to be written.
         if entry.is_some_and(|entry| entry.is_over(ctx.now.wall_ms)) { None } else { Some(entry) }
     }

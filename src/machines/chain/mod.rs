@@ -59,6 +59,7 @@ use crate::types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId
 pub use adopt::place_in;
 pub(super) use around::{Around, Context};
 pub use around::{Limits, Transfers};
+pub(super) use at_once::Touch;
 pub use at_once::{Told, Written};
 use backlog::{Backlog, Dirty};
 pub(super) use budget::Budget;
