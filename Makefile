@@ -50,7 +50,7 @@ dist: ## Build the binary for production, target/dist/release/keyval: an eighth 
 	rustup component add llvm-tools
 	rm -rf $(DIST)/seen
 	CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS=-Cprofile-generate=$(DIST)/seen $(CARGO) build --release --locked --target-dir $(DIST)/learner
-	echo $$$$ >$(DIST)/client && PATH= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick compare replicated archive moves --filter value=64,budget --out $(DIST)/lesson.json
+	echo $$$$ >$(DIST)/client && PATH= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/lesson.json
 	rm $(DIST)/seen/$$(cat $(DIST)/client).profraw
 	"$$(rustc --print target-libdir)"/../bin/llvm-profdata merge -o $(DIST)/learnt.profdata $(DIST)/seen/*.profraw
 	KEYVAL_BUILT_BY="make dist" CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="-Cprofile-use=$(DIST)/learnt.profdata -Cllvm-args=-no-pgo-warn-mismatch" $(CARGO) build --release --locked --target-dir $(DIST)
