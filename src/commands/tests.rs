@@ -20,7 +20,7 @@ use crate::messages::election::Seats;
 use crate::messages::ownership::{
     Addresses, Candidate, Chain, Holder, HolderState, MeshSettings, OnTotalLoss, Role, Standing,
 };
-use crate::resp::Protocol;
+use crate::resp::{Protocol, encode_flat};
 use crate::types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
 const RANGES: usize = 64;
@@ -509,4 +509,19 @@ fn few_commands_need_more_than_is_at_hand() {
         .map(|spec| spec.name)
         .collect();
     assert_eq!(needing, vec!["client|info", "client|list", "config|get", "info", "memory|stats"]);
+}
+
+proptest! {
+    /// Where a command lies in the input it is taken for the same as when its words were taken out, whatever follows it.
+    #[test]
+    fn a_brief_command_is_the_same_where_it_lies(
+        name in "(?i-u)get|set|incr|decr|incrby|setex|del|gets",
+        rest in vec("(?i-u)[a-z]{0,12}|-?[0-9]{1,3}|ex|px", 0..5),
+        behind in vec(any::<u8>(), 0..8),
+    ) {
+        let words: Vec<Bytes> = std::iter::once(name).chain(rest).map(Bytes::from).collect();
+        let written = encode_flat(&Reply::Array(words.iter().cloned().map(Reply::Bulk).collect()), Protocol::Resp2);
+        let input = [&written[..], &behind].concat();
+        prop_assert_eq!(brief_at(&input, 1_000), brief_of(&words, 1_000).map(|brief| (brief, written.len())));
+    }
 }

@@ -182,9 +182,8 @@ impl Session {
             store.approach(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 // The long way shares long values, and writes them as they are read.
-                let way = Some(way).filter(|_| self.output.len() - before < UNREAD);
-                let entry = way.and_then(|way| store.get_at_once(now, way, key, here));
-                let Some(entry) = entry.filter(|entry| is_short(*entry)) else {
+                let fits = |entry: &Option<Entry<'_>>| is_short(*entry) && self.output.len() - before < UNREAD;
+                let Some(entry) = store.get_at_once(now, way, key, here).filter(fits) else {
                     self.output.truncate(before);
                     return None;
                 };

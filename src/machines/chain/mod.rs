@@ -127,14 +127,14 @@ pub(super) struct Holding {
     held_back_until: Instant,
     keyspace: Keyspace,
     queue: Queue,
+    /// That of the chain, which each write and each frame asks for: the chain lies far away.
+    epoch: Epoch,
     dirty: Dirty,
     backlog: Backlog,
     successor: Option<Successor>,
     predecessor: Option<Predecessor>,
     /// The newest chain adopted.
     chain: Arc<Chain>,
-    /// Its epoch, which each write and each frame asks for: the chain lies far away.
-    epoch: Epoch,
     gate: Option<Gate>,
     /// The head of this epoch has said that it never answers in it again (G21).
     head_released: bool,
