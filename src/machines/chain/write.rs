@@ -371,5 +371,5 @@ impl Holding {
 
 /// Whether a command looks at nothing but the keys among its words.
 pub(super) fn by_key(spec: &commands::Spec) -> bool {
-    matches!(spec.work, Work::Data(Route::Keys, _))
+    matches!(spec.work, Work::Data(Route::Keys | Route::Split(_), _))
 }
