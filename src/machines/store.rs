@@ -82,6 +82,7 @@ impl Machine for Store {
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.around.read_bytes = 0;
+        self.around.refused.clear();
         match input {
             Input::Timer => {}
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
@@ -173,6 +174,7 @@ impl Store {
                 expiry: Expiry::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
+                refused: BTreeSet::new(),
                 memory: Memory::default(),
                 dictionary: None,
                 transfers: Transfers::default(),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::queue::Session;
 use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory};
 use crate::machines::dictionary::Dictionary;
 use crate::machines::heartbeat::Leases;
@@ -38,8 +39,8 @@ pub struct Limits {
     pub waiting: usize,
     /// Bytes of the commands among them.
     pub waiting_bytes: usize,
-    /// Bytes of values that are read in one step, beyond which other nodes have to ask for the rest again.
-    pub passed_back_bytes: usize,
+    /// Bytes of values that are read in one step, beyond which what would copy more of them has to be asked again.
+    pub read_a_step: usize,
     /// Keys of a range that are deleted in one step because their time has come.
     pub keys_a_step: usize,
     /// Bytes that keys and values may take, with the pages that hold them.
@@ -72,7 +73,7 @@ impl Default for Limits {
             waiting_a_range: 8_192,
             waiting: 65_536,
             waiting_bytes: 64 << 20,
-            passed_back_bytes: 16 << 20,
+            read_a_step: 16 << 20,
             keys_a_step: 256,
             memory: usize::MAX,
             eviction: Eviction::No,
@@ -140,6 +141,8 @@ pub struct Around {
     pub waiting: (usize, usize),
     /// Bytes of values that were read for replies, given or waiting, in this step.
     pub read_bytes: usize,
+    /// Of which sessions a command for which range was refused in this step because there was no room.
+    pub refused: BTreeSet<(Session, RangeId)>,
     pub memory: Memory,
     /// What was adopted last.
     pub dictionary: Option<Arc<Dictionary>>,

@@ -35,7 +35,7 @@ pub(crate) struct Asked {
 }
 
 /// A session: the node by whose door it asks, and its name there.
-type Session = (NodeId, u64);
+pub(in crate::machines) type Session = (NodeId, u64);
 
 /// An answer that may be given once the writes up to a sequence are clean and the leases allow it.
 #[derive(Clone, Debug)]
@@ -79,14 +79,17 @@ impl Asked {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
-    /// Whether it is of another node, and enough was read in this step. Long values are shared with replies at this node, but copied
-    /// into those for another. It is so for all that follows it in the step, so none of that overtakes it.
+    /// Whether it has to be asked again: it must not overtake one that has to, or enough was read in this step. Replies share long
+    /// values with their keys, but only at this node, and only until these are written.
     pub fn is_too_much(&self, around: &Around) -> bool {
-        self.from != around.me && around.read_bytes > around.limits.passed_back_bytes
+        let copies = self.from != around.me || self.request.write;
+        copies && around.read_bytes > around.limits.read_a_step
+            || around.refused.contains(&(self.session(), self.request.range))
     }
 
     /// There is no room for it now.
     pub fn refuse_busy(self, ctx: &mut Context) {
+        ctx.around.refused.insert((self.session(), self.request.range));
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
     }
 
@@ -150,7 +153,8 @@ impl Queue {
         }
         // A read that has to wait for a reason of its own is to be looked at again.
         self.behind_writes &= self.holds_back(&asked);
-        self.put(self.held.len(), asked, ctx);
+        self.count(&asked, ctx);
+        self.held.push_back(asked);
     }
 
     /// Whether something is held that this command must not overtake.
@@ -159,17 +163,16 @@ impl Queue {
         all > 0 && (asked.request.write && all > reads || self.sessions.contains_key(&asked.session()))
     }
 
-    fn put(&mut self, place: usize, asked: Asked, ctx: &mut Context) {
+    /// This command is held from now on.
+    fn count(&mut self, asked: &Asked, ctx: &mut Context) {
         ctx.around.waiting.0 += 1;
         ctx.around.waiting.1 += asked.bytes();
         *self.sessions.entry(asked.session()).or_default() += 1;
         self.reads += usize::from(!asked.request.write);
-        self.held.insert(place, asked);
     }
 
-    /// A command that is held; to be put back if it has to wait on.
-    fn take(&mut self, place: usize, ctx: &mut Context) -> Option<Asked> {
-        let asked = self.held.remove(place)?;
+    /// It is not any more.
+    fn uncount(&mut self, asked: &Asked, ctx: &mut Context) {
         ctx.around.waiting.0 -= 1;
         ctx.around.waiting.1 -= asked.bytes();
         self.reads -= usize::from(!asked.request.write);
@@ -179,7 +182,11 @@ impl Queue {
         if *count == 0 {
             self.sessions.remove(&session);
         }
-        Some(asked)
+    }
+
+    /// The command that is held for longest.
+    fn take(&mut self, ctx: &mut Context) -> Option<Asked> {
+        self.held.pop_front().inspect(|asked| self.uncount(asked, ctx))
     }
 
     /// Brings near the answer that is given next, or where it will lie.
@@ -226,7 +233,7 @@ impl Queue {
     pub fn give_up(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         while self.held.front().is_some_and(|asked| now >= asked.since + ctx.around.park) {
-            let asked = self.take(0, ctx).expect("there is a first");
+            let asked = self.take(ctx).expect("there is a first");
             ctx.answer(asked.ticket, asked.place, Outcome::NotApplied(NotApplied::Held));
         }
         if self.answers_until.is_none_or(|until| now < until) {
@@ -246,7 +253,7 @@ impl Queue {
     /// This node heads the range no more: everything is refused.
     pub fn dismiss_all(&mut self, epoch: Epoch, ctx: &mut Context) {
         self.dismiss_waiting(epoch, ctx);
-        while let Some(asked) = self.take(0, ctx) {
+        while let Some(asked) = self.take(ctx) {
             asked.refuse_not_head(epoch, ctx);
         }
     }
@@ -281,25 +288,33 @@ impl Holding {
         if self.queue.held() == 0 || self.queue.behind_writes && self.writes_wait(ctx) || !self.carries_out(ctx) {
             return;
         }
-        let (mut place, mut stay, mut writes_stay) = (0, BTreeSet::new(), false);
+        let (mut staying, mut sessions, mut writes_stay) = (Vec::new(), BTreeSet::new(), false);
+        let mut has_refused = false;
         self.queue.behind_writes = true;
-        // The rest is not looked at when it is writes alone.
-        while !(writes_stay && self.queue.reads == 0)
-            && let Some(asked) = self.queue.take(place, ctx)
+        // The rest is not looked at when it is writes alone, none of which could overtake a command that was refused.
+        while !(writes_stay && self.queue.reads == 0 && !has_refused)
+            && let Some(asked) = self.queue.held.pop_front()
         {
+            let (session, write) = (asked.session(), asked.request.write);
             if asked.is_too_much(ctx.around) {
+                self.queue.uncount(&asked, ctx);
                 asked.refuse_busy(ctx);
+                has_refused = true;
                 continue;
             }
-            let (session, write) = (asked.session(), asked.request.write);
-            let waits = write && writes_stay || stay.contains(&session);
-            let back = if waits { Err(asked) } else { self.carry_out(asked, ctx) };
+            let waits = write && writes_stay || sessions.contains(&session);
+            let back = if waits { Err(asked) } else { self.carry_out_held(asked, ctx) };
             let Err(asked) = back else { continue };
             self.queue.behind_writes &= write || waits;
-            stay.insert(session);
+            sessions.insert(session);
             writes_stay |= write;
-            self.queue.put(place, asked, ctx);
-            place += 1;
+            staying.push(asked);
         }
+        staying.into_iter().rev().for_each(|asked| self.queue.held.push_front(asked));
+    }
+
+    fn carry_out_held(&mut self, asked: Asked, ctx: &mut Context) -> Result<(), Asked> {
+        self.queue.uncount(&asked, ctx);
+        self.carry_out(asked, ctx).inspect_err(|asked| self.queue.count(asked, ctx))
     }
 }

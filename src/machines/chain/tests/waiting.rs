@@ -88,7 +88,7 @@ fn a_numbered_write_is_uncertain_to_its_client_after_a_while_and_stays_numbered(
 
 #[test]
 fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
-    let mut world = World::with_limits(2, 2, Limits { passed_back_bytes: 5, ..unhurried() }).chained(&[A, B]);
+    let mut world = World::with_limits(2, 2, Limits { read_a_step: 5, ..unhurried() }).chained(&[A, B]);
     let mut ask = |from, commands: [&str; 5]| {
         let ticket = world.tickets;
         world.tickets += 5;
@@ -100,12 +100,14 @@ fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
     assert_eq!(ask(B, ["SET k blue", "GET k", "GET k", "GET k", "SET k red"]), [false, false, false, true, true]);
     assert_eq!(ask(B, ["GET k"; 5]), [false, false, true, true, true]);
     assert_eq!(ask(A, ["GET k"; 5]), [false; 5]);
+    // At this node too, what was read would be kept for its reply alone; and no read overtakes that write.
+    assert_eq!(ask(A, ["GET k", "GET k", "GET k", "APPEND k !", "GET k"]), [false, false, false, true, true]);
     assert_eq!(world.read(A, "k").as_deref(), Some("blue"));
 }
 
 #[test]
 fn so_it_has_for_what_was_held() {
-    let mut world = World::with_limits(1, 1, Limits { passed_back_bytes: 5, ..unhurried() }).chained(&[A]);
+    let mut world = World::with_limits(1, 1, Limits { read_a_step: 5, ..unhurried() }).chained(&[A]);
     assert!(world.at_once(A, "SET k blue").is_some());
     world.advance(5_000);
     let ticket = world.tickets;
@@ -130,6 +132,17 @@ fn queues_are_bounded() {
     world.lease(A);
     assert_eq!(world.nodes[&A].store.waiting(), 0);
     assert!(world.ok(tickets[0]));
+}
+
+#[test]
+fn a_small_command_does_not_overtake_a_large_one_that_had_no_room() {
+    let mut world = World::with_limits(1, 1, Limits { waiting_bytes: 500, ..unhurried() });
+    world.adopt_all();
+    let first = world.ask_batch(A, &[&format!("SET k {}", "v".repeat(500)), "GET k"]);
+    let busy = Some(&Outcome::NotApplied(NotApplied::Busy));
+    assert_eq!([first, first + 1].map(|ticket| world.outcome(ticket)), [busy; 2]);
+    let later = world.ask(A, "GET k");
+    assert_eq!(world.outcome(later), None, "it is held");
 }
 
 #[test]
@@ -467,4 +480,19 @@ fn reads_pass_writes_that_wait_for_copies() {
     assert_eq!(replied(&world, dirty), Some(Reply::text("v")));
     let late = ask_as(&mut world, 2, "GET k");
     assert_eq!(replied(&world, late), Some(Reply::text("v")));
+}
+
+#[test]
+fn a_member_answers_a_read_of_several_keys_unless_one_of_them_is_dirty() {
+    let mut world = read_anywhere(World::new(2, 2));
+    world.at_once(A, "SET a 1");
+    world.deliver();
+    assert_eq!(world.at_once(B, "EXISTS a b"), Some(Outcome::Replied(Reply::Integer(1))));
+    // The head has it, its follower not yet.
+    let write = world.ask(A, "SET b 2");
+    let (clean, dirty) = (world.ask(A, "EXISTS a c"), world.ask(A, "EXISTS a b"));
+    assert_eq!(world.outcome(clean), Some(&Outcome::Replied(Reply::Integer(1))));
+    assert_eq!((world.outcome(write), world.outcome(dirty)), (None, None));
+    world.deliver();
+    assert_eq!(world.outcome(dirty), Some(&Outcome::Replied(Reply::Integer(2))));
 }
