@@ -7,8 +7,9 @@
 //! is over, a parked command is refused with a word that clients resend on; a sent write whose answer will not come is
 //! `UNCERTAIN`, which no client resends by itself.
 //!
-//! Commands of one session for one range keep their order: none is sent while an earlier one is parked, or flies to another
-//! node. One that comes back not applied after a later one was carried out is refused rather than applied out of order.
+//! Commands of one session for one range (a *line*) keep their order: none is sent while an earlier one is parked, or flies in another
+//! message, for a store keeps the order of what it refuses only within one. One that comes back not applied after a later one was
+//! carried out all the same is refused rather than applied out of order.
 //!
 //! `parking` holds and resumes, `outcomes` hears what became of what was sent, `refusals` are the words,
 //! `lessons` knows whom the cluster door need not send back. Not here: which
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use self::lessons::Lessons;
 use self::refusals::Why;
-use self::traffic::{Batch, Destination, Entry, Flight, Outgoing, Path, Sent, Traffic, Which};
+use self::traffic::{Batch, Destination, Entry, Line, Outgoing, Path, Sent, Traffic, Which};
 use crate::machines::Machine;
 use crate::machines::heartbeat::Adoption;
 use crate::messages::client::{Outcome, Reply, Request};
@@ -49,7 +50,7 @@ pub struct Config {
 /// one would, and then a link or a stopped process is given this much to be noticed.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The most that is parked in one door; more is refused at once.
+/// While so many commands are parked in one door, new ones that would have to be are refused at once.
 const PARKED: usize = 65_536;
 /// The same in bytes.
 const PARKED_BYTES: usize = 64 << 20;
@@ -160,8 +161,10 @@ pub struct Door {
     /// All that is parked, oldest first: so also in the order in which it ends.
     parked: BTreeSet<Which>,
     parked_bytes: usize,
-    /// Ranges with something parked.
-    standing: BTreeSet<RangeId>,
+    /// Lines with something parked, by range and session.
+    standing: BTreeSet<(RangeId, u64)>,
+    /// Lines of which the last flight has ended in this step, or the last that was parked.
+    eased: Vec<(RangeId, u64)>,
     /// Ranges that are tried again by time.
     retries: BTreeSet<(Instant, RangeId)>,
     paths: BTreeMap<NodeId, Path>,
@@ -205,6 +208,7 @@ impl Machine for Door {
             Input::LinkDown(peer) => self.on_link_down(now, peer, effects),
             Input::LinkUp(peer) => self.on_link_up(now, peer, effects),
         }
+        self.resume_eased(now, effects);
         self.perform_send(now, effects);
     }
 
@@ -231,6 +235,7 @@ impl Door {
             parked: BTreeSet::new(),
             parked_bytes: 0,
             standing: BTreeSet::new(),
+            eased: Vec::new(),
             retries: BTreeSet::new(),
             paths: BTreeMap::new(),
             lessons: Lessons::default(),
@@ -262,20 +267,20 @@ impl Door {
         self.batches.insert(batch, Batch { ticket, session, end, passes_on, commands, open });
         for (place, (range, reads)) in asked.into_iter().enumerate() {
             let which = Which { batch, place: place as u32 };
-            if reads && reads_here && self.is_read_here(session, range) {
-                self.traffic_of(range).elsewhere += 1;
-                self.send(which, Destination::Here);
+            let is_next = !self.standing.contains(&(range, session));
+            if is_next && reads && reads_here && self.is_read_here(range) && self.send(which, Destination::Here) {
                 continue;
             }
             match self.turn(now, session, range, passes_on) {
-                Turn::Send(to) => self.send(which, to),
-                Turn::Park(why) => self.park(now, which, why, effects),
+                Turn::Send(to) if is_next && self.send(which, to) => {}
+                Turn::Send(_) => self.park_new(now, which, Why::Order, effects),
+                Turn::Park(why) => self.park_new(now, which, why, effects),
                 Turn::Moved(node) => self.send_back(now, which, node, effects),
             }
         }
     }
 
-    /// What to do with a new command of this session for this range.
+    /// What to do with a new command of this session for this range, if no earlier one is in its way.
     fn turn(&mut self, now: Instant, session: u64, range: RangeId, passes_on: bool) -> Turn {
         let Route::To(to) = self.route(range) else { return Turn::Park(Why::Moving) };
         if let Destination::There(node, _) = to {
@@ -286,21 +291,14 @@ impl Door {
                 return Turn::Park(Why::Unreachable);
             }
         }
-        let traffic = self.traffic_of(range);
-        if traffic.not_before.is_some_and(|at| now < at) {
+        if self.traffic_of(range).not_before.is_some_and(|at| now < at) {
             return Turn::Park(Why::Moving);
-        }
-        let late =
-            traffic.elsewhere > 0 && traffic.flying.iter().any(|flight| flight.session == session && flight.to != to);
-        if late || self.has_parked(session, range) {
-            return Turn::Park(Why::Order);
         }
         Turn::Send(to)
     }
 
-    /// Whether this node serves a range that another heads, members are read in this mesh, and this session has nothing under way there that
-    /// would be overtaken. If the store cannot answer, the head is asked.
-    fn is_read_here(&mut self, session: u64, range: RangeId) -> bool {
+    /// Whether this node serves a range that another heads, and members are read in this mesh. If the store cannot answer, the head is asked.
+    fn is_read_here(&self, range: RangeId) -> bool {
         let Some(adoption) = &self.adoption else { return false };
         let dictionary = &adoption.published.dictionary;
         let Some(chain) = dictionary.chains.get(range.0 as usize).filter(|_| dictionary.settings.read_any.is_some())
@@ -310,8 +308,7 @@ impl Door {
         let (me, life) = (self.config.me, self.config.incarnation);
         let heads = chain.head().is_some_and(|head| head.node == me);
         let serves = chain.holder(me, life).is_some_and(|holder| holder.state.serves());
-        let is_before = |flight: &Flight| flight.session == session && flight.to != Destination::Here;
-        serves && !heads && !self.traffic_of(range).flying.iter().any(is_before) && !self.has_parked(session, range)
+        serves && !heads
     }
 
     /// Who heads a range, by the newest dictionary here: none while the listed head is known to be dead, or is an earlier
@@ -344,22 +341,35 @@ impl Door {
         &mut self.traffic[place]
     }
 
-    /// Puts a command on its way; it leaves at the end of this step, with all others of this step that go there.
-    fn send(&mut self, which: Which, to: Destination) {
-        let Some(batch) = self.batches.get(&which.batch) else { return };
-        let Some(request) = batch.commands[which.place as usize].request.clone() else { return };
-        let (session, range, bytes) = (batch.session, request.range, refusals::bytes_of(&request));
-        let place = self.outgoing.iter().rposition(|outgoing| outgoing.to == to);
-        let place = place.filter(|place| to == Destination::Here || self.outgoing[*place].takes(bytes));
+    fn line_of(&mut self, range: RangeId, session: u64) -> &mut Line {
+        self.traffic_of(range).lines.entry(session).or_default()
+    }
+
+    /// A command that is not answered yet, which names its session.
+    fn request(&self, which: Which) -> &Request {
+        self.batches[&which.batch].commands[which.place as usize].request.as_ref().expect("it is not answered")
+    }
+
+    /// Puts a command on its way; it leaves at the end of this step, with all others of this step that go there. False, and nothing has
+    /// happened: others of its line fly in a message that it cannot leave with.
+    fn send(&mut self, which: Which, to: Destination) -> bool {
+        let request = self.request(which).clone();
+        let (bytes, last) =
+            (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
+        let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].takes(bytes));
+        let carry = place.map_or(self.carry + 1, |place| self.outgoing[place].id);
+        let line = self.line_of(request.range, request.session);
+        if line.flying > 0 && line.carry != carry {
+            return false;
+        }
+        (line.flying, line.carry) = (line.flying + 1, carry);
         let place = place.unwrap_or_else(|| {
-            self.carry += 1;
-            self.outgoing.push(Outgoing::new(self.carry, to));
+            self.carry = carry;
+            self.outgoing.push(Outgoing::new(carry, to));
             self.outgoing.len() - 1
         });
-        let outgoing = &mut self.outgoing[place];
-        let flight = Flight { which, session, to, carry: outgoing.id, slot: outgoing.slots.len() as u32 };
-        outgoing.add(which, request, bytes);
-        self.traffic_of(range).flying.push_back(flight);
+        self.outgoing[place].add(which, request, bytes);
+        true
     }
 
     fn perform_send(&mut self, now: Instant, effects: &mut Vec<Effect>) {

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::refusals::{self, Why};
-use super::traffic::{Destination, Flight, Sent, Which};
+use super::traffic::{Destination, Sent, Which};
 use super::{Door, Effect, Route};
-use crate::messages::client::{NotApplied, Outcome, Reply};
+use crate::messages::client::{NotApplied, Outcome, Reply, Request};
 use crate::planted::{self, Bug};
 use crate::types::{Instant, NodeId, RangeId};
 
@@ -28,7 +28,7 @@ impl Door {
             for (slot, outcome) in slots.iter_mut().zip(outcomes) {
                 let Some(which) = slot.take() else { continue };
                 sent.open -= 1;
-                self.on_outcome(now, which, outcome, effects);
+                self.on_outcome(now, (which, sent.to), outcome, effects);
             }
             if let Some(path) = peer.and_then(|peer| self.paths.get_mut(&peer)) {
                 path.pause = Duration::ZERO;
@@ -39,45 +39,42 @@ impl Door {
         }
     }
 
-    fn on_outcome(&mut self, now: Instant, which: Which, outcome: Outcome, effects: &mut Vec<Effect>) {
-        let (range, write) = self.what(which);
-        let Some(flight) = self.land(range, which) else { return };
-        match outcome {
+    fn on_outcome(
+        &mut self,
+        now: Instant,
+        (which, to): (Which, Destination),
+        outcome: Outcome,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (range, write) = self.land(which);
+        // What another member answers says nothing of the head. Where the dictionary has changed since, the new head is asked at once.
+        let is_of_head = self.route(range) == Route::To(to);
+        let why = match outcome {
             Outcome::Replied(reply) => {
-                // What another member answers says nothing of the head.
-                if self.route(range) == Route::To(flight.to) {
-                    self.let_go(range);
+                self.conclude(which, reply, effects);
+                if is_of_head && self.let_go(range) {
+                    self.resume(now, range, effects);
                 }
-                self.conclude(&flight, range, reply, effects);
+                return;
             }
-            Outcome::Uncertain if write => self.conclude(&flight, range, refusals::unconfirmed(), effects),
-            Outcome::Uncertain => self.on_not_applied(now, &flight, range, Why::Moving, effects),
-            Outcome::NotApplied(NotApplied::NotHead(_)) => {
-                self.on_not_applied(now, &flight, range, Why::Moving, effects)
-            }
-            Outcome::NotApplied(NotApplied::Held) => self.on_not_applied(now, &flight, range, Why::Held, effects),
-            Outcome::NotApplied(NotApplied::Busy) => self.on_not_applied(now, &flight, range, Why::Busy, effects),
-        }
-        if self.standing.contains(&range) {
-            self.resume(now, range, effects);
-        }
-    }
-
-    fn on_not_applied(&mut self, now: Instant, flight: &Flight, range: RangeId, why: Why, effects: &mut Vec<Effect>) {
-        // Where the dictionary has changed since, the new head is asked at once. One that held the command as long as may be
-        // has answered others meanwhile: they need not wait for this one.
-        if why != Why::Held && self.route(range) == Route::To(flight.to) {
+            Outcome::Uncertain if write => return self.conclude(which, refusals::unconfirmed(), effects),
+            Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => Why::Moving,
+            Outcome::NotApplied(NotApplied::Held) => Why::Held,
+            Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
+        };
+        // One that held the command as long as may be has answered others meanwhile: they need not wait for this one.
+        if is_of_head && why != Why::Held {
             self.hold_back(now, range);
         }
-        self.park(now, flight.which, why, effects);
+        self.park(now, which, why, effects);
     }
 
     /// Answers a command that was carried out, or may have been.
-    fn conclude(&mut self, flight: &Flight, range: RangeId, reply: Reply, effects: &mut Vec<Effect>) {
-        if !self.traffic_of(range).parked.is_empty() {
-            self.refuse_overtaken(flight.session, range, flight.which, effects);
+    fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
+        if !self.standing.is_empty() {
+            self.refuse_overtaken(which, effects);
         }
-        self.answer(flight.which, reply, effects);
+        self.answer(which, reply, effects);
     }
 
     pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
@@ -87,10 +84,8 @@ impl Door {
         self.block(now, peer);
         self.tell_unreachable(now, peer, effects);
         for which in sent.slots.into_iter().flatten() {
-            let (range, _) = self.what(which);
-            if self.land(range, which).is_some() {
-                self.park(now, which, Why::Unreachable, effects);
-            }
+            self.land(which);
+            self.park(now, which, Why::Unreachable, effects);
         }
     }
 
@@ -146,10 +141,9 @@ impl Door {
     /// The answer will not come: a write may have happened, a read may be sent again.
     fn lose_one(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
         for which in sent.slots.into_iter().flatten() {
-            let (range, write) = self.what(which);
-            let Some(flight) = self.land(range, which) else { continue };
+            let (_, write) = self.land(which);
             if write && !planted::is(Bug::Resent) {
-                self.conclude(&flight, range, reply.clone(), effects);
+                self.conclude(which, reply.clone(), effects);
             } else {
                 self.park(now, which, Why::Unreachable, effects);
             }
@@ -159,67 +153,41 @@ impl Door {
     /// Where a range has another head now, its reads are sent there at once; the late answers are ignored. Writes are
     /// waited for.
     pub(super) fn follow_heads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        for place in 0..self.traffic.len() {
-            // Most have none under way, and need not be looked up.
-            if self.traffic[place].flying.is_empty() {
-                self.traffic[place].elsewhere = 0;
-                continue;
-            }
-            let range = RangeId(place as u16);
-            let head = match self.route(range) {
-                Route::To(to) => Some(to),
-                Route::Nobody => None,
-            };
-            self.traffic[place].count_elsewhere(head);
-            if self.traffic[place].elsewhere > 0 && head.is_some() {
-                self.call_back_reads(now, range, effects);
+        for (id, mut sent) in std::mem::take(&mut self.sent) {
+            self.call_back_reads(now, &mut sent, effects);
+            if sent.open > 0 {
+                self.sent.insert(id, sent);
             }
         }
     }
 
-    /// From the last to the first, up to a session's last write: a read before it must not be answered after it.
-    fn call_back_reads(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
+    /// From the last to the first, up to a line's last write: a read before it must not be answered after it.
+    fn call_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
         let mut stay = BTreeSet::new();
-        let flights: Vec<Flight> = self.traffic_of(range).flying.iter().rev().copied().collect();
-        for flight in flights {
-            let (_, write) = self.what(flight.which);
-            if write {
-                stay.insert(flight.session);
+        for slot in sent.slots.iter_mut().rev() {
+            let Some(which) = *slot else { continue };
+            let Request { range, session, write, .. } = *self.request(which);
+            let has_moved = matches!(self.route(range), Route::To(head) if head != sent.to);
+            if has_moved && write {
+                stay.insert((range, session));
             }
-            if self.route(range) == Route::To(flight.to) || stay.contains(&flight.session) {
-                continue;
+            if has_moved && !stay.contains(&(range, session)) {
+                (*slot, sent.open) = (None, sent.open - 1);
+                self.land(which);
+                self.park(now, which, Why::Moving, effects);
             }
-            self.land(range, flight.which);
-            self.void(&flight);
-            self.park(now, flight.which, Why::Moving, effects);
         }
     }
 
-    fn void(&mut self, flight: &Flight) {
-        let Some(sent) = self.sent.get_mut(&flight.carry) else { return };
-        if sent.slots[flight.slot as usize].take().is_some() {
-            sent.open -= 1;
+    /// A command is not waited for any more where it was sent. Gives its range, and whether it may write.
+    fn land(&mut self, which: Which) -> (RangeId, bool) {
+        let Request { range, session, write, .. } = *self.request(which);
+        let line = self.line_of(range, session);
+        line.flying -= 1;
+        if line.flying == 0 {
+            self.eased.push((range, session));
         }
-        if sent.open == 0 {
-            self.sent.remove(&flight.carry);
-        }
-    }
-
-    fn land(&mut self, range: RangeId, which: Which) -> Option<Flight> {
-        let route = self.route(range);
-        let traffic = self.traffic_of(range);
-        let flight = traffic.land(which)?;
-        if traffic.elsewhere > 0 && route != Route::To(flight.to) {
-            traffic.elsewhere -= 1;
-        }
-        Some(flight)
-    }
-
-    /// The range of a command that is not answered yet, and whether it may write.
-    fn what(&self, which: Which) -> (RangeId, bool) {
-        let entry = &self.batches[&which.batch].commands[which.place as usize];
-        let request = entry.request.as_ref().expect("what flies is not answered");
-        (request.range, request.write)
+        (range, write)
     }
 
     fn tell_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {

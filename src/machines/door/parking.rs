@@ -1,6 +1,6 @@
 //! Hold and resume: what waits for a head, and what lets it go on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use super::refusals::{self, Why};
 use super::traffic::{Destination, Path, Which};
 use super::{Door, Effect, PARKED, PARKED_BYTES, Route};
 use crate::machines::heartbeat::Adoption;
+use crate::messages::client::Request;
 use crate::messages::ownership::Standing;
 use crate::types::{Instant, NodeId, RangeId, Version};
 
@@ -19,37 +20,42 @@ const LONG: Duration = Duration::from_millis(80);
 const SETTLE: Duration = Duration::from_millis(900);
 
 impl Door {
-    /// Holds a command until its range can be reached, or refuses it at once if it may not be held.
+    /// Holds a command that has just come, or refuses it at once if too much is held. One that comes back is always taken: what waits
+    /// behind it would else be carried out without it.
+    pub(super) fn park_new(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
+        let bytes = refusals::bytes_of(self.request(which));
+        if self.parked.len() >= PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > PARKED_BYTES {
+            return self.answer(which, refusals::overfull(), effects);
+        }
+        self.park(now, which, why, effects);
+    }
+
+    /// Holds a command until its range can be reached, or refuses it if its time is over.
     pub(super) fn park(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
         let Some(batch) = self.batches.get_mut(&which.batch) else { return };
         let entry = &mut batch.commands[which.place as usize];
         entry.why = why;
         let Some(request) = &entry.request else { return };
-        let (range, bytes) = (request.range, refusals::bytes_of(request));
+        let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
         if batch.end <= now {
             return self.answer(which, self.refusal(which), effects);
         }
-        if self.parked.len() >= PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > PARKED_BYTES {
-            return self.answer(which, refusals::overfull(), effects);
-        }
         self.parked.insert(which);
         self.parked_bytes += bytes;
-        self.standing.insert(range);
-        self.traffic_of(range).parked.insert(which);
+        self.standing.insert((range, session));
+        self.line_of(range, session).parked.insert(which);
     }
 
     fn unpark(&mut self, which: Which) {
-        if !self.parked.remove(&which) {
-            return;
-        }
-        let batch = &self.batches[&which.batch];
-        let request = batch.commands[which.place as usize].request.as_ref().expect("what is parked is not answered");
-        let (range, bytes) = (request.range, refusals::bytes_of(request));
+        let request = self.request(which);
+        let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
+        self.parked.remove(&which);
         self.parked_bytes -= bytes;
-        let traffic = self.traffic_of(range);
-        traffic.parked.remove(&which);
-        if traffic.parked.is_empty() {
-            self.standing.remove(&range);
+        let line = self.line_of(range, session);
+        line.parked.remove(&which);
+        if line.parked.is_empty() {
+            self.standing.remove(&(range, session));
+            self.eased.push((range, session));
         }
     }
 
@@ -59,19 +65,16 @@ impl Door {
         self.answer(which, reply, effects);
     }
 
-    pub(super) fn has_parked(&mut self, session: u64, range: RangeId) -> bool {
-        let Some(traffic) = self.traffic.get(range.0 as usize) else { return false };
-        traffic.parked.iter().any(|which| self.batches[&which.batch].session == session)
-    }
-
-    /// A later command of this session was carried out, or may have been: earlier ones that came back must not follow it.
-    pub(super) fn refuse_overtaken(&mut self, session: u64, range: RangeId, by: Which, effects: &mut Vec<Effect>) {
-        let parked = &self.traffic[range.0 as usize].parked;
-        let own = |which: &&Which| self.batches[&which.batch].session == session;
-        let late: Vec<Which> = parked.range(..by).filter(own).copied().collect();
-        for which in late {
+    /// This command was carried out, or may have been: earlier ones of its line that came back must not follow it.
+    pub(super) fn refuse_overtaken(&mut self, by: Which, effects: &mut Vec<Effect>) {
+        let Request { range, session, .. } = *self.request(by);
+        while let Some(which) = self.first_parked(range, session).filter(|which| *which < by) {
             self.refuse_parked(which, true, effects);
         }
+    }
+
+    fn first_parked(&self, range: RangeId, session: u64) -> Option<Which> {
+        self.traffic.get(range.0 as usize)?.lines.get(&session)?.parked.first().copied()
     }
 
     /// Does not ask the head of this range again at once.
@@ -86,12 +89,11 @@ impl Door {
         self.retries.insert((at, range));
     }
 
-    pub(super) fn let_go(&mut self, range: RangeId) {
+    /// The head of this range may be asked at once. True: it was not to be.
+    pub(super) fn let_go(&mut self, range: RangeId) -> bool {
         let traffic = self.traffic_of(range);
         traffic.pause = Duration::ZERO;
-        if let Some(at) = traffic.not_before.take() {
-            self.retries.remove(&(at, range));
-        }
+        traffic.not_before.take().is_some_and(|at| self.retries.remove(&(at, range)))
     }
 
     /// Does not try this node again at once.
@@ -147,27 +149,46 @@ impl Door {
 
     /// Goes on with all that can go on.
     pub(super) fn resume_all(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        for range in self.standing.clone() {
-            self.resume(now, range, effects);
+        self.resume_lines(now, self.standing.iter().copied().collect(), effects);
+    }
+
+    /// The same of one range.
+    pub(super) fn resume(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
+        self.resume_lines(now, self.standing.range((range, 0)..=(range, u64::MAX)).copied().collect(), effects);
+    }
+
+    /// The same of the lines that waited for their own flights. Those with nothing left are forgotten.
+    pub(super) fn resume_eased(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let standing = self.eased.iter().filter(|line| self.standing.contains(line));
+        self.resume_lines(now, standing.copied().collect(), effects);
+        for (range, session) in self.eased.drain(..) {
+            if let Entry::Occupied(line) = self.traffic[range.0 as usize].lines.entry(session)
+                && line.get().flying == 0
+                && line.get().parked.is_empty()
+            {
+                line.remove();
+            }
         }
     }
 
-    /// Goes on with what is parked for a range, in order, as far as it can.
-    pub(super) fn resume(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
+    /// Who has waited longest goes first.
+    fn resume_lines(&mut self, now: Instant, mut lines: Vec<(RangeId, u64)>, effects: &mut Vec<Effect>) {
+        lines.sort_by_cached_key(|(range, session)| self.first_parked(*range, *session));
+        for (range, session) in lines {
+            self.resume_line(now, range, session, effects);
+        }
+    }
+
+    /// Goes on with what is parked of a line, in order, as far as it can.
+    fn resume_line(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         let Route::To(to) = self.route(range) else { return };
-        if self.traffic_of(range).not_before.is_some_and(|at| now < at) {
+        if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.line_of(range, session).flying > 0 {
             return;
         }
-        let flying = self.farthest_flights(range, to);
-        let mut waiting: BTreeSet<u64> = BTreeSet::new();
-        let parked: Vec<Which> = self.traffic_of(range).parked.iter().copied().collect();
-        for which in parked {
-            let batch = &self.batches[&which.batch];
-            let (session, passes_on) = (batch.session, batch.passes_on);
-            let blocked = waiting.contains(&session) || flying.get(&session).is_some_and(|last| *last > which);
-            let passes_on = passes_on || self.lessons.spares(now, session, range);
-            if blocked || !self.go_on(now, which, to, passes_on, effects) {
-                waiting.insert(session);
+        while let Some(which) = self.first_parked(range, session) {
+            let passes_on = self.batches[&which.batch].passes_on || self.lessons.spares(now, session, range);
+            if !self.go_on(now, which, to, passes_on, effects) {
+                return;
             }
         }
     }
@@ -194,21 +215,11 @@ impl Door {
                 return false;
             }
         }
-        self.unpark(which);
-        self.send(which, to);
-        true
-    }
-
-    /// Session by session, the last command that flies for a range; beyond all where one flies to somebody else than `to`.
-    fn farthest_flights(&mut self, range: RangeId, to: Destination) -> BTreeMap<u64, Which> {
-        let mut farthest = BTreeMap::new();
-        for flight in &self.traffic_of(range).flying {
-            let never = Which { batch: u64::MAX, place: u32::MAX };
-            let which = if flight.to == to { flight.which } else { never };
-            let last = farthest.entry(flight.session).or_insert(which);
-            *last = which.max(*last);
+        let is_sent = self.send(which, to);
+        if is_sent {
+            self.unpark(which);
         }
-        farthest
+        is_sent
     }
 
     pub(super) fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {

@@ -96,7 +96,8 @@ impl Door {
             );
         }
         let cause = match entry.why {
-            Why::Moving | Why::Order => "change hands",
+            Why::Moving => "change hands",
+            Why::Order => "have not answered an earlier command of this connection in time",
             Why::Held => "could not be answered by their head in time",
             Why::Busy => "are headed by a node whose queues are full",
             Why::Unreachable => "are headed by a node that cannot be reached",

@@ -205,11 +205,12 @@ fn the_plain_door_carries_and_the_cluster_door_says_where() {
 #[test]
 fn a_long_batch_is_carried_in_parts() {
     let mut case = Case::new(Some(TWO));
-    let many: Vec<Request> = (0..1_200).map(|i| request(&format!("k{i}"), true)).collect();
+    let in_range = |range: u16| Request { range: RangeId(range), ..request("k", true) };
+    let many: Vec<Request> = (0..1_200).map(|place| in_range(place / 128)).collect();
     let parts: Vec<usize> = sent(&case.submit(1, &many)).iter().map(|(_, _, count)| *count).collect();
     assert_eq!(parts, [512, 512, 176]);
-    let large = set_of(700_000);
-    let parts: Vec<usize> = sent(&case.submit(2, &[large.clone(), large])).iter().map(|part| part.2).collect();
+    let large = |range| Request { range: RangeId(range), ..set_of(700_000) };
+    let parts: Vec<usize> = sent(&case.submit(2, &[large(1), large(2)])).iter().map(|part| part.2).collect();
     assert_eq!(parts, [1, 1]);
 }
 
@@ -373,6 +374,20 @@ fn a_session_does_not_overtake_itself_but_others_go_on() {
     assert_eq!(sent(&case.submit(2, &[request("a", true)])), [(Some(THREE), 2, 1)]);
     let effects = case.carried(TWO, 1, vec![ok()]);
     assert_eq!(sent(&effects), [(Some(THREE), 3, 1)]);
+}
+
+/// The head may have no room for the first message, and room for the second.
+#[test]
+fn what_does_not_fit_behind_a_command_of_its_line_waits_for_that_and_is_not_refused() {
+    let mut case = Case::new(Some(TWO));
+    let effects = case.submit(1, &[set_of(PARKED_BYTES), request("a", false), request("b", false)]);
+    let [(_, large, 1), (_, _, 1)] = sent(&effects)[..] else { panic!("another range goes on: {:?}", sent(&effects)) };
+    assert_eq!(case.carried(TWO, large, vec![Outcome::NotApplied(NotApplied::Busy)]), []);
+    let [(_, large, 1)] = sent(&case.until(ms(1_010)))[..] else { panic!("it is asked again, alone") };
+    let effects = case.carried(TWO, large, vec![ok()]);
+    assert_eq!(answers(&effects), [(1, 0, "OK".into())]);
+    let [(_, read, 1)] = sent(&effects)[..] else { panic!("{effects:?}") };
+    assert_eq!(answers(&case.carried(TWO, read, vec![ok()])), [(1, 1, "OK".into())]);
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! What is under way: commands, the batches they came in, the batches they left in, and the order of one range.
+//! What is under way: commands, the batches they came in, the batches they left in, and the order of a session in a range.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::refusals::Why;
@@ -87,42 +87,25 @@ impl Outgoing {
     }
 }
 
-/// A command that was sent and is waited for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Flight {
-    pub which: Which,
-    pub session: u64,
-    pub to: Destination,
-    /// The message it left in.
+/// What one session has under way for one range, and has to be carried out in its order.
+#[derive(Debug, Default)]
+pub(super) struct Line {
+    /// How many of its commands were sent and are waited for.
+    pub flying: u32,
+    /// The one message in which all of those left.
     pub carry: u64,
-    /// Its place there.
-    pub slot: u32,
+    /// In the order of coming in.
+    pub parked: BTreeSet<Which>,
 }
 
 /// What is under way for one range.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// In the order of sending.
-    pub flying: VecDeque<Flight>,
-    /// How many of those fly to somebody else than the present head.
-    pub elsewhere: usize,
-    /// In the order of coming in.
-    pub parked: BTreeSet<Which>,
+    /// By session; none that is empty outlives a step.
+    pub lines: BTreeMap<u64, Line>,
     /// The head said no: it is not asked again before this instant, unless the chain changes.
     pub not_before: Option<Instant>,
     pub pause: Duration,
-}
-
-impl Traffic {
-    /// Takes out a flight. The oldest is usually the one that is answered.
-    pub fn land(&mut self, which: Which) -> Option<Flight> {
-        let place = self.flying.iter().position(|flight| flight.which == which)?;
-        self.flying.remove(place)
-    }
-
-    pub fn count_elsewhere(&mut self, head: Option<Destination>) {
-        self.elsewhere = self.flying.iter().filter(|flight| Some(flight.to) != head).count();
-    }
 }
 
 /// The way to another node.
