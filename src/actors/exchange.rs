@@ -71,7 +71,8 @@ impl Exchange {
 pub fn outbox(lane: Lane, standing: Standing) -> Arc<Outbox> {
     let bounds = match lane {
         Lane::Control => Bounds { frames: 4096, bytes: 32 << 20 },
-        Lane::Data => Bounds { frames: 16_384, bytes: 64 << 20 },
+        // Clients bring in more than a link takes away for as long as a burst lasts, and wait for it: that is no reason to break the link.
+        Lane::Data => Bounds { frames: 262_144, bytes: 512 << 20 },
         Lane::Bulk => Bounds { frames: 1024, bytes: 64 << 20 },
     };
     Arc::new(Outbox::new(bounds, standing))

@@ -21,6 +21,9 @@ const LARGE: usize = 256 << 10;
 /// ...and one with more than this whenever it is empty again.
 const HUGE: usize = 16 << 20;
 
+/// While so many bytes wait, no more commands are carried out whose answers would leave behind them.
+const ANSWERS: usize = 32 << 20;
+
 /// Bounds of an outbox.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
@@ -242,7 +245,7 @@ impl Outbox {
     /// Whether commands whose answers leave here should be carried out now.
     pub fn has_room(&self) -> bool {
         let waiting = &self.lock().waiting;
-        waiting.frames.len() < self.bounds.frames / 2 && waiting.weight < self.bounds.bytes / 2
+        waiting.frames.len() < self.bounds.frames / 2 && waiting.weight < ANSWERS.min(self.bounds.bytes / 2)
     }
 
     /// Waits until somebody has wanted to say something while there was no connection.
