@@ -303,6 +303,25 @@ fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
 }
 
 #[test]
+fn who_goes_on_and_does_not_read_holds_no_more_than_clients_may() {
+    let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__CLIENT__PARK", "10s");
+    let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
+    assert_eq!(mesh.ask(0, &["SET", "large", &"v".repeat(8 << 20)]).expect("a reply"), Reply::Simple("OK".into()));
+    let (before, evicted) = (most_resident(&mesh, 0), || mesh.info(0, "stats", "evicted_clients"));
+    beside_another(&mesh, || {
+        // Each reply would keep a value of its own: a gigabyte.
+        let mut changing = mesh.client(0);
+        changing.raw("GET large\r\nAPPEND large v\r\n".repeat(128).as_bytes()).expect("sent");
+        until("it is cut off", PATIENCE, || evicted() == 1);
+        let (mut asking, gets) = (mesh.client(0), "GET large\r\n".repeat(100_000));
+        assert!((0..1_000).any(|_| asking.raw(gets.as_bytes()).is_err()), "a gigabyte was heard");
+        until("it is cut off", PATIENCE, || evicted() == 2);
+    });
+    let most = most_resident(&mesh, 0);
+    assert!(most < before + 200, "{before} MiB before, {most} at most");
+}
+
+#[test]
 fn who_says_nothing_is_cut_off_after_a_while() {
     let mesh = mesh();
     let (mut silent, begun) = (mesh.client(0), Instant::now());

@@ -1,6 +1,7 @@
 //! Whatever comes in one pipeline, by the short way, the long one or both, is answered as one command after the other would be.
 
 use std::collections::BTreeMap;
+use std::thread;
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -73,19 +74,21 @@ fn command(random: &mut ChaCha8Rng, keys: &[String]) -> Vec<String> {
     words.into_iter().map(str::to_owned).collect()
 }
 
+fn written(commands: &[Vec<String>]) -> String {
+    let parts = commands.iter().flat_map(|words| {
+        let words = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
+        std::iter::once(format!("*{}\r\n", words.len())).chain(words)
+    });
+    parts.collect()
+}
+
 /// Plays pipelines at a door, cut in two at any byte.
 fn play(mut client: Client, keys: &[String], seed: u64) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let mut model = Model::default();
     for round in 0..400 {
         let commands: Vec<Vec<String>> = (0..random.gen_range(1..60)).map(|_| command(&mut random, keys)).collect();
-        let bytes: String = commands
-            .iter()
-            .flat_map(|words| {
-                let words = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-                std::iter::once(format!("*{}\r\n", words.len())).chain(words)
-            })
-            .collect();
+        let bytes = written(&commands);
         let (front, behind) = bytes.split_at(random.gen_range(0..bytes.len()));
         client.raw(front.as_bytes()).expect("sent");
         client.raw(behind.as_bytes()).expect("sent");
@@ -131,4 +134,63 @@ fn many_who_send_one_command_each_are_all_answered() {
             assert_eq!(client.reply().expect("a reply"), model.answer(words), "round {round}: {words:?}");
         }
     }
+}
+
+/// As the pipelines of most libraries do. It is far more than the operating system holds on the way.
+#[test]
+fn who_writes_all_before_reading_anything_is_answered() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
+    let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("a door");
+    let value = |number: usize| format!("{number:10}").repeat(if number.is_multiple_of(5_000) { 300_000 } else { 100 });
+    for number in 0..30_000 {
+        client.send(&["SET", "k", &value(number)]).expect("it is heard");
+        client.send(&["GET", "k"]).expect("it is heard");
+    }
+    client.end().expect("it is heard");
+    for number in 0..30_000 {
+        assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
+        assert!(client.reply().expect("a reply") == Reply::Bulk(value(number)), "{number}");
+    }
+}
+
+/// So many clients send their commands to a node at the same time, and none is told an error.
+fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize) -> Vec<Vec<String>> + Sync) {
+    let connect = |_| Client::connect(&mesh.nodes[node].client, Duration::from_secs(30)).expect("a door");
+    let (clients, commands): (Vec<Client>, _) = ((0..clients).map(connect).collect(), &commands);
+    thread::scope(|scope| {
+        for (number, mut client) in clients.into_iter().enumerate() {
+            scope.spawn(move || {
+                let commands = commands(number);
+                client.raw(written(&commands).as_bytes()).expect("sent");
+                for _ in &commands {
+                    let reply = client.reply().expect("a reply");
+                    assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
+    // However slow this machine is: nothing is refused for time.
+    let plan = Plan::of(2, 2).with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
+    let plan = plan.with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__REPLICATION__READ_ANY", "true");
+    let mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
+    mesh.until_well(0, 2, Duration::from_secs(30));
+    mesh.until_spread(0, Duration::from_secs(30));
+    let (head, value) = (mesh.holders(0, "hot")[0], "v".repeat(4 << 20));
+    let set = |key: String| vec![vec!["SET".to_owned(), key.clone(), value.clone()], vec!["STRLEN".to_owned(), key]];
+    // More than a link takes away meanwhile, and more than waits in one range.
+    all_at_once(&mesh, head, 48, |number| set(format!("large:{number}")));
+    all_at_once(&mesh, 1 - head, 24, |_| set("{hot}large".to_owned()));
+    // More commands than a range has room for: what waits is not looked through again for each of them.
+    let hot = [["GET", "hot"].map(str::to_owned).to_vec(), ["SET", "hot", "1"].map(str::to_owned).to_vec()];
+    let [direct, passed_on] = [head, 1 - head].map(|node| {
+        let before = mesh.cpu();
+        all_at_once(&mesh, node, 100, |_| hot.iter().cycle().take(256).cloned().collect());
+        mesh.cpu() - before
+    });
+    eprintln!("{direct:?} at the head, {passed_on:?} passed on");
+    assert!(passed_on < 15 * direct.max(Duration::from_millis(50)), "{direct:?} at the head, {passed_on:?} passed on");
 }

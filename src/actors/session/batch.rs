@@ -103,6 +103,15 @@ impl Batch {
         self.held + self.long.held()
     }
 
+    /// Counts what replies take that are not begun: values that they shared with their keys may be theirs alone by now.
+    pub fn count_anew(&mut self) {
+        for slot in &mut self.slots {
+            let State::Ready(reply) = &slot.state else { continue };
+            let before = std::mem::replace(&mut slot.held, reply.footprint());
+            self.held = self.held + slot.held - before;
+        }
+    }
+
     /// A command that is answered at once.
     pub fn ready(&mut self, protocol: Protocol, reply: Reply) {
         let held = reply.footprint();
@@ -402,6 +411,9 @@ mod tests {
         batch.take_requests();
         batch.answer(0, Reply::Array(vec![Reply::bulk(vec![7; 4 << 20])]));
         assert_eq!((written(&mut batch).len(), batch.held() >> 20), (0, 6));
+        drop(key);
+        batch.count_anew();
+        assert_eq!(batch.held() >> 20, 7);
         batch.answer_later(first, Reply::ok());
         assert_eq!((written(&mut batch).len() >> 20, batch.held()), (7, 0));
     }

@@ -7,21 +7,22 @@ use std::time::Duration;
 use actix::{ActorContext, ActorFuture, Context};
 use tokio::io::AsyncWrite;
 use tokio::task::yield_now;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::Session;
 
 /// So often what is held for a client that does not read is counted anew: a value may lose its key meanwhile.
 const COUNTING: Duration = Duration::from_secs(1);
 
+/// A client that has read nothing for so long may not read before it has said all. One that merely reads slowly is heard as slowly.
+const STUCK: Duration = Duration::from_millis(100);
+
 /// Writes on until the output is empty.
-pub(super) struct Draining(Interval);
+pub(super) struct Draining(Pin<Box<Sleep>>);
 
 impl Default for Draining {
     fn default() -> Self {
-        let mut counting = interval_at(Instant::now() + COUNTING, COUNTING);
-        counting.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self(counting)
+        Self(Box::pin(sleep(STUCK))) // not a guess: a deadline, which each write puts off
     }
 }
 
@@ -34,14 +35,21 @@ impl ActorFuture<Session> for Draining {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
-        while self.0.poll_tick(task).is_ready() {
+        while self.0.as_mut().poll(task).is_ready() {
+            self.0.as_mut().reset(Instant::now() + COUNTING);
+            session.batch.count_anew();
             session.count_held(context);
+            if !std::mem::replace(&mut session.stuck, true) {
+                // For reading, which may have had its turn.
+                task.waker().wake_by_ref();
+            }
         }
         let Some(writer) = &mut session.writer else { return Poll::Ready(()) };
         let Ok(count) = ready!(Pin::new(writer).poll_write(task, &session.output)) else {
             context.stop();
             return Poll::Ready(());
         };
+        self.0.as_mut().reset(Instant::now() + STUCK);
         session.wrote(count);
         session.settle(context);
         if session.output.is_empty() {

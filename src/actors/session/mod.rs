@@ -4,10 +4,12 @@
 //! goes to the door of this thread as one message, or in parts if it has thousands of words. While a batch is out nothing more
 //! is read: the client's next commands wait in the operating system's buffers, so a connection never holds more than one batch,
 //! and a client that sends faster than the mesh answers is slowed down rather than refused. Writing does not wait for reading:
-//! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline.
+//! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
+//! kept (`ahead`).
 //!
 //! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer.
 
+mod ahead;
 mod at_once;
 mod batch;
 mod draining;
@@ -42,6 +44,7 @@ use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::{Outcome, Reply};
 use crate::resp::{Parser, ProtocolError};
 use crate::types::Now;
+use ahead::Ahead;
 use at_once::Done;
 use batch::Batch;
 use draining::Draining;
@@ -53,7 +56,7 @@ pub use shelf::Shelf;
 /// read them has us hold.
 const COMMANDS: usize = 256;
 
-/// Nothing more is read while so much waits to be written.
+/// No more commands are carried out while so much waits to be written.
 const UNREAD: usize = 256 << 10;
 
 /// So many times that much is written in a turn, however fast the client reads.
@@ -109,6 +112,8 @@ pub struct Session {
     writer: Option<Writer>,
     parser: Parser,
     input: BytesMut,
+    /// What follows the input.
+    ahead: Ahead,
     /// Input that was read may hold a whole command.
     unparsed: bool,
     batch: Batch,
@@ -133,6 +138,8 @@ pub struct Session {
     announced: bool,
     /// A future waits for the client to read on.
     draining: bool,
+    /// It has not for a while: it may wait until all that it has to say is heard.
+    stuck: bool,
     /// No more commands are heard.
     closing: bool,
     /// The client has closed its side.
@@ -163,6 +170,7 @@ impl Session {
             writer: Some(writer),
             parser,
             input: BytesMut::new(),
+            ahead: Ahead::default(),
             unparsed: false,
             batch: Batch::default(),
             parsed: 0,
@@ -178,6 +186,7 @@ impl Session {
             heard: false,
             announced: false,
             draining: false,
+            stuck: false,
             closing: false,
             deserted: false,
             spoke: Spoke::default(),
@@ -187,6 +196,11 @@ impl Session {
     /// Whether more commands may come in.
     fn hears(&self) -> bool {
         !self.closing && self.batch.is_done() && self.output.len() < UNREAD
+    }
+
+    /// Whether what the client says is kept for later, where it may not.
+    fn hears_ahead(&self) -> bool {
+        self.stuck && self.ahead.held() < self.node.settings.client.query_limit
     }
 
     /// Carries out what has come, as one batch. False: no command is complete yet.
@@ -302,8 +316,17 @@ impl Session {
                 break;
             }
         }
+        self.wait_for(self.patience());
+        self.count_held(context);
+        if self.closing && self.batch.is_done() && self.output.is_empty() {
+            self.say_goodbye(context);
+        }
+    }
+
+    /// How long the client may take from here on without any progress; none: as long as it likes.
+    fn patience(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
-        let patience = match () {
+        match () {
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.batch.known();
                 Some(if unread > settings.output_limit { HURRIED } else { STALLED })
@@ -312,18 +335,18 @@ impl Session {
             () if !self.batch.is_done() => None,
             () if self.closing || !self.input.is_empty() => Some(STALLED),
             () => settings.idle_timeout,
-        };
-        self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
-        self.count_held(context);
-        if self.closing && self.batch.is_done() && self.output.is_empty() {
-            self.say_goodbye(context);
         }
+    }
+
+    fn wait_for(&self, patience: Option<Duration>) {
+        self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
     }
 
     /// Says what is held for this client, if that has changed much.
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.batch.is_done() { 0 } else { self.parsed };
-        let held = self.input.len() + self.parser.held() + unanswered + self.batch.held() + self.longest;
+        let said = self.ahead.held() + self.input.len() + self.parser.held() + unanswered;
+        let held = said + self.batch.held() + self.longest;
         let held = held - held % STEP;
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -372,6 +395,7 @@ impl Session {
     }
 
     fn wrote(&mut self, count: usize) {
+        self.stuck = false;
         if count == self.output.len() {
             self.usual = count.min(UNREAD);
             self.output.clear();
@@ -439,6 +463,9 @@ impl Handler<Answers> for Session {
     fn handle(&mut self, Answers(answers): Answers, context: &mut Context<Self>) {
         for (place, reply) in answers {
             self.batch.answer(place, reply);
+        }
+        if self.draining {
+            self.batch.count_anew();
         }
         if self.batch.has_more() {
             // By a timer, for the thread looks who else speaks before it lets one ring.

@@ -1,0 +1,85 @@
+//! What a client says while it does not read.
+//!
+//! Many clients write all of a pipeline before they read the first reply. Were they not heard until they read, each side would wait for the other. So
+//! what they say is kept as it comes, and carried out when they read on: commands take less room than their replies may.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, BytesMut};
+
+/// Memory comes in pieces of so many bytes, so that nothing is moved however much is kept.
+const PIECE: usize = 64 << 10;
+
+/// Bytes that were read and not looked at, oldest first. Mostly none.
+#[derive(Debug, Default)]
+pub struct Ahead(VecDeque<BytesMut>);
+
+impl Ahead {
+    /// Whether no byte is kept.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Bytes of memory.
+    pub fn held(&self) -> usize {
+        self.0.len() * PIECE
+    }
+
+    /// Keeps these behind all others.
+    pub fn put(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            match self.0.back_mut().filter(|piece| piece.len() < piece.capacity()) {
+                Some(piece) => {
+                    let (fitting, rest) = bytes.split_at(bytes.len().min(piece.capacity() - piece.len()));
+                    piece.extend_from_slice(fitting);
+                    bytes = rest;
+                }
+                None => self.0.push_back(BytesMut::with_capacity(PIECE)),
+            }
+        }
+    }
+
+    /// Moves some of the oldest into a buffer, no more than that has room for if it has any. Gives how many; none if none is kept.
+    pub fn take(&mut self, buffer: &mut BytesMut) -> Option<usize> {
+        let piece = self.0.front_mut()?;
+        let count = piece.len().min((buffer.capacity() - buffer.len()).max(1));
+        buffer.extend_from_slice(&piece[..count]);
+        piece.advance(count);
+        self.0.pop_front_if(|piece| piece.is_empty());
+        if self.0.is_empty() {
+            *self = Self::default();
+        }
+        Some(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn what_was_put_is_taken_in_its_order(turns in vec((0..2 * PIECE, 0..2 * PIECE), 1..6)) {
+            let all: Vec<u8> = (0..turns.iter().map(|(put, _)| put).sum()).map(|at: usize| (at % 251) as u8).collect();
+            let (mut ahead, mut put, mut taken) = (Ahead::default(), 0, Vec::new());
+            let mut take = |ahead: &mut Ahead, room: usize| {
+                let mut buffer = BytesMut::with_capacity(room);
+                let count = ahead.take(&mut buffer);
+                assert!(count != Some(0) && count.unwrap_or(0) == buffer.len() && buffer.len() <= room.max(1));
+                taken.extend_from_slice(&buffer);
+                taken.len()
+            };
+            for (more, room) in turns {
+                ahead.put(&all[put..put + more]);
+                put += more;
+                let kept = put - take(&mut ahead, room);
+                prop_assert!((kept..kept + 2 * PIECE).contains(&ahead.held()) && ahead.is_empty() == (kept == 0));
+            }
+            while take(&mut ahead, PIECE) < all.len() {}
+            prop_assert!(taken == all && ahead.held() == 0);
+        }
+    }
+}
