@@ -33,12 +33,10 @@ const ROOM: u16 = 980;
 /// So little beyond a bound is not worth a correction.
 const NEAR: u16 = FULL + FULL / 100;
 
-/// One key goes of so many that are looked at: then it is about the same one as if all were.
-const SAMPLE: usize = 16;
-/// Keys of one range that go at a time.
-const AT_ONCE: usize = 8;
 /// A head that owes more than this part of what it holds takes nothing more: what gives way does not keep up.
 const DEEP: usize = 4;
+/// Unless that is less than this, and than the same part of its bound: a head that holds next to nothing would owe too much after one write.
+const SHALLOW: usize = 8 << 20;
 /// Debt of so many bytes waits for the next step, so that writes need none of their own.
 const SLACK: usize = 64 << 10;
 
@@ -103,7 +101,8 @@ impl Memory {
 
     /// Whether what may need more is refused where somebody is full: nothing gives way, or not fast enough.
     fn refuses(&self, limits: &Limits) -> bool {
-        !limits.eviction.evicts() || self.stuck || self.debt > self.held / DEEP
+        let most = (self.held / DEEP).max(SHALLOW.min(limits.memory / DEEP));
+        !limits.eviction.evicts() || self.stuck || self.debt > most
     }
 
     /// How full this store is, in thousandths.
@@ -193,28 +192,29 @@ impl Holding {
         (level >= FULL && may > 0).then(|| (may, all * excess / usize::from(level)))
     }
 
-    /// Deletes some keys to make room, as a write of this head. Says how many.
-    pub fn evict(&mut self, chance: u64, most: usize, ctx: &mut Context) -> usize {
+    /// Looks at keys that may give way, so many at most, from a place that `chance` names: none if this head cannot delete any now.
+    pub fn sample(&mut self, chance: u64, count: usize, ctx: &Context) -> Vec<(Turn, Sample<'_>)> {
         if !self.heads() || self.keyspace.is_empty() || !self.numbers(ctx) {
-            return 0;
+            return Vec::new();
         }
         self.keyspace.tick(seconds(ctx.now));
-        let each = self.keyspace.bytes() / self.keyspace.len();
-        let wanted = ctx.around.memory.debt.div_ceil(each.max(1)).clamp(1, AT_ONCE.min(most));
-        let policy = ctx.around.limits.eviction;
-        let place = chance >> (u64::BITS - PLACE_BITS);
-        let mut sample = match policy.spares_lasting() {
-            true => self.keyspace.sample_ending(place, wanted * SAMPLE),
-            false => self.keyspace.sample(place, wanted * SAMPLE),
+        let (policy, place) = (ctx.around.limits.eviction, chance >> (u64::BITS - PLACE_BITS));
+        let sample = match policy.spares_lasting() {
+            true => self.keyspace.sample_ending(place, count),
+            false => self.keyspace.sample(place, count),
         };
-        sample.sort_by_key(|key| turn(policy, key));
-        let gone: Vec<Change> = sample.iter().take(wanted).map(|key| Change::Delete(key.entry.to_key())).collect();
-        let count = gone.len();
-        if count > 0 {
-            ctx.around.memory.gone.evicted += count as u64;
-            self.number(gone, None, ctx);
-        }
-        count
+        sample.into_iter().map(|key| (turn(policy, &key), key)).collect()
+    }
+
+    /// About how many keys of this range would make up for the debt.
+    pub fn keys_owed(&self, around: &Around) -> usize {
+        around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
+    }
+
+    /// Deletes keys that were just sampled, as a write of this head.
+    pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
+        ctx.around.memory.gone.evicted += keys.len() as u64;
+        self.number(keys.into_iter().map(Change::Delete).collect(), None, ctx);
     }
 
     /// Reads that went the long way count as uses, too.
@@ -229,7 +229,9 @@ impl Holding {
 }
 
 /// Whose turn it is to go: the lowest first.
-fn turn(policy: Eviction, key: &Sample<'_>) -> (u64, Reverse<u32>, u8) {
+pub(in crate::machines) type Turn = (u64, Reverse<u32>, u8);
+
+fn turn(policy: Eviction, key: &Sample<'_>) -> Turn {
     match policy {
         Eviction::No | Eviction::Random | Eviction::EndingRandom => (0, Reverse(0), 0),
         Eviction::Idlest | Eviction::EndingIdlest => (0, Reverse(key.idle), key.frequency),

@@ -1,15 +1,16 @@
 //! Making room: which ranges of a store give way, when, and how much in one step.
 //!
 //! Ranges are drawn by how much they hold, keys within one by chance, and of some keys the one goes whose turn it is
-//! (`chain::memory`): so each key of the store is as likely to be looked at as any other. What there is to draw from is looked up
-//! once a beat, and only while something has to give way.
+//! (`chain::memory`): so each key of the store is as likely to be looked at as any other. Where ranges have few keys, those of several are
+//! compared. What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use super::Store;
-use crate::machines::chain::{Around, Context};
+use crate::machines::chain::{Around, Context, Turn};
 use crate::machines::store::Effect;
 use crate::types::{Instant, Now};
 
@@ -20,8 +21,15 @@ const BETWEEN: Duration = Duration::from_millis(1);
 /// Of what is held beyond a bound a part goes with each beat: others do theirs at the same time, and it takes a beat or two until
 /// that is heard.
 const PART: usize = 4;
-/// So many ranges in a row that can give nothing now, and the rest is left for later.
-const IN_VAIN: usize = 8;
+/// One key goes of so many that are looked at: then it is about the same one as if all were.
+const SAMPLE: usize = 16;
+/// Keys of one range that go at a time.
+const AT_ONCE: usize = 8;
+/// So many ranges at most are drawn to have a sample.
+const DRAWS: usize = 2 * SAMPLE;
+
+/// Keys of one range that are to go, in their order, and where that range stands.
+type Chosen = (Vec<(Turn, Bytes)>, usize);
 
 /// What is known of the ranges that can give way.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +38,8 @@ pub(super) struct Relief {
     from: Vec<(usize, usize)>,
     /// When that was looked up.
     surveyed: Option<Instant>,
+    /// Keys have given way since.
+    has_given: bool,
     /// More was held then than may be, whoever writes.
     excess: bool,
     due: Option<Instant>,
@@ -83,15 +93,14 @@ impl Store {
         if is_old || is_nothing && !self.around.memory.stuck {
             self.survey(now);
         }
-        let (mut left, mut in_vain) = (A_STEP, 0);
-        while self.around.memory.debt > 0
-            && !self.around.memory.has_room(&self.around.limits)
-            && left > 0
-            && in_vain < IN_VAIN
-        {
-            let count = self.evict_some(now, left, effects);
-            in_vain = if count == 0 { in_vain + 1 } else { 0 };
-            left -= count;
+        let mut left = A_STEP;
+        while self.around.memory.debt > 0 && !self.around.memory.has_room(&self.around.limits) && left > 0 {
+            match self.evict_some(now, left, effects) {
+                // What was found is used up, and others were written meanwhile.
+                0 if self.relief.has_given => self.survey(now),
+                0 => break,
+                count => left -= count,
+            }
         }
         let next = now.instant + if left == 0 { BETWEEN } else { beat };
         let goes_on = (self.around.memory.debt > 0 || self.relief.excess) && !self.around.memory.stuck;
@@ -100,7 +109,11 @@ impl Store {
 
     /// Looks up what can give way, and what has to, whoever writes.
     fn survey(&mut self, now: Now) {
-        self.relief.surveyed = Some(now.instant);
+        let is_due = self.relief.surveyed.is_none_or(|at| now.instant >= at + self.around.timing.beat());
+        if is_due {
+            self.relief.surveyed = Some(now.instant);
+        }
+        self.relief.has_given = false;
         self.relief.from.clear();
         let (mut all, mut excess) = (0, 0);
         for (place, holding) in self.holdings.iter().enumerate() {
@@ -112,18 +125,47 @@ impl Store {
             self.relief.from.push((all, place));
         }
         self.relief.excess = excess > 0;
-        self.around.memory.debt = self.around.memory.debt.max(excess.div_ceil(PART));
-        self.around.memory.stuck = self.relief.from.is_empty() && self.around.memory.debt > 0;
+        let Around { memory, limits, .. } = &mut self.around;
+        if is_due {
+            memory.debt = memory.debt.max(excess.div_ceil(PART));
+        }
+        // Where any key may go and none is left, nothing that this store has added takes room any more.
+        if self.relief.from.is_empty() && !limits.eviction.spares_lasting() {
+            memory.debt = 0;
+        }
+        memory.stuck = self.relief.from.is_empty() && memory.debt > 0;
     }
 
+    /// Has some keys give way, so many at most. Says how many.
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
-        let Some(place) = self.relief.draw_range() else { return 0 };
-        let chance = self.relief.draw();
-        let Some(holding) = self.holdings[place].as_deref_mut() else { return 0 };
-        let count = holding.evict(chance, most, &mut Context { now, around: &mut self.around, effects, expected: 1 });
-        if count > 0 {
-            self.touched.push(holding.range());
-        }
+        let Some((keys, place)) = self.choose(now, most, effects) else { return 0 };
+        let holding = self.holdings[place].as_deref_mut().expect("it was just looked at");
+        let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
+        holding.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        self.touched.push(holding.range());
+        self.relief.has_given = true;
         count
+    }
+
+    /// Draws ranges until a sample's worth of keys was looked at. The one goes whose turn it is, or one of each such sample where its range had several.
+    fn choose(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> Option<Chosen> {
+        let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
+        let (mut best, mut seen): (Option<Chosen>, _) = (None, 0);
+        for _ in 0..DRAWS {
+            let place = self.relief.draw_range()?;
+            let Some(holding) = self.holdings[place].as_deref_mut() else { continue };
+            let wanted = holding.keys_owed(ctx.around).clamp(1, AT_ONCE.min(most));
+            let mut sample = holding.sample(self.relief.draw(), wanted * SAMPLE, &ctx);
+            sample.sort_by_key(|(turn, _)| *turn);
+            if sample.first().is_some_and(|(turn, _)| best.as_ref().is_none_or(|(keys, _)| *turn < keys[0].0)) {
+                let first = sample.iter().take((sample.len() / SAMPLE).max(1));
+                best = Some((first.map(|(turn, key)| (*turn, key.entry.to_key())).collect(), place));
+            }
+            seen += sample.len();
+            if seen >= SAMPLE {
+                break;
+            }
+        }
+        best
     }
 }

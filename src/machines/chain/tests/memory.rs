@@ -129,6 +129,51 @@ fn a_head_makes_room_at_a_smaller_follower() {
     world.equal(&[A, B]);
 }
 
+/// Writes 1,000 bytes to a key in its own range, of sixteen.
+fn set_anywhere(world: &mut World, key: &str) {
+    let (ticket, range) = (world.tickets, RangeId::of_key(key.as_bytes(), 16));
+    world.tickets += 1;
+    let set = Request { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
+    world.tell(A, Input::Batch { ticket, from: A, requests: vec![set] });
+    assert!(world.ok(ticket), "{key}: {:?}", world.outcome(ticket));
+}
+
+#[test]
+fn where_ranges_have_few_keys_those_of_several_are_compared() {
+    let mut world = chain_of(&[A], limits(Eviction::Idlest));
+    let mut lost = 0;
+    for number in 0..600 {
+        world.advance(1_000);
+        world.lease(A);
+        set_anywhere(&mut world, &format!("k{number}"));
+        // There is room for about fifty, three in a range.
+        let young = format!("k{}", number.max(15) - 15);
+        let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(young.as_bytes(), 16)).expect("it is held");
+        lost += usize::from(keyspace.peek(young.as_bytes()).is_none());
+    }
+    assert!(lost <= 3, "{lost} of 600 went while they were among the youngest third");
+}
+
+#[test]
+fn keys_give_way_however_many_are_written_within_a_beat() {
+    let mut world = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
+    for number in 0..600 {
+        set_anywhere(&mut world, &format!("k{number}"));
+        assert!(held(&world, A) <= 4 << 10, "{number}: {} bytes", held(&world, A));
+    }
+}
+
+#[test]
+fn a_head_that_holds_next_to_nothing_refuses_nothing_for_a_full_follower() {
+    let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000)]))));
+    for _ in 0..3 {
+        let first = world.ask_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
+        world.deliver();
+        assert!((first..first + 3).all(|ticket| world.ok(ticket)), "{:?}", world.outcome(first + 2));
+    }
+}
+
 /// Exactly the key that was not used for longest goes, always.
 #[derive(Default)]
 struct Exact {
