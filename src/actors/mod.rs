@@ -52,8 +52,8 @@ use std::process::{Command, ExitCode};
 use actix::{Actor, System};
 
 use crate::io::journal::{self, Journal};
-use crate::io::sockets;
 use crate::io::streams::Listener;
+use crate::io::{allocator, sockets};
 use crate::settings::Settings;
 use supervisor::{Ending, Listeners, Premises, Supervisor};
 use surroundings::Surroundings;
@@ -78,6 +78,7 @@ pub fn run(settings: Settings) -> ExitCode {
             premises.settings.client.max_clients
         );
     }
+    allocator::keep_giving_back().expect("a thread can be had when the process starts");
     let directory = premises.settings.node.data_dir.clone();
     let system = System::new();
     system.block_on(async { drop(Supervisor::new(premises).start()) });

@@ -1,5 +1,6 @@
-//! The operating system, ignorant of every protocol: the clock, sockets, files, and the journal on disk.
+//! The operating system, ignorant of every protocol: the clock, memory, sockets, files, and the journal on disk.
 
+pub mod allocator;
 pub mod clock;
 #[cfg(test)]
 pub mod disk;

@@ -126,3 +126,17 @@ fn what_is_told_of_memory_is_what_is_taken() {
     let keys = (0..count).step_by(count / 100).map(usage).sum::<usize>() / 100 * count;
     assert!(is_near(keys), "{taken} bytes are taken, {keys} told of single keys");
 }
+
+#[test]
+fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
+    let resident = || mesh.info(0, "memory", "used_memory_rss");
+    let (mut client, value) = (mesh.client(0), "v".repeat(2_000));
+    for first in (0..200_000).step_by(AT_ONCE) {
+        (first..first + AT_ONCE).for_each(|key| client.send(&["SET", &format!("k{key}"), &value]).expect("sent"));
+        (0..AT_ONCE).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into())));
+    }
+    let full = resident();
+    assert_eq!(client.ask(&["FLUSHALL"]).expect("a reply"), Reply::Simple("OK".into()));
+    until("half of it is given back", Duration::from_secs(30), || resident() < full / 2);
+}
