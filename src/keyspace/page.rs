@@ -289,7 +289,8 @@ impl Page {
         self.buffer.copy_within(at + length..used, at - SLOT);
         self.count -= 1;
         self.used -= (SLOT + length) as u16;
-        self.fit();
+        // No room is kept for what has gone: it would count as taken, and other keys would give way for it.
+        self.fit(0);
     }
 
     /// Splits the page; what is returned follows it.
@@ -308,7 +309,7 @@ impl Page {
         self.buffer.copy_within(base..base + cut, SLOT * at);
         self.count = at as u16;
         self.used = (SLOT * at + cut) as u16;
-        self.fit();
+        self.fit(usize::from(self.used) / 8);
         right
     }
 
@@ -460,7 +461,7 @@ impl Page {
             for later in slot + 1..self.count() {
                 self.set_offset(later, self.offset(later) + new - old);
             }
-            self.fit();
+            self.fit(usize::from(self.used) / 8);
         }
         &mut self.buffer[at..at + new]
     }
@@ -471,10 +472,9 @@ impl Page {
         }
     }
 
-    /// Gives memory back, if it is more than a step of the capacity.
-    fn fit(&mut self) {
-        let used = usize::from(self.used);
-        let wanted = capacity(used + used / 8);
+    /// Gives memory back, but for room for so many more bytes.
+    fn fit(&mut self, room: usize) {
+        let wanted = capacity(usize::from(self.used) + room);
         if wanted < self.buffer.len() {
             self.reallocate(wanted);
         }

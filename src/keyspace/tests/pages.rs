@@ -278,3 +278,19 @@ fn large_values_that_were_given_up_are_freed_a_few_at_a_time() {
     }
     assert!(large.is_unique());
 }
+
+#[test]
+fn keys_that_come_and_go_leave_those_that_stay_about_the_memory_that_they_had() {
+    let mut keyspace = Keyspace::new();
+    let key = |name: &str, number: usize| Bytes::from(format!("{name}{number}"));
+    let put = |key, length| Change::Put(key, Value { data: vec![7; length].into(), expires_ms: None });
+    (0..1_000).for_each(|number| keyspace.apply(&put(key("k", number), 1_000)));
+    let before = keyspace.bytes();
+    for number in 0..10_100 {
+        if number < 10_000 {
+            keyspace.apply(&put(key("t", number), 500));
+        }
+        keyspace.apply(&Change::Delete(key("t", number.saturating_sub(100))));
+    }
+    assert!(keyspace.len() == 1_000 && keyspace.bytes() < before * 104 / 100, "{before}, then {}", keyspace.bytes());
+}
