@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::scan::Scan;
+use super::scan::{self, Scan};
 use super::spec::{Join, Route, Spec, Work};
 use super::{errors, keys};
 use crate::keyspace::PLACE_BITS;
@@ -178,6 +178,10 @@ fn scan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Resu
     let request = |(at, range): (usize, &RangeId)| {
         let mut words = words.clone();
         words[1] = Bytes::from(if at == 0 { place } else { 0 }.to_string());
+        // The keys of the nth range are told only where those before it have fewer than that between them; it will have about as many.
+        if at > 1 && count > scan::COUNT {
+            words.extend(["COUNT".into(), count.div_ceil(at).max(scan::COUNT).to_string().into()]);
+        }
         Request { range: *range, words: words.into(), write: spec.writes(), session: 0 }
     };
     let requests = asked.iter().enumerate().map(request).collect();

@@ -208,6 +208,19 @@ proptest! {
 }
 
 #[test]
+fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
+    let ranges = filled(&(0..20_000).collect());
+    let (requests, _) = many("SCAN 0 COUNT 300");
+    let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
+    let keys = |step: Reply| match &step {
+        Reply::Array(step) if let Reply::Array(keys) = &step[1] => keys.len(),
+        other => panic!("{other:?}"),
+    };
+    let seen: usize = requests.iter().map(step).map(keys).sum();
+    assert!((300..2_000).contains(&seen), "{seen}");
+}
+
+#[test]
 fn a_scan_goes_on_where_a_range_could_not_answer() {
     let ranges = filled(&(0..500).collect());
     let (requests, merge) = many("SCAN 0 COUNT 1000");
