@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::ops::RangeBounds;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -179,9 +180,9 @@ impl Clients {
         (load(&self.commands), load(&self.bytes_in), load(&self.bytes_out))
     }
 
-    /// All of them, oldest first.
-    pub fn list(&self) -> Vec<ClientInfo> {
-        self.lock().values().map(|client| client.info()).collect()
+    /// Those with these ids, oldest first.
+    pub fn list(&self, ids: impl RangeBounds<u64>) -> Vec<ClientInfo> {
+        self.lock().range(ids).map(|(_, client)| client.info()).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Client>>> {

@@ -209,6 +209,8 @@ impl From<Reply> for Ran {
 pub struct Needs {
     /// `View::clients`.
     pub clients: bool,
+    /// Of these only who asks.
+    pub client: bool,
     /// `View::facts`.
     pub facts: bool,
     /// `Identity::settings`, with what holds in the whole mesh as it is now.
@@ -218,7 +220,8 @@ pub struct Needs {
 /// What must be filled in in the view for this command; for most, nothing.
 pub fn needs(spec: &Spec) -> Needs {
     Needs {
-        clients: matches!(spec.name, "client|info" | "client|list"),
+        clients: spec.name == "client|list",
+        client: spec.name == "client|info",
         facts: matches!(spec.name, "info" | "memory|stats"),
         settings: spec.name == "config|get",
     }

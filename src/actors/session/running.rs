@@ -12,6 +12,7 @@ use crate::actors::hold::Hold;
 use crate::actors::node::Node;
 use crate::actors::post::deliver;
 use crate::actors::{orders, telling};
+use crate::commands::connection::Needs;
 use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
 use crate::commands::{Plan, Reach, Route, Spec, Work, admit, connection, plan};
@@ -106,7 +107,11 @@ impl Speaker {
             published: self.published.clone(),
             door: self.door,
             now: node.now(),
-            clients: if needs.clients { node.clients.list() } else { Vec::new() },
+            clients: match needs {
+                Needs { clients: true, .. } => node.clients.list(..),
+                Needs { client: true, .. } => node.clients.list(self.state.id..=self.state.id),
+                _ => Vec::new(),
+            },
             facts: needs.facts.then(|| Arc::new(telling::facts(node))),
         }
     }
