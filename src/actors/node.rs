@@ -36,7 +36,7 @@ use crate::machines::election::Published;
 use crate::machines::heartbeat::Adoption;
 use crate::machines::{election, heartbeat, ownership, store};
 use crate::messages::events::{Event, EventKind};
-use crate::messages::heartbeat::Progress;
+use crate::messages::heartbeat::{Full, Progress};
 use crate::messages::ownership::Candidate;
 use crate::messages::peer::{PeerMessage, PeerRefusal};
 use crate::settings::{OnTerm, Settings};
@@ -149,7 +149,7 @@ pub struct Node {
     /// How far the moves of ranges have come.
     progress: Mutex<Option<Progress>>,
     /// Who has no room for more, and how full each is, in thousandths.
-    full: Mutex<Arc<BTreeMap<NodeId, u16>>>,
+    full: Mutex<Arc<Full>>,
     mesh: OnceLock<MeshId>,
     /// What is agreed, as far as this node knows.
     published: RwLock<Option<Arc<Published>>>,
@@ -314,12 +314,12 @@ impl Node {
     }
 
     /// These nodes have no room for more.
-    pub fn show_full(&self, full: Arc<BTreeMap<NodeId, u16>>) {
+    pub fn show_full(&self, full: Arc<Full>) {
         *self.full.lock().unwrap_or_else(PoisonError::into_inner) = full;
     }
 
     /// Who has no room for more, and how full each is, in thousandths, as far as this node hears them.
-    pub fn full(&self) -> Arc<BTreeMap<NodeId, u16>> {
+    pub fn full(&self) -> Arc<Full> {
         self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

@@ -200,7 +200,8 @@ impl Worker {
                 deliver(&self.node.crew().ownership, input);
             }
             Effect::Filled(level) => {
-                deliver(&self.node.crew().heartbeat, heartbeat::Input::Filled { worker: self.number, level });
+                let (worker, workers) = (self.number, self.node.workers);
+                deliver(&self.node.crew().heartbeat, heartbeat::Input::Filled { worker, workers, level });
             }
             Effect::Parked { range, epoch } => {
                 deliver(&self.node.crew().ownership, ownership::Input::Parked { range, epoch });

@@ -1,8 +1,10 @@
 //! Signs of life, leases, probes, and reports of silence.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Incarnation, NodeId, Term, Version};
+use crate::types::{Incarnation, NodeId, RangeId, Term, Version};
 
 /// Names one asking for leases. Never used again, not even by a later life of the asker (G13).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,12 +60,47 @@ pub struct Beacon {
     /// How far the moves of ranges have come; from the commander, while there are any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Progress>,
-    /// How full the sender's memory is, in thousandths of what it may hold; 0 where nothing bounds it.
+    /// How full the sender's fullest store is, in thousandths of what it may hold; 0 where nothing bounds it.
     #[serde(default)]
     pub filled: u16,
     /// What some others have said that does not work in them; from the commander.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others_ailing: Vec<(NodeId, Vec<String>)>,
+    /// Which of the sender's stores are full, where it has several and one is. Else `filled` holds for all its ranges.
+    #[serde(default, skip_serializing_if = "Levels::is_empty")]
+    pub stores: Levels,
+}
+
+/// How full the stores of a node are, by worker, in thousandths of what each may hold; 0 for one that has room.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Levels(pub Vec<u16>);
+
+/// The nodes of which a store is full.
+pub type Full = BTreeMap<NodeId, Levels>;
+
+impl Levels {
+    /// Whether nothing is said.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// That of the fullest store.
+    pub fn most(&self) -> u16 {
+        self.0.iter().copied().max().unwrap_or_default()
+    }
+
+    /// That of the store in which a range lies.
+    pub fn of(&self, range: RangeId) -> u16 {
+        usize::from(range.0).checked_rem(self.0.len()).map_or(0, |worker| self.0[worker])
+    }
+}
+
+impl From<u16> for Levels {
+    /// Of a node with one store.
+    fn from(level: u16) -> Self {
+        Self(vec![level])
+    }
 }
 
 /// How far the moves of ranges have come, since they began or since this commander took them over.

@@ -276,6 +276,7 @@ mod tests {
             streamed: 9,
             progress: None,
             filled: 1_013,
+            stores: 1_013.into(),
             others_ailing: vec![(NodeId(2), vec!["archive".into()])],
         };
         survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {

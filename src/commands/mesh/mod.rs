@@ -20,7 +20,7 @@ use crate::machines::chronicle::Chronicle;
 use crate::machines::election::Published;
 use crate::machines::heartbeat::Leases;
 use crate::messages::client::Reply;
-use crate::messages::heartbeat::Progress;
+use crate::messages::heartbeat::{Full, Progress};
 use crate::messages::ownership::{Candidate, Order};
 use crate::messages::status::{ArchiveChecked, Status, Verification, Watched};
 use crate::types::{NodeId, Now, RangeId, Version};
@@ -48,7 +48,7 @@ pub struct View<'a> {
     /// How far the moves of ranges have come, as far as it has heard.
     pub progress: Option<Progress>,
     /// Who has no room for more, and how full each is, in thousandths, as far as it has heard.
-    pub full: &'a BTreeMap<NodeId, u16>,
+    pub full: &'a Full,
     /// Whether keys give way where memory is full.
     pub evicts: bool,
     /// Where it asks to be admitted while it belongs to no mesh.

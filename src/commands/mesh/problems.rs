@@ -296,8 +296,12 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
 fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     let Some(agreed) = view.published else { return };
     let listed = view.full.iter().filter(|(node, _)| agreed.dictionary.roster.contains_key(node));
-    for (node, level) in listed {
-        let what = format!("{} holds {}% of its memory.max", agreed.dictionary.name_of(*node), level / 10);
+    for (node, levels) in listed {
+        let (name, percent) = (agreed.dictionary.name_of(*node), levels.most() / 10);
+        let what = match levels.0.len() {
+            1 => format!("{name} holds {percent}% of its memory.max"),
+            workers => format!("one of {workers} workers of {name} holds {percent}% of its equal part of memory.max"),
+        };
         let doing = match view.evicts {
             true => "keys give way for new ones (memory.policy); more memory or another drone keeps more of them",
             false => "writes of its ranges that need more are refused; delete keys, raise memory.max, or add a drone",

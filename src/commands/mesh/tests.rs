@@ -8,6 +8,7 @@ use super::*;
 use crate::machines::dictionary::Dictionary;
 use crate::messages::election::Seats;
 use crate::messages::events::{Event, EventKind};
+use crate::messages::heartbeat::Full;
 use crate::messages::ownership::{
     Addresses, Cause, Chain, GiveUp, Holder, HolderState, Member, MeshSettings, Role, Standing,
 };
@@ -22,7 +23,7 @@ struct World {
     leases: Leases,
     ailing: BTreeMap<NodeId, Vec<String>>,
     progress: Option<Progress>,
-    full: BTreeMap<NodeId, u16>,
+    full: Full,
     chronicle: Chronicle,
 }
 
@@ -403,7 +404,7 @@ fn other_words_are_answered_with_help() {
 #[test]
 fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
     let mut world = World::well();
-    world.full = BTreeMap::from([(id(2), 1_013), (NodeId(9), 1_200)]);
+    world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);
     assert_eq!(world.codes(), "memory-full | ");
     let found = &status(&world.view()).problems[0];
     assert_eq!(found.what, "node-2 holds 101% of its memory.max");

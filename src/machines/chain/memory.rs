@@ -14,7 +14,6 @@
 //! Not here: which ranges give way (`store::relief`), and how fullness travels (`heartbeat`).
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -24,6 +23,7 @@ use crate::keyspace::{PLACE_BITS, Sample};
 use crate::machines::chain::{Around, Context, Holding, Limits};
 use crate::messages::chain::Change;
 use crate::messages::client::Reply;
+use crate::messages::heartbeat::Full;
 use crate::types::{Eviction, NodeId, Now};
 
 /// All that a node may hold: fullness is told in thousandths of it.
@@ -48,7 +48,7 @@ pub(in crate::machines) struct Memory {
     /// Bytes that the heads here have to make room for.
     pub debt: usize,
     /// The other nodes that are full, and how full.
-    full: Arc<BTreeMap<NodeId, u16>>,
+    full: Arc<Full>,
     /// Something has to give way, and nothing may.
     pub stuck: bool,
     /// As last told to others.
@@ -72,7 +72,7 @@ impl Memory {
     }
 
     /// Nodes have become full, or are so no more. How full this one is, its store knows better.
-    pub fn on_full(&mut self, mut full: Arc<BTreeMap<NodeId, u16>>, me: NodeId) {
+    pub fn on_full(&mut self, mut full: Arc<Full>, me: NodeId) {
         if full.contains_key(&me) {
             Arc::make_mut(&mut full).remove(&me);
         }
@@ -158,8 +158,10 @@ impl Holding {
 
     /// Who is the fullest of those who serve this range, and how full.
     fn fullest(&self, around: &Around) -> (u16, NodeId) {
-        let others =
-            self.chain.serving().filter_map(|holder| Some((*around.memory.full.get(&holder.node)?, holder.node)));
+        let others = self
+            .chain
+            .serving()
+            .filter_map(|holder| Some((around.memory.full.get(&holder.node)?.of(self.range), holder.node)));
         let own = (around.memory.level(&around.limits), around.me);
         others.fold(own, Ord::max)
     }

@@ -1,35 +1,51 @@
 //! How full nodes are: each says it in its beacons, and heads hear of those that have no room (`chain::memory`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Effect, Heartbeat};
 use crate::machines::store::FULL;
+use crate::messages::heartbeat::{Beacon, Full, Levels};
 use crate::types::{Instant, NodeId};
 
 /// What is known of it.
 #[derive(Debug, Default)]
 pub(super) struct Filled {
     /// This node's stores, by worker, in thousandths of what each may hold.
-    stores: BTreeMap<usize, u16>,
+    stores: Levels,
     /// Who is full.
-    full: Arc<BTreeMap<NodeId, u16>>,
+    full: Arc<Full>,
 }
 
 impl Filled {
-    /// How full this node is: as its fullest store, for others do not know which range is whose.
+    /// How full this node's fullest store is.
     pub fn level(&self) -> u16 {
-        self.stores.values().copied().max().unwrap_or_default()
+        self.stores.most()
+    }
+
+    /// What beacons say beside that: to delete keys of one store makes no room in another.
+    pub fn stores(&self) -> Levels {
+        if self.stores.0.len() > 1 && self.level() >= FULL { without_room(&self.stores) } else { Levels::default() }
     }
 }
 
+/// How much room a store has is no news to anybody.
+fn without_room(levels: &Levels) -> Levels {
+    Levels(levels.0.iter().map(|level| if *level >= FULL { *level } else { 0 }).collect())
+}
+
 impl Heartbeat {
-    /// Heads hear at once that this node has become full, or has room again: until then they go on writing, or refusing.
-    pub(super) fn on_filled(&mut self, now: Instant, worker: usize, level: u16, effects: &mut Vec<Effect>) {
-        let was = self.filled.level() >= FULL;
-        self.filled.stores.insert(worker, level);
-        self.hear_filled(self.me, self.filled.level(), effects);
-        if was != (self.filled.level() >= FULL) {
+    /// Heads hear at once that a store has become full, or has room again: until then they go on writing, or refusing.
+    pub(super) fn on_filled(
+        &mut self,
+        now: Instant,
+        (worker, workers): (usize, usize),
+        level: u16,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.filled.stores.0.resize(workers, 0);
+        let before = std::mem::replace(&mut self.filled.stores.0[worker], level);
+        self.note_full(self.me, Some(without_room(&self.filled.stores)), effects);
+        if (before >= FULL) != (level >= FULL) {
             let targets = self.targets.clone();
             self.send_beacons(now, &targets, effects);
         }
@@ -46,19 +62,25 @@ impl Heartbeat {
             return;
         }
         let full = self.filled.full.iter().filter(|(node, _)| **node == me || is_heard(node));
-        self.filled.full = Arc::new(full.map(|(node, level)| (*node, *level)).collect());
+        self.filled.full = Arc::new(full.map(|(node, levels)| (*node, levels.clone())).collect());
         effects.push(Effect::Full(Arc::clone(&self.filled.full)));
     }
 
-    /// A node is so full. Who has room is not spoken of.
-    pub(super) fn hear_filled(&mut self, node: NodeId, level: u16, effects: &mut Vec<Effect>) {
-        let level = (level >= FULL).then_some(level);
-        if self.filled.full.get(&node).copied() == level {
+    /// Another node says how full it is.
+    pub(super) fn hear_filled(&mut self, node: NodeId, beacon: &Beacon, effects: &mut Vec<Effect>) {
+        let levels = || if beacon.stores.is_empty() { beacon.filled.into() } else { beacon.stores.clone() };
+        self.note_full(node, (beacon.filled >= FULL).then(levels), effects);
+    }
+
+    /// Who has room is not spoken of.
+    fn note_full(&mut self, node: NodeId, levels: Option<Levels>, effects: &mut Vec<Effect>) {
+        let levels = levels.filter(|levels| levels.most() >= FULL);
+        if self.filled.full.get(&node) == levels.as_ref() {
             return;
         }
         let full = Arc::make_mut(&mut self.filled.full);
-        match level {
-            Some(level) => drop(full.insert(node, level)),
+        match levels {
+            Some(levels) => drop(full.insert(node, levels)),
             None => drop(full.remove(&node)),
         }
         effects.push(Effect::Full(Arc::clone(&self.filled.full)));

@@ -25,7 +25,7 @@ use self::progress::Moves;
 use crate::machines::Machine;
 use crate::machines::election::Published;
 use crate::messages::events::{Event, EventKind};
-use crate::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Progress, Silence};
+use crate::messages::heartbeat::{AskId, Beacon, Full, Grant, HeartbeatMessage, Progress, Silence};
 use crate::messages::ownership::MeshSettings;
 use crate::sites::{self, Site};
 use crate::types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
@@ -121,6 +121,8 @@ pub enum Input {
     Filled {
         /// Which.
         worker: usize,
+        /// Of how many.
+        workers: usize,
         /// How full.
         level: u16,
     },
@@ -200,7 +202,7 @@ pub enum Effect {
     /// How far the moves of ranges have come; none when there are none, or nothing is known of any.
     Progress(Option<Progress>),
     /// These nodes, this one included, hold as much as they may, as far as it hears them: to all stores, when that changes.
-    Full(Arc<BTreeMap<NodeId, u16>>),
+    Full(Arc<Full>),
     /// Something to remember for people.
     Note(Event),
 }
@@ -261,7 +263,7 @@ impl Machine for Heartbeat {
             Input::Again { ask } => self.giving.on_again(ask),
             Input::Ailing(ailing) => self.on_ailing(ailing, effects),
             Input::Streamed(bytes) => self.on_streamed(bytes),
-            Input::Filled { worker, level } => self.on_filled(now, worker, level, effects),
+            Input::Filled { worker, workers, level } => self.on_filled(now, (worker, workers), level, effects),
             Input::Moves { done, left } => self.on_moves(now, done, left, effects),
         }
     }
@@ -359,6 +361,7 @@ impl Heartbeat {
             streamed: self.streamed,
             progress: self.progress.filter(|_| self.reign.is_some()),
             filled: self.filled.level(),
+            stores: self.filled.stores(),
             others_ailing: self.ailing_to_say_on(now),
         };
         effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(beacon.clone()))));
@@ -405,7 +408,7 @@ impl Heartbeat {
         peer.version = beacon.version;
         peer.ailing.clone_from(&beacon.ailing);
         peer.others_ailing.clone_from(&beacon.others_ailing);
-        self.hear_filled(from.0, beacon.filled, effects);
+        self.hear_filled(from.0, &beacon, effects);
         self.hear_progress(from.0, beacon.streamed, beacon.progress, effects);
         self.grant_as_member(now, from, beacon.ask, effects);
         if self.reign.is_some() && !self.is_given_up(from) {

@@ -1,6 +1,5 @@
 //! What a store machine can be told, and what it can ask for.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use crate::machines::heartbeat::{Adoption, Leases};
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::{ChainFrame, Counted};
 use crate::messages::client::{Outcome, Request};
+use crate::messages::heartbeat::Full;
 use crate::types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
 /// What became of commands that follow each other in a batch. Writes that waited for their chain come one by one, and take no memory of their own.
@@ -71,7 +71,7 @@ pub enum Input {
         epoch: Epoch,
     },
     /// These nodes hold as much as they may, and how full each is, in thousandths (from the heartbeat machine).
-    Full(Arc<BTreeMap<NodeId, u16>>),
+    Full(Arc<Full>),
     /// Do you serve these? (G19)
     Vouch {
         /// Names the asking.

@@ -130,7 +130,8 @@ impl Node {
                 self.mail.push_back(Mail::Ownership(input));
             }
             store::Effect::Filled(level) => {
-                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Filled { worker, level }));
+                let workers = self.stores.len();
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
             store::Effect::Parked { range, epoch } => {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Parked { range, epoch }));

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::commands::{Ask, Brief};
 use crate::machines::store::Written;
+use crate::messages::heartbeat::Levels;
 use crate::types::Eviction;
 use rand::distributions::{Distribution, WeightedIndex};
 use rand::{Rng, SeedableRng};
@@ -65,11 +66,27 @@ fn a_full_node_refuses_growth_and_nothing_else() {
 #[test]
 fn a_full_follower_is_named() {
     let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::No) });
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000), (C, 1_200)]))));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into()), (C, 1_200.into())]))));
     let why = refusal(world.at_once(A, "SET k v")).expect("it is refused");
     assert!(why.starts_with(OOM) && why.contains("n2 is full"), "{why}");
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200)]))));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200.into())]))));
     assert_eq!(refusal(world.at_once(A, "SET k v")), None, "who does not hold the range does not matter");
+}
+
+#[test]
+fn nothing_gives_way_for_a_store_of_a_follower_in_which_the_range_does_not_lie() {
+    for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
+        let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+        (0..100).for_each(|number| drop(world.at_once(A, &format!("SET k{number} v"))));
+        let levels = Levels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
+        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
+        for _ in 0..5 {
+            world.lease_all();
+            world.advance(100);
+            world.deliver();
+        }
+        assert_eq!(world.see(A).len == 100, stays, "{} keys are left", world.see(A).len);
+    }
 }
 
 #[test]
@@ -118,7 +135,7 @@ fn a_head_makes_room_at_a_smaller_follower() {
     let bound = held(&world, B) * 3 / 4;
     for _ in 0..40 {
         let level = (held(&world, B) * 1_000 / bound) as u16;
-        let full = (level >= 1_000).then_some((B, level));
+        let full = (level >= 1_000).then(|| (B, level.into()));
         world.tell(A, Input::Full(Arc::new(full.into_iter().collect())));
         world.lease_all();
         world.advance(100);
@@ -166,7 +183,7 @@ fn keys_give_way_however_many_are_written_within_a_beat() {
 #[test]
 fn a_head_that_holds_next_to_nothing_refuses_nothing_for_a_full_follower() {
     let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000)]))));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     for _ in 0..3 {
         let first = world.ask_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
         world.deliver();

@@ -1,6 +1,7 @@
 //! To whom beacons go, and what else they carry.
 
 use super::*;
+use crate::messages::heartbeat::Levels;
 
 #[test]
 fn ailments_are_passed_on_when_they_change() {
@@ -74,22 +75,27 @@ fn who_is_heard_is_told_when_it_changes() {
 fn who_is_full_is_told_at_once_and_heard_until_it_has_room() {
     let mut node = Node::new(TWO);
     node.publish(published(1, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO));
-    let full = |nodes: &[(NodeId, u16)]| Effect::Full(Arc::new(nodes.iter().copied().collect()));
-    assert_eq!(node.step(Input::Filled { worker: 0, level: 970 }), []);
-    let effects = node.step(Input::Filled { worker: 1, level: 1_000 });
-    assert!(effects.contains(&full(&[(TWO, 1_000)])), "{effects:?}");
+    let full = |nodes: &[(NodeId, &[u16])]| {
+        Effect::Full(Arc::new(nodes.iter().map(|(node, levels)| (*node, Levels(levels.to_vec()))).collect()))
+    };
+    assert_eq!(node.step(Input::Filled { worker: 0, workers: 3, level: 970 }), []);
+    let effects = node.step(Input::Filled { worker: 1, workers: 3, level: 1_000 });
+    let own = (TWO, &[0, 1_000, 0][..]);
+    assert!(effects.contains(&full(&[own])), "{effects:?}");
     let told = |effect: &Effect| match effect {
-        Effect::Send { to, message: HeartbeatMessage::Beacon(beacon) } => Some((*to, beacon.filled)),
+        Effect::Send { to, message: HeartbeatMessage::Beacon(said) } => Some((*to, said.filled, said.stores.0.clone())),
         _ => None,
     };
-    assert_eq!(effects.iter().find_map(told), Some((ONE, 1_000)), "no beat is waited for");
+    assert_eq!(effects.iter().find_map(told), Some((ONE, 1_000, own.1.to_vec())), "no beat is waited for");
 
     let HeartbeatMessage::Beacon(mut news) = beacon(1) else { unreachable!() };
     news.filled = 1_050;
-    let heard = full(&[(ONE, 1_050), (TWO, 1_000)]);
+    let heard = full(&[(ONE, &[1_050]), own]);
     assert!(node.hear(ONE, HeartbeatMessage::Beacon(news.clone())).contains(&heard));
-    assert!(!node.hear(ONE, HeartbeatMessage::Beacon(news)).contains(&heard), "it is no news");
-    assert!(node.hear(ONE, beacon(2)).contains(&full(&[(TWO, 1_000)])));
+    assert!(!node.hear(ONE, HeartbeatMessage::Beacon(news.clone())).contains(&heard), "it is no news");
+    news.stores = Levels(vec![1_050, 0]);
+    assert!(node.hear(ONE, HeartbeatMessage::Beacon(news)).contains(&full(&[(ONE, &[1_050, 0]), own])));
+    assert!(node.hear(ONE, beacon(2)).contains(&full(&[own])));
 }
 
 #[test]

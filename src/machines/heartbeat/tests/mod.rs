@@ -139,6 +139,7 @@ fn beacon_of(life: Incarnation, number: u64) -> HeartbeatMessage {
         ailing: Vec::new(),
         streamed: 0,
         filled: 0,
+        stores: Default::default(),
         others_ailing: Vec::new(),
         progress: None,
     })
