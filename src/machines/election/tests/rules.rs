@@ -227,6 +227,10 @@ fn rule_10_the_library_is_heard_in_our_log_and_formats_nothing_unheard() {
             panic!("formatted, though nobody listens")
         }
     }
+    // While there is one subscriber in the process, tracing asks the thread that first comes to a line whether anybody listens, and keeps
+    // the answer. That may be the thread of another test. With two it asks both.
+    let deaf = tracing_subscriber::fmt().with_max_level(tracing::level_filters::LevelFilter::OFF).finish();
+    let _deaf = tracing::Dispatch::new(deaf);
     let lines = Lines::default();
     let target = lines.clone();
     let subscriber =
