@@ -130,7 +130,11 @@ fn what_is_told_of_memory_is_what_is_taken() {
 #[test]
 fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
-    let resident = || mesh.info(0, "memory", "used_memory_rss");
+    // In pages. The node is not asked: that would be something to do.
+    let resident = || {
+        let sizes = std::fs::read_to_string(format!("/proc/{}/statm", mesh.nodes[0].pid)).expect("it runs");
+        sizes.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).expect("a number")
+    };
     let (mut client, value) = (mesh.client(0), "v".repeat(2_000));
     for first in (0..200_000).step_by(AT_ONCE) {
         (first..first + AT_ONCE).for_each(|key| client.send(&["SET", &format!("k{key}"), &value]).expect("sent"));
