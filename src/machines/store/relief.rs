@@ -36,9 +36,9 @@ type Chosen = (Vec<(Turn, Bytes)>, usize);
 pub(super) struct Relief {
     /// Where each stands, with what it and those before it can give.
     from: Vec<(usize, usize)>,
-    /// When that was looked up.
+    /// When that was looked up for the first time in this beat.
     surveyed: Option<Instant>,
-    /// Keys have given way since.
+    /// Keys have given way since the last look.
     has_given: bool,
     /// More was held then than may be, whoever writes.
     excess: bool,
@@ -90,14 +90,17 @@ impl Store {
         // Who became full since then may hold other ranges.
         let is_old = self.relief.surveyed.is_none_or(|at| now.instant >= at + beat);
         let is_nothing = self.relief.from.is_empty() && self.around.memory.debt > 0;
+        if is_old {
+            self.relief.surveyed = Some(now.instant);
+        }
         if is_old || is_nothing && !self.around.memory.stuck {
-            self.survey(now);
+            self.survey(is_old);
         }
         let mut left = A_STEP;
         while self.around.memory.debt > 0 && !self.around.memory.has_room(&self.around.limits) && left > 0 {
             match self.evict_some(now, left, effects) {
                 // What was found is used up, and others were written meanwhile.
-                0 if self.relief.has_given => self.survey(now),
+                0 if self.relief.has_given => self.survey(false),
                 0 => break,
                 count => left -= count,
             }
@@ -107,12 +110,9 @@ impl Store {
         self.relief.due = goes_on.then_some(next);
     }
 
-    /// Looks up what can give way, and what has to, whoever writes.
-    fn survey(&mut self, now: Now) {
-        let is_due = self.relief.surveyed.is_none_or(|at| now.instant >= at + self.around.timing.beat());
-        if is_due {
-            self.relief.surveyed = Some(now.instant);
-        }
+    /// Looks up what can give way, and what has to, whoever writes. That becomes debt only at the first look of a beat: until the next, others
+    /// are as full as they said, whatever has gone since.
+    fn survey(&mut self, is_first: bool) {
         self.relief.has_given = false;
         self.relief.from.clear();
         let (mut all, mut excess) = (0, 0);
@@ -126,7 +126,7 @@ impl Store {
         }
         self.relief.excess = excess > 0;
         let Around { memory, limits, .. } = &mut self.around;
-        if is_due {
+        if is_first {
             memory.debt = memory.debt.max(excess.div_ceil(PART));
         }
         // Where any key may go and none is left, nothing that this store has added takes room any more.
