@@ -2,7 +2,7 @@
 //!
 //! All commands that came in one read are one batch. What the connection itself knows is answered at once; what concerns keys
 //! goes to the door of this thread as one message, or in parts if it has thousands of words. While a batch is out nothing more
-//! is read: the client's next commands wait in the operating system's buffers, so a connection never holds more than one batch,
+//! is read: the client's next commands wait in the operating system's buffers, so a client that reads has us hold one batch at most,
 //! and a client that sends faster than the mesh answers is slowed down rather than refused. Writing does not wait for reading:
 //! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
 //! kept (`ahead`).
@@ -198,7 +198,7 @@ impl Session {
         !self.closing && self.batch.is_done() && self.output.len() < UNREAD
     }
 
-    /// Whether what the client says is kept for later, where it may not.
+    /// Whether what the client says is kept for later while no more commands may come in.
     fn hears_ahead(&self) -> bool {
         self.stuck && self.ahead.held() < self.node.settings.client.query_limit
     }
