@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -12,6 +11,7 @@ use serde_json::Value;
 use crate::client::Client;
 use crate::mesh::{Mesh, Plan, binary, until};
 use crate::number_from_environment;
+use crate::shift::{Bell, Shift};
 
 /// How many clients write meanwhile.
 const WRITERS: usize = 4;
@@ -68,10 +68,10 @@ pub fn fill(mesh: &Mesh, keys: u64, bytes: usize) {
 
 /// One client writes one key after the other, each when it has heard of the last, until it shall stop. Gives how many there
 /// are, and the longest time that one took.
-fn write_in_order(door: &str, writer: usize, stop: &AtomicBool) -> (usize, Duration) {
+fn write_in_order(door: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
     let mut client = Client::connect(door, Duration::from_secs(5)).expect("a connection");
     let (mut number, mut longest) = (0, Duration::ZERO);
-    while !stop.load(Ordering::Relaxed) {
+    while !bell.has_rung() {
         let begun = Instant::now();
         let reply = client.ask(&["SET", &format!("w{writer}:{number}"), &number.to_string()]).expect("a reply");
         assert_eq!(reply.text().as_deref(), Some("OK"), "{reply:?}");
@@ -88,16 +88,16 @@ fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
     let made = {
         let mesh = mesh(3);
         fill(&mesh, number_from_environment("KEYVAL_KEYS", 20_000), 100);
-        let stop = AtomicBool::new(false);
+        let (shift, bell) = Shift::begin();
         let (made, written) = thread::scope(|scope| {
             let door = |writer: usize| mesh.nodes[writer % 3].client.clone();
-            let stop = &stop;
+            let bell = &bell;
             let writers: Vec<_> = (0..WRITERS)
                 .map(|writer| (writer, door(writer)))
-                .map(|(writer, door)| scope.spawn(move || write_in_order(&door, writer, stop)))
+                .map(|(writer, door)| scope.spawn(move || write_in_order(&door, writer, bell)))
                 .collect();
             let made = back_up(&mesh, &backup);
-            stop.store(true, Ordering::Relaxed);
+            drop(shift);
             (made, writers.into_iter().map(|writer| writer.join().expect("it wrote")).collect::<Vec<_>>())
         });
         eprintln!("written meanwhile, and the longest wait: {written:?}");

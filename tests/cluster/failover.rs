@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +12,7 @@ use crate::client::{Client, Reply};
 use crate::leader::Worker;
 use crate::mesh::{Mesh, Plan, until};
 use crate::rounds;
+use crate::shift::Shift;
 use crate::siege::Siege;
 
 const RANGES: usize = 1024;
@@ -141,25 +141,16 @@ fn nobody_notices_that_the_commander_is_another_every_other_second() {
     assert!(gap.length() < Duration::from_millis(500), "{gap:?}");
 }
 
-/// Once it is dropped, be it by a test that fails, workers have no more to do.
-struct Rest<'a>(&'a AtomicBool);
-
-impl Drop for Rest<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Each worker that has led for a while sleeps, so that another has to. (examples/leader.rs)
 #[test]
 fn workers_never_have_two_leaders_while_commanders_die() {
     const TERM: Duration = Duration::from_secs(1);
     let mut mesh = Mesh::of(Plan::of(3, 2));
     let doors: Vec<String> = mesh.nodes.iter().map(|node| node.client.clone()).collect();
-    let (over, leaders) = (AtomicBool::new(false), Mutex::new(BTreeSet::new()));
+    let ((shift, bell), leaders) = (Shift::begin(), Mutex::new(BTreeSet::new()));
     let led = |name: &'static str| {
         let (mut worker, mut led) = (Worker::new(name, doors.clone(), TERM), Vec::new());
-        while !over.load(Ordering::Relaxed) {
+        while !bell.has_rung() {
             for _ in 0..6 {
                 if let Some(until) = worker.stand() {
                     led.push((Instant::now(), until));
@@ -172,7 +163,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
         led
     };
     let mut reigns = thread::scope(|scope| {
-        let (led, rest) = (&led, Rest(&over));
+        let led = &led;
         let workers: Vec<_> = ["a", "b", "c"].map(|name| (name, scope.spawn(move || led(name)))).into_iter().collect();
         for _ in 0..3 {
             let (commander, term) = mesh.commander(&[0, 1, 2]);
@@ -182,7 +173,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
             mesh.until_well(commander, 3, Duration::from_secs(30));
         }
         until("another has led", Duration::from_secs(20), || leaders.lock().expect("nobody panics with it").len() > 1);
-        drop(rest);
+        drop(shift);
         let reigns = workers.into_iter().map(|(name, led)| (name, led.join().expect("it works on")));
         reigns.flat_map(|(name, led)| led.into_iter().map(move |(from, until)| (from, until, name))).collect::<Vec<_>>()
     });

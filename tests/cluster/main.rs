@@ -36,6 +36,7 @@ mod refusals;
 mod repair;
 mod roster;
 mod shared;
+mod shift;
 mod siege;
 
 use keyval::cli::chaos::proxy;

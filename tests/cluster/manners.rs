@@ -1,13 +1,13 @@
 //! Clients without manners: one that never reads, some that come without end, one that says a million words. Each is told or
 //! cut off, memory stays where it was, and nobody else notices.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until, until_every};
 use crate::number_from_environment;
+use crate::shift::Shift;
 
 const CLIENTS: usize = 40;
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -31,15 +31,6 @@ fn most_resident(mesh: &Mesh, node: usize) -> u64 {
     kib.and_then(|kib| kib.trim().parse::<u64>().ok()).expect("a number") >> 10
 }
 
-/// Says when it goes that something is done, however it went.
-struct Done<'a>(&'a AtomicBool);
-
-impl Drop for Done<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 /// Does something beside a client that writes and reads all the time, and gives the longest that this one had to wait.
 fn beside_another(mesh: &Mesh, harm: impl FnOnce()) -> Duration {
     *waits(mesh, harm).last().expect("it asked")
@@ -47,7 +38,7 @@ fn beside_another(mesh: &Mesh, harm: impl FnOnce()) -> Duration {
 
 /// How long each write and read of another client took meanwhile, the shortest first.
 fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
-    let (mut client, is_done) = (mesh.client(0), AtomicBool::new(false));
+    let (mut client, (shift, bell)) = (mesh.client(0), Shift::begin());
     let mut work = || {
         let begun = Instant::now();
         assert_eq!(client.ask(&["SET", "other", "well"]).expect("a reply"), Reply::Simple("OK".into()));
@@ -56,10 +47,9 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
     };
     work();
     thread::scope(|scope| {
-        let done = Done(&is_done);
         let other = scope.spawn(|| {
             let mut all = Vec::new();
-            while !is_done.load(Ordering::Relaxed) {
+            while !bell.has_rung() {
                 all.push(work());
                 thread::sleep(Duration::from_millis(1)); // not a guess: it asks often, and leaves the processor to others
             }
@@ -67,7 +57,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
             all
         });
         harm();
-        drop(done);
+        drop(shift);
         other.join().expect("nobody is refused")
     })
 }

@@ -1,10 +1,10 @@
 //! What operators ask of a mesh that clients use: whether all copies are the same, and that writes wait for a while.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, until};
+use crate::shift::Shift;
 
 #[test]
 fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
@@ -13,12 +13,12 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
         mesh.ask(key % 3, &["SET", &format!("k{key}"), &format!("v{key}")]).expect("a reply");
     }
 
-    let over = AtomicBool::new(false);
+    let (shift, bell) = Shift::begin();
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut client = mesh.client(1);
             let mut written = 0;
-            while !over.load(Ordering::Relaxed) {
+            while !bell.has_rung() {
                 assert_eq!(
                     client.ask(&["INCR", &format!("n{}", written % 50)]).expect("a reply").text(),
                     Some((written / 50 + 1).to_string())
@@ -32,7 +32,7 @@ fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
             assert_eq!(verified["well"], true, "{verified}");
             assert!(verified["keys"].as_u64() >= Some(300), "{}", verified["keys"]);
         }
-        over.store(true, Ordering::Relaxed);
+        drop(shift);
         let written = writing.join().expect("every write was answered");
         assert!(written > 0);
     });

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use keyval::types::Slot;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 use crate::number_from_environment;
+use crate::shift::Shift;
 
 const NODES: usize = 5;
 
@@ -190,18 +190,18 @@ struct Watched<T> {
 /// Reads and writes these keys while something is done, at the plain doors of those who head them at first: heads change places
 /// when a node is lost.
 fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce() -> T) -> Watched<T> {
-    let over = AtomicBool::new(false);
+    let (shift, bell) = Shift::begin();
     // When a command, or a thread that wanted to sleep for a millisecond, was held up, and how long.
     let (commands, ruler) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let asked = Mutex::new(0);
     let outcome = thread::scope(|scope| {
         for (node, keys) in keys {
             let door = &mesh.nodes[*node].client;
-            let (over, commands, asked) = (&over, &commands, &asked);
+            let (bell, commands, asked) = (&bell, &commands, &asked);
             scope.spawn(move || {
                 let mut client = Client::connect(door, Duration::from_secs(10)).expect("it listens");
                 for round in 0.. {
-                    if over.load(Ordering::Relaxed) {
+                    if bell.has_rung() {
                         return;
                     }
                     let key = &keys[round / 2 % keys.len()];
@@ -218,16 +218,16 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
                 }
             });
         }
-        let (over, ruler) = (&over, &ruler);
+        let (bell, ruler) = (&bell, &ruler);
         scope.spawn(move || {
-            while !over.load(Ordering::Relaxed) {
+            while !bell.has_rung() {
                 let start = Instant::now();
                 thread::sleep(Duration::from_millis(1)); // not a guess: it is measured how long that takes
                 ruler.lock().expect("nobody panics with it").push((start, start.elapsed()));
             }
         });
         let outcome = act();
-        over.store(true, Ordering::Relaxed);
+        drop(shift);
         outcome
     });
     let commands = commands.into_inner().expect("nobody panics with it");

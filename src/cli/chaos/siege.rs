@@ -6,8 +6,7 @@
 //!
 //! Every key is below one prefix, ends by itself after a time, and is deleted at the end.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -67,14 +66,15 @@ impl Pulse {
     }
 }
 
-/// A mesh under siege.
+/// A mesh under siege. One that is dropped and not lifted leaves its keys there, and writes no more.
 pub struct Siege {
     keys: Vec<Key>,
     ttl_ms: String,
     began: Instant,
     wall: SystemTime,
     route: Arc<Route>,
-    over: Arc<AtomicBool>,
+    /// Once it is over: until when writers try to end well.
+    over: Arc<OnceLock<Instant>>,
     pulse: Arc<Mutex<Pulse>>,
     clients: Vec<JoinHandle<Vec<Deed>>>,
 }
@@ -116,18 +116,14 @@ impl Siege {
         self.clients.push(thread::spawn(move || {
             // The last write of each is one that was acknowledged, so that the end of every gap is seen; a mesh that
             // never answers again is noticed too.
-            let mut asked_to_end = None;
             for value in 1.. {
                 let asked = hand.now();
                 let done = hand.write(value, &ttl_ms);
                 if done {
                     lock(&pulse).beat(key, hand.now());
                 }
-                if over.load(Ordering::Relaxed) {
-                    let asked = *asked_to_end.get_or_insert_with(Instant::now);
-                    if done || asked.elapsed() > LAST {
-                        break;
-                    }
+                if over.get().is_some_and(|last| done || Instant::now() >= *last) {
+                    break;
                 }
                 // Whoever has waited for a reply in vain has waited enough.
                 if hand.now().since(asked) < patience {
@@ -143,7 +139,7 @@ impl Siege {
         let mut hands: Vec<Hand> = keys.into_iter().map(|key| self.hand(client, key)).collect();
         let over = Arc::clone(&self.over);
         self.clients.push(thread::spawn(move || {
-            while !over.load(Ordering::Relaxed) && !hands.is_empty() {
+            while over.get().is_none() && !hands.is_empty() {
                 for hand in &mut hands {
                     hand.read();
                     thread::sleep(pace); // not a guess: the pace itself
@@ -157,10 +153,10 @@ impl Siege {
         let mut hand = self.hand(self.clients.len(), key);
         let (over, ttl_ms) = (Arc::clone(&self.over), self.ttl_ms.clone());
         self.clients.push(thread::spawn(move || {
-            while !over.load(Ordering::Relaxed) && !hand.begin_counter(&ttl_ms) {
+            while over.get().is_none() && !hand.begin_counter(&ttl_ms) {
                 thread::sleep(PAUSE.max(pace)); // not a guess: the pace itself
             }
-            while !over.load(Ordering::Relaxed) {
+            while over.get().is_none() {
                 hand.count();
                 thread::sleep(pace); // not a guess: the pace itself
             }
@@ -193,7 +189,7 @@ impl Siege {
 
     /// Ends, reads every key once more, deletes all, and gives account.
     pub fn lift(mut self) -> Account {
-        self.over.store(true, Ordering::Relaxed);
+        self.over.get_or_init(|| Instant::now() + LAST);
         let mut account = Account::new(self.keys.clone(), self.wall);
         let last = self.clients.len();
         for client in std::mem::take(&mut self.clients) {
@@ -212,6 +208,12 @@ impl Siege {
         }
         hands.into_iter().for_each(|hand| account.enter(hand.history));
         account
+    }
+}
+
+impl Drop for Siege {
+    fn drop(&mut self) {
+        self.over.get_or_init(Instant::now);
     }
 }
 

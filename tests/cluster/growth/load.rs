@@ -27,6 +27,8 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::task::LocalSet;
 
+use crate::shift::{Bell, Shift};
+
 /// Between two looks at what is due.
 const TICK: Duration = Duration::from_micros(500);
 
@@ -70,7 +72,7 @@ struct Shared {
     latencies: Mutex<Histogram<u64>>,
     wrong: Mutex<Vec<String>>,
     moved: AtomicUsize,
-    over: AtomicBool,
+    bell: Bell,
     pace: AtomicBool,
     filled: AtomicUsize,
 }
@@ -106,18 +108,20 @@ impl fmt::Display for Window {
 pub struct Load {
     shared: Arc<Shared>,
     clients: Vec<JoinHandle<()>>,
+    shift: Shift,
 }
 
 impl Load {
     /// Writes all keys once, as fast as that goes, and waits until it is done. The load itself begins with [`Load::begin`].
     pub fn fill(doors: &[String], plan: Plan) -> Self {
+        let (shift, bell) = Shift::begin();
         let shared = Arc::new(Shared {
             plan,
             keys: (0..plan.keys).map(|_| Key::default()).collect(),
             latencies: Mutex::new(Histogram::new_with_bounds(1, 600_000_000, 3).expect("bounds in order")),
             wrong: Mutex::default(),
             moved: AtomicUsize::new(0),
-            over: AtomicBool::new(false),
+            bell,
             pace: AtomicBool::new(false),
             filled: AtomicUsize::new(0),
         });
@@ -128,7 +132,7 @@ impl Load {
                 LocalSet::new().block_on(&runtime, Client::new(number, shared, doors).work());
             })
         };
-        let load = Self { clients: (0..plan.clients).map(client).collect(), shared: Arc::clone(&shared) };
+        let load = Self { clients: (0..plan.clients).map(client).collect(), shared: Arc::clone(&shared), shift };
         crate::mesh::until("all keys are written", Duration::from_secs(300), || {
             assert!(load.clients.iter().all(|client| !client.is_finished()), "a client panicked");
             load.shared.filled.load(Ordering::Relaxed) == plan.clients
@@ -171,7 +175,7 @@ impl Load {
 
     /// Ends, after all that was asked is answered, and every key was read once more.
     pub fn end(self) -> Vec<String> {
-        self.shared.over.store(true, Ordering::Relaxed);
+        drop(self.shift);
         self.clients.into_iter().for_each(|client| client.join().expect("a client does not panic"));
         std::mem::take(&mut *self.shared.wrong.lock().expect("nobody panics with it"))
     }
@@ -229,7 +233,7 @@ impl Client {
         self.each_of_its_keys(true).await;
         self.state.borrow_mut().latencies.clear();
         self.shared.filled.fetch_add(1, Ordering::Relaxed);
-        while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.over.load(Ordering::Relaxed) {
+        while !self.shared.pace.load(Ordering::Relaxed) && !self.shared.bell.has_rung() {
             tokio::time::sleep(TICK).await; // not a guess: between two looks
         }
         self.go_on_at_the_rate().await;
@@ -253,7 +257,7 @@ impl Client {
         let Plan { keys, rate, clients, .. } = self.shared.plan;
         let each = Duration::from_secs(1) * clients as u32 / (2 * rate);
         let mut due = Instant::now();
-        while !self.shared.over.load(Ordering::Relaxed) {
+        while !self.shared.bell.has_rung() {
             let now = Instant::now();
             while due <= now {
                 let writes = self.random.gen_ratio(1, 2);

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use keyval::types::Slot;
 use super::{PATIENCE, route};
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, until};
+use crate::shift::Shift;
 
 /// Writes that leave before the first reply is read.
 const PIPELINE: u64 = 300;
@@ -28,7 +29,7 @@ const READ: usize = 500;
 
 /// Writers at work.
 pub struct Flood {
-    over: Arc<AtomicBool>,
+    shift: Shift,
     acknowledged: Arc<AtomicU64>,
     writers: Vec<JoinHandle<Vec<u64>>>,
 }
@@ -37,14 +38,14 @@ impl Flood {
     /// Begins.
     pub fn begin(mesh: &Mesh) -> Self {
         let route = Arc::new(route(mesh));
-        let over = Arc::new(AtomicBool::new(false));
+        let (shift, bell) = Shift::begin();
         let acknowledged = Arc::new(AtomicU64::new(0));
         let writers = (0..WRITERS).map(|writer| {
-            let (route, over, acknowledged) = (Arc::clone(&route), Arc::clone(&over), Arc::clone(&acknowledged));
+            let (route, bell, acknowledged) = (Arc::clone(&route), bell.clone(), Arc::clone(&acknowledged));
             thread::spawn(move || {
                 let mut spout = Spout { route, lines: BTreeMap::new(), kept: Vec::new() };
                 let mut next = writer << 32;
-                while !over.load(Ordering::Relaxed) {
+                while !bell.has_rung() {
                     let before = spout.kept.len();
                     spout.pour(next..next + PIPELINE);
                     next += PIPELINE;
@@ -54,7 +55,7 @@ impl Flood {
             })
         });
         let writers = writers.collect();
-        Self { over, acknowledged, writers }
+        Self { shift, acknowledged, writers }
     }
 
     /// Waits until so many more writes have been acknowledged.
@@ -65,7 +66,7 @@ impl Flood {
 
     /// Ends. Returns the numbers of the writes that were acknowledged.
     pub fn end(self) -> Vec<u64> {
-        self.over.store(true, Ordering::Relaxed);
+        drop(self.shift);
         self.writers.into_iter().flat_map(|writer| writer.join().expect("a writer does not panic")).collect()
     }
 }
