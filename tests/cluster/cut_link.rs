@@ -1,46 +1,71 @@
 //! One link is cut, and everybody still reaches everybody over a third one: that is no reason for an election.
+//!
+//! A machine or a disk that stands still is one. Where that was seen, a cut says nothing, and is made again.
 
 use std::time::{Duration, Instant};
 
 use crate::mesh::{Mesh, Plan};
 use crate::proxy::Weather;
+use crate::ruler::Ruler;
 use crate::siege::Siege;
 
 const NODES: usize = 5;
+const ALL: [usize; NODES] = [0, 1, 2, 3, 4];
 const KEYS: usize = 24;
 
 /// Long enough for whoever missed the commander to have stood for election several times.
 const LAST: Duration = Duration::from_secs(4);
 
+/// Half a failure_timeout: from there on a node believes that it has overslept.
+const STANDSTILL: Duration = Duration::from_millis(250);
+
+/// So many cuts may say nothing.
+const VOID: usize = 3;
+
+/// From whom to whom nothing arrives; 0 is the commander. Between it and another, both ways and one way, and between two others.
+const CUTS: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0)], &[(1, 0)], &[(1, 2), (2, 1)]];
+
 #[test]
 fn one_cut_link_never_changes_the_term() {
     let mesh = Mesh::of(Plan::of(NODES, 2).with_faults(3));
-    let all: Vec<usize> = (0..NODES).collect();
-    let before = mesh.commander(&all);
-    let (commander, _) = before;
-    let proxy = mesh.proxy.as_ref().expect("this mesh has one");
+    let ruler = Ruler::lay().with_disk(mesh.folder());
     let siege = Siege::lay(&mesh, KEYS);
-    // Between the commander and another, both ways and one way, and between two others.
-    let (one, other) = (mesh.others(commander)[0], mesh.others(commander)[1]);
-    for directions in
-        [vec![(commander, one), (one, commander)], vec![(one, commander)], vec![(one, other), (other, one)]]
-    {
-        let cut = Weather { cut: true, ..Weather::default() };
-        directions.iter().for_each(|(from, to)| proxy.set(*from, *to, cut));
-        let start = Instant::now();
-        while start.elapsed() < LAST {
-            for node in &all {
-                // Who has lost the commander may name nobody, but never another.
-                let seen = mesh.commander_seen_by(*node);
-                assert!(seen.is_none_or(|seen| seen == before), "{directions:?} cut: {seen:?} after {before:?}");
+    let (mut rule, mut void) = (mesh.commander(&ALL), 0);
+    for directions in CUTS {
+        loop {
+            let start = Instant::now();
+            let after = cut_and_mend(&mesh, rule, directions);
+            if after == rule {
+                break;
             }
-            std::thread::sleep(Duration::from_millis(10)); // between looks
+            // Who takes over does so within two seconds.
+            let still = ruler.longest(start - Duration::from_secs(2), Instant::now());
+            let told = format!("{directions:?} cut: {after:?} after {rule:?}; the machine stood still for {still:?}");
+            assert!(still >= STANDSTILL && void < VOID, "{told}");
+            eprintln!("{told}");
+            (rule, void) = (mesh.commander(&ALL), void + 1);
         }
-        proxy.heal();
-        mesh.until_well(commander, NODES, Duration::from_secs(60));
-        assert_eq!(mesh.commander(&all), before, "{directions:?} cut and mended");
     }
     let account = siege.lift();
     eprintln!("one link cut: longest gap {}; {}", account.longest_gap(Default::default()), account.counts());
     account.check();
+}
+
+/// Gives the first commander and term other than these that a node named, or these.
+fn cut_and_mend(mesh: &Mesh, rule: (usize, u64), directions: &[(usize, usize)]) -> (usize, u64) {
+    let (commander, _) = rule;
+    let places: Vec<usize> = [commander].into_iter().chain(mesh.others(commander)).collect();
+    let proxy = mesh.proxy.as_ref().expect("this mesh has one");
+    for (from, to) in directions {
+        proxy.set(places[*from], places[*to], Weather { cut: true, ..Weather::default() });
+    }
+    let (start, mut other) = (Instant::now(), None);
+    while start.elapsed() < LAST && other.is_none() {
+        // Who has lost the commander may name nobody, but never another.
+        other = ALL.into_iter().filter_map(|node| mesh.commander_seen_by(node)).find(|seen| *seen != rule);
+        std::thread::sleep(Duration::from_millis(10)); // between looks
+    }
+    proxy.heal();
+    mesh.until_well(commander, NODES, Duration::from_secs(60));
+    other.unwrap_or_else(|| mesh.commander(&ALL))
 }

@@ -35,6 +35,7 @@ mod recovery;
 mod refusals;
 mod repair;
 mod roster;
+mod ruler;
 mod shared;
 mod shift;
 mod siege;

@@ -14,6 +14,7 @@ use keyval::types::Slot;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 use crate::number_from_environment;
+use crate::ruler::Ruler;
 use crate::shift::Shift;
 
 const NODES: usize = 5;
@@ -191,8 +192,8 @@ struct Watched<T> {
 /// when a node is lost.
 fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce() -> T) -> Watched<T> {
     let (shift, bell) = Shift::begin();
-    // When a command, or a thread that wanted to sleep for a millisecond, was held up, and how long.
-    let (commands, ruler) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
+    // When a command was said, and how long it took.
+    let (commands, ruler) = (Mutex::new(Vec::new()), Ruler::lay());
     let asked = Mutex::new(0);
     let outcome = thread::scope(|scope| {
         for (node, keys) in keys {
@@ -218,23 +219,13 @@ fn watch<T>(mesh: &Mesh, keys: &BTreeMap<usize, Vec<String>>, act: impl FnOnce()
                 }
             });
         }
-        let (bell, ruler) = (&bell, &ruler);
-        scope.spawn(move || {
-            while !bell.has_rung() {
-                let start = Instant::now();
-                thread::sleep(Duration::from_millis(1)); // not a guess: it is measured how long that takes
-                ruler.lock().expect("nobody panics with it").push((start, start.elapsed()));
-            }
-        });
         let outcome = act();
         drop(shift);
         outcome
     });
     let commands = commands.into_inner().expect("nobody panics with it");
     let (start, longest) = commands.into_iter().max_by_key(|(_, took)| *took).expect("at least one");
-    let ruler = ruler.into_inner().expect("nobody panics with it");
-    let meanwhile = ruler.iter().filter(|(at, took)| *at < start + longest && *at + *took > start);
-    let machine = meanwhile.map(|(_, took)| *took).max().unwrap_or_default();
+    let machine = ruler.longest(start, start + longest);
     Watched { outcome, asked: asked.into_inner().expect("nobody panics with it"), longest, machine }
 }
 
