@@ -13,6 +13,7 @@ MINUTES ?= 10
 N ?= 2
 QUICK ?=
 TESTS ?=
+BUILD_FLAGS ?=
 
 .PHONY: help run test verify fix build dist bench micro sim sim-night teeth up scale down test-docker fuzz
 
@@ -41,7 +42,7 @@ fix: ## Format, and apply what the linter can mend by itself
 	$(CARGO) fmt
 
 build: ## Build the release binary
-	$(CARGO) build --release --locked
+	$(CARGO) build --release --locked $(BUILD_FLAGS)
 
 # The compiler is told what nodes do often under a load, and lays them out for that. The load is our own; what the client itself does is left out, and
 # no other server is measured: none is on this PATH. The compiler would warn of
