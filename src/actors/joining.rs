@@ -16,7 +16,7 @@ use crate::actors::node::Node;
 use crate::actors::post::{Desk, Postman, deliver};
 use crate::actors::supervisor::{Joined, Supervisor};
 use crate::machines::joining::{self, Effect, Input};
-use crate::messages::ownership::{JoinAnswer, JoinMessage};
+use crate::messages::joining::{JoinAnswer, JoinMessage};
 use crate::messages::peer::{Lane, PeerRefusal};
 use crate::types::Now;
 use crate::wire::frame::{self, Frames};

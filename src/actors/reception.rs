@@ -23,7 +23,7 @@ use crate::actors::postroom::Postroom;
 use crate::actors::switchboard::{Call, Heard};
 use crate::io::streams::{Listener, Stream};
 use crate::machines::store;
-use crate::messages::ownership::{JoinAnswer, JoinMessage};
+use crate::messages::joining::{JoinAnswer, JoinMessage};
 use crate::messages::peer::Lane;
 use crate::types::NodeId;
 use crate::wire::frame::{self, Frames, HANDSHAKE_LIMIT};

@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::machines::Machine;
-use crate::messages::ownership::{Candidate, JoinAnswer, MeshSettings};
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Candidate, MeshSettings};
 use crate::types::{Instant, MeshId, Now, Term};
 
 /// For how long a founder looks for a mesh before it makes one.

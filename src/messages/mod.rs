@@ -12,6 +12,7 @@ pub mod election;
 pub mod events;
 pub mod follow;
 pub mod heartbeat;
+pub mod joining;
 pub mod orders;
 pub mod ownership;
 pub mod peer;

@@ -154,8 +154,9 @@ mod tests {
     use crate::messages::client::{Outcome, RelayMessage, Reply, Request};
     use crate::messages::election::{ElectionMessage, Entry, MessageKind, Payload, Save};
     use crate::messages::heartbeat::{Beacon, HeartbeatMessage, Progress};
+    use crate::messages::joining::JoinAnswer;
     use crate::messages::ownership::{
-        Cause, Command, GiveUp, JoinAnswer, MeshSettings, OnTotalLoss, OwnershipMessage, ReplicationMode, SetChain,
+        Cause, Command, GiveUp, MeshSettings, OnTotalLoss, OwnershipMessage, ReplicationMode, SetChain,
     };
     use crate::messages::peer::{Answer, Greeting, PeerMessage};
     use crate::types::{Epoch, MeshId, NodeId, RangeId, Term, Timing};

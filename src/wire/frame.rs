@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
 use super::shorthand;
-use crate::messages::ownership::JoinMessage;
+use crate::messages::joining::JoinMessage;
 use crate::messages::peer::{Lane, PeerMessage, PeerRefusal};
 
 /// A greeting and its answers take some two hundred bytes; who has not been recognised gets no more than this.

@@ -7,7 +7,8 @@ use crate::machines::election::Proposed;
 use crate::machines::heartbeat::Adoption;
 use crate::messages::chain::Counted;
 use crate::messages::events::Event;
-use crate::messages::ownership::{Candidate, Command, JoinAnswer, Order, OwnershipMessage};
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Candidate, Command, Order, OwnershipMessage};
 use crate::messages::status::Verification;
 use crate::types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use crate::machines::dictionary::Dictionary;
 use crate::machines::election::Published;
-use crate::messages::ownership::{Candidate, Cause, Chain, Command, Holder, JoinAnswer, Member, Pause, Standing};
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
 use crate::types::{Incarnation, Instant, NodeId, RangeId};
 
 use super::Effect;

@@ -36,7 +36,8 @@ use crate::machines::store::{Archiving, Lookup};
 use crate::machines::{election, joining};
 use crate::messages::client::Reply;
 use crate::messages::events;
-use crate::messages::ownership::{Cause, Chain, JoinAnswer, MeshSettings};
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Cause, Chain, MeshSettings};
 use crate::types::{Generation, NodeId, Now, RangeId};
 use asks::Ask;
 

@@ -14,7 +14,7 @@ use crate::machines::dictionary::Dictionary;
 use crate::machines::{heartbeat, ownership};
 use crate::messages::client::RelayMessage;
 use crate::messages::election::ElectionMessage;
-use crate::messages::ownership::JoinAnswer;
+use crate::messages::joining::JoinAnswer;
 use crate::messages::peer::{Lane, PROTOCOL, PeerMessage, PeerRefusal};
 use crate::sim::checker::Fact;
 use crate::sim::network::{self, Greeting, Host, Kind, News, Parcel, Side};

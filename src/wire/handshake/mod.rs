@@ -73,7 +73,7 @@ pub struct Peer {
     pub lane: Lane,
     /// The version of the protocol that both speak.
     pub version: u16,
-    /// Whether the caller belongs to no mesh: only [`crate::messages::ownership::JoinMessage`] may travel then.
+    /// Whether the caller belongs to no mesh: only [`crate::messages::joining::JoinMessage`] may travel then.
     pub joining: bool,
 }
 

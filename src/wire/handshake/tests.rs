@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::messages::heartbeat::HeartbeatMessage;
-use crate::messages::ownership::JoinMessage;
+use crate::messages::joining::JoinMessage;
 use crate::messages::peer::{PROTOCOL, PeerMessage};
 
 const MESH: MeshId = MeshId(u128::MAX - 77);
@@ -243,7 +243,7 @@ fn unexpected() {
     let unexpected = Err(PeerRefusal::Unexpected.into());
     let probe = PeerMessage::Heartbeat(HeartbeatMessage::Probe(1));
     assert_eq!(answer_to(&after_magic(&probe)).0, unexpected);
-    let answer = JoinMessage::Answer(crate::messages::ownership::JoinAnswer::NoMesh);
+    let answer = JoinMessage::Answer(crate::messages::joining::JoinAnswer::NoMesh);
     assert_eq!(answer_to(&after_magic(&answer)).0, unexpected);
     assert_eq!(answer_to(&after_magic(&Answer::Welcome)).0, unexpected);
     // After the greeting only the proof.

@@ -13,7 +13,8 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::machines::ownership::evidence::{Evidence, Life};
 use crate::messages::events::EventKind;
-use crate::messages::ownership::{Candidate, Chain, Command, Holder, JoinAnswer, Order, Role, Standing};
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Candidate, Chain, Command, Holder, Order, Role, Standing};
 use crate::types::{Instant, NodeId, RangeId};
 
 use world::{RANGES, World, candidate};

@@ -12,8 +12,9 @@ use crate::machines::heartbeat::Adoption;
 use crate::machines::ownership::{Effect, Input, Ownership};
 use crate::messages::election::Seats;
 use crate::messages::events::Event;
+use crate::messages::joining::JoinAnswer;
 use crate::messages::ownership::{
-    Addresses, Applied, Candidate, Chain, Command, HolderState, JoinAnswer, MeshSettings, Order, Role,
+    Addresses, Applied, Candidate, Chain, Command, HolderState, MeshSettings, Order, Role,
 };
 use crate::types::{Epoch, Generation, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 use crate::wire::codec;
