@@ -121,7 +121,7 @@ pub fn split(requests: Vec<Request>, workers: usize, asker: &Asker) -> Vec<(usiz
     }
     let mut parts: Vec<(Vec<Request>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
     for (place, request) in requests.into_iter().enumerate() {
-        let (requests, places) = &mut parts[request.range.0 as usize % workers];
+        let (requests, places) = &mut parts[request.range.worker(workers)];
         requests.push(request);
         places.push(place as u32);
     }

@@ -105,7 +105,7 @@ impl Ownership {
     }
 
     fn store_of(&self, range: RangeId) -> usize {
-        range.0 as usize % self.node.workers
+        range.worker(self.node.workers)
     }
 }
 

@@ -145,7 +145,7 @@ impl Postroom {
 fn by_store(frames: &mut Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<ChainFrame>)> {
     let mut parts: Vec<(usize, Vec<ChainFrame>)> = (0..workers).map(|store| (store, Vec::new())).collect();
     for frame in frames.drain(..) {
-        parts[usize::from(frame.range.0) % workers].1.push(frame);
+        parts[frame.range.worker(workers)].1.push(frame);
     }
     parts.retain(|(_, frames)| !frames.is_empty());
     parts

@@ -9,8 +9,8 @@
 //! the step or the way of the answer takes.
 //!
 //! What sessions of this thread ask without a step stands in `at_once`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
-//! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range (the
-//! postman: range modulo workers).
+//! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range
+//! ([`RangeId::worker`]).
 
 mod approach;
 mod at_once;
@@ -322,7 +322,7 @@ impl Store {
 
     /// Whether a range is this worker's.
     fn owns(&self, range: RangeId) -> bool {
-        usize::from(range.0) % self.config.workers == self.config.worker
+        range.worker(self.config.workers) == self.config.worker
     }
 
     fn with(

@@ -92,7 +92,7 @@ impl Levels {
 
     /// That of the store in which a range lies.
     pub fn of(&self, range: RangeId) -> u16 {
-        usize::from(range.0).checked_rem(self.0.len()).map_or(0, |worker| self.0[worker])
+        if self.is_empty() { 0 } else { self.0[range.worker(self.0.len())] }
     }
 }
 

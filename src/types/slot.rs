@@ -38,6 +38,12 @@ impl RangeId {
         Slot::of_key(key).range(ranges)
     }
 
+    /// Which of so many workers of a node has this range; there is at least one.
+    #[inline]
+    pub fn worker(self, workers: usize) -> usize {
+        usize::from(self.0) % workers
+    }
+
     /// The first and the last slot of this range, both included.
     pub fn slots(self, ranges: usize) -> (Slot, Slot) {
         let width = SLOTS as usize / ranges;
