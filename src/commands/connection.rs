@@ -205,25 +205,26 @@ impl From<Reply> for Ran {
 }
 
 /// What must be filled in in the view for a command.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Needs {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
     /// `View::clients`.
-    pub clients: bool,
+    Clients,
     /// Of these only who asks.
-    pub client: bool,
+    Client,
     /// `View::facts`.
-    pub facts: bool,
+    Facts,
     /// `Identity::settings`, with what holds in the whole mesh as it is now.
-    pub settings: bool,
+    Settings,
 }
 
 /// What must be filled in in the view for this command; for most, nothing.
-pub fn needs(spec: &Spec) -> Needs {
-    Needs {
-        clients: spec.name == "client|list",
-        client: spec.name == "client|info",
-        facts: matches!(spec.name, "info" | "memory|stats"),
-        settings: spec.name == "config|get",
+pub fn need(spec: &Spec) -> Option<Need> {
+    match spec.name {
+        "client|list" => Some(Need::Clients),
+        "client|info" => Some(Need::Client),
+        "info" | "memory|stats" => Some(Need::Facts),
+        "config|get" => Some(Need::Settings),
+        _ => None,
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 
-use super::connection::{Needs, needs, run};
+use super::connection::{need, run};
 use super::view::{ConnectionState, Door, Identity, View};
 use super::*;
 use crate::keyspace::Keyspace;
@@ -518,7 +518,7 @@ fn few_commands_need_more_than_is_at_hand() {
     let needing: Vec<&str> = TABLE
         .iter()
         .flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands))
-        .filter(|spec| needs(spec) != Needs::default())
+        .filter(|spec| need(spec).is_some())
         .map(|spec| spec.name)
         .collect();
     assert_eq!(needing, vec!["client|info", "client|list", "config|get", "info", "memory|stats"]);

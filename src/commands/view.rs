@@ -84,7 +84,7 @@ pub struct View {
     pub door: Door,
     /// The time.
     pub now: Now,
-    /// All clients of this node, where [`needs`](super::connection::needs) says so; else empty.
+    /// All clients of this node, where [`need`](super::connection::need) says so; else empty.
     pub clients: Vec<ClientInfo>,
     /// Counters and gauges of this process, where `needs` says so; else none.
     pub facts: Option<Arc<Facts>>,

@@ -12,7 +12,7 @@ use crate::actors::hold::Hold;
 use crate::actors::node::Node;
 use crate::actors::post::deliver;
 use crate::actors::{orders, telling};
-use crate::commands::connection::Needs;
+use crate::commands::connection::Need;
 use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
 use crate::commands::{Plan, Reach, Route, Spec, Work, admit, connection, plan};
@@ -101,18 +101,18 @@ impl Speaker {
     }
 
     fn view(&self, node: &Node, spec: &Spec) -> View {
-        let needs = connection::needs(spec);
+        let need = connection::need(spec);
         View {
-            me: if needs.settings { Arc::new(self.identity(node)) } else { node.identity.clone() },
+            me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
             published: self.published.clone(),
             door: self.door,
             now: node.now(),
-            clients: match needs {
-                Needs { clients: true, .. } => node.clients.list(..),
-                Needs { client: true, .. } => node.clients.list(self.state.id..=self.state.id),
+            clients: match need {
+                Some(Need::Clients) => node.clients.list(..),
+                Some(Need::Client) => node.clients.list(self.state.id..=self.state.id),
                 _ => Vec::new(),
             },
-            facts: needs.facts.then(|| Arc::new(telling::facts(node))),
+            facts: (need == Some(Need::Facts)).then(|| Arc::new(telling::facts(node))),
         }
     }
 
