@@ -299,6 +299,7 @@ impl Keyspace {
         let (old, before) = (page.entry(spot.slot).expires_ms, page.memory());
         page.expire(spot.slot, expires_ms);
         self.memory = self.memory + page.memory() - before;
+        self.touch_at(spot);
         self.end_changed(spot, old, expires_ms);
         self.rearrange(spot);
     }

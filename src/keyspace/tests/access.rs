@@ -30,14 +30,14 @@ fn a_key_that_is_read_or_written_is_used() {
     assert_eq!(keyspace.digest(), digest, "a use is no change");
     keyspace.apply(&Change::Put(Bytes::from("k8"), Value { data: Bytes::from_static(b"other"), expires_ms: None }));
     keyspace.apply(&Change::Expire(Bytes::from("k9"), Some(3)));
-    assert_eq!([of(&keyspace, "k7").idle, of(&keyspace, "k8").idle, of(&keyspace, "k9").idle], [0, 0, 130]);
-    assert!(of(&keyspace, "k7").frequency > 8 && of(&keyspace, "k9").frequency < 5);
+    assert_eq!(["k7", "k8", "k9", "k10"].map(|key| of(&keyspace, key).idle), [0, 0, 0, 130]);
+    assert!(of(&keyspace, "k7").frequency > 8 && of(&keyspace, "k10").frequency < 5);
     // Pages that split or grow keep it.
     for number in 200..2_000 {
         keyspace.apply(&Change::Put(Bytes::from(format!("k{number}")), Value { data: Bytes::new(), expires_ms: None }));
     }
     assert!(of(&keyspace, "k7").frequency > 8);
-    assert_eq!(of(&keyspace, "k9").idle, 130);
+    assert_eq!(of(&keyspace, "k10").idle, 130);
 }
 
 #[test]

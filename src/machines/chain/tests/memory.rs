@@ -276,7 +276,7 @@ fn who_ends_first_goes_first() {
 
 #[test]
 fn a_key_that_is_read_is_not_idle_though_nothing_gives_way() {
-    for read in ["GET k", "STRLEN k"] {
+    for read in ["GET k", "STRLEN k", "GETEX k EX 100", "EXPIRE k 100"] {
         let mut world = World::chain_of(&[A], 1, 1);
         world.at_once(A, "SET k v");
         world.advance(3_000);
