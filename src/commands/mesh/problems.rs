@@ -295,8 +295,9 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
 
 fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     let Some(agreed) = view.published else { return };
-    let listed = view.full.iter().filter(|(node, _)| agreed.dictionary.roster.contains_key(node));
-    for (node, levels) in listed {
+    // What a silent node said last may be long untrue, and its silence is told by itself.
+    let is_heard = |node| agreed.dictionary.member(node).is_some_and(|member| member.standing != Standing::Suspect);
+    for (node, levels) in view.full.iter().filter(|(node, _)| is_heard(**node)) {
         let (name, percent) = (agreed.dictionary.name_of(*node), levels.most() / 10);
         let what = match levels.0.len() {
             1 => format!("{name} holds {percent}% of its memory.max"),

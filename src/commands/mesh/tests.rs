@@ -411,6 +411,8 @@ fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
     assert!(found.doing.contains("refused"), "{}", found.doing);
     let status = status(&View { evicts: true, ..world.view() });
     assert!(status.well && status.problems[0].doing.contains("give way"));
+    world.stand(2, Standing::Suspect);
+    assert!(!world.codes().contains("memory-full"), "{}", world.codes());
 }
 
 /// A door admits only what the table has.
