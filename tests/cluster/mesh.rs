@@ -27,6 +27,9 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 /// How long a reply may take before a story calls it lost.
 const PATIENCE: Duration = Duration::from_secs(3);
 
+/// Between two looks at a whole mesh: each costs it as much as hundreds of commands.
+const GLANCE: Duration = Duration::from_millis(50);
+
 /// What kind of mesh a story wants.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -429,14 +432,14 @@ impl Mesh {
             let former = self.nodes[place].former;
             former.is_none() || self.incarnation(node, place) != former
         };
-        until(&format!("{roster} nodes, and all is well"), within, || {
+        until_every(GLANCE, &format!("{roster} nodes, and all is well"), within, || {
             self.roster_size(node) == Some(roster) && (0..self.nodes.len()).all(is_listed) && self.is_well(node)
         });
     }
 
     /// Waits until each node of the roster heads its share of the ranges, within 5 % or one range, and no range is on its way.
     pub fn until_spread(&self, node: usize, within: Duration) {
-        until("ranges are spread", within, || {
+        until_every(GLANCE, "ranges are spread", within, || {
             let Some(status) = self.ctl(node, &["status"]) else { return false };
             let still = [&status["ranges"]["loading"], &status["ranges"]["leaving"]].iter().all(|count| **count == 0);
             let Some(nodes) = self.ctl(node, &["nodes"]) else { return false };
