@@ -312,6 +312,15 @@ fn who_goes_on_and_does_not_read_holds_no_more_than_clients_may() {
 }
 
 #[test]
+fn nothing_is_kept_for_who_has_not_said_the_password_and_does_not_read() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
+    let (mut stranger, pings) = (mesh.client(0), "PING\r\n".repeat((1 << 20) / 6));
+    // The system's buffers take some megabytes.
+    let heard = (0..100).take_while(|_| stranger.raw(pings.as_bytes()).is_ok()).count();
+    assert!(heard < 100, "100 MiB were heard");
+}
+
+#[test]
 fn who_says_nothing_is_cut_off_after_a_while() {
     let mesh = mesh();
     let (mut silent, begun) = (mesh.client(0), Instant::now());

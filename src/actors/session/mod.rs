@@ -198,9 +198,9 @@ impl Session {
         !self.closing && self.batch.is_done() && self.output.len() < UNREAD
     }
 
-    /// Whether what the client says is kept for later while no more commands may come in.
+    /// Whether what the client says is kept for later while no more commands may come in. Nothing is kept for a stranger.
     fn hears_ahead(&self) -> bool {
-        self.stuck && self.ahead.held() < self.node.settings.client.query_limit
+        self.stuck && self.speaker.is_known() && self.ahead.held() < self.node.settings.client.query_limit
     }
 
     /// Carries out what has come, as one batch. False: no command is complete yet.
