@@ -327,7 +327,8 @@ fn getex_options(words: &[Bytes]) -> Result<Option<Option<(Unit, &Bytes)>>, Repl
 fn append(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {
     let old = scope.get(&words[1]);
     let length = old.map_or(0, |entry| entry.data().len()) + words[2].len();
-    if length > Limits::CLIENT.word {
+    // Key and value go to other holders together, as those of a SET do.
+    if length > Limits::CLIENT.word || words[1].len() + length > Limits::CLIENT.command {
         return Err(Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
     }
     let mut data = BytesMut::with_capacity(length);

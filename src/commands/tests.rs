@@ -253,6 +253,13 @@ fn a_read_that_meets_a_key_whose_time_has_come_deletes_it() {
 }
 
 #[test]
+fn nothing_is_appended_that_no_other_holder_could_be_told() {
+    let zeros = |mebibytes: usize| Bytes::from(vec![0; mebibytes << 20]);
+    let done = execute(&Keyspace::new(), Now::default(), &["APPEND".into(), zeros(20), zeros(510)]);
+    assert!(matches!(done.reply, Reply::Error(why) if why.contains("maximum allowed size")) && done.changes.is_empty());
+}
+
+#[test]
 fn what_changes_nothing_is_no_write() {
     let keyspace = Keyspace::new();
     for text in
