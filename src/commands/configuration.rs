@@ -55,6 +55,9 @@ const OF_REDIS: [(&str, &str); 9] = [
 ];
 
 fn get(_: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
+    if words[2..].iter().map(|pattern| pattern.len().max(1)).sum::<usize>() > glob::LONGEST {
+        return glob::too_long().into();
+    }
     let patterns: Vec<Vec<u8>> = words[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
     let is_asked = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
     let enabled = if view.door == Door::Cluster { "yes" } else { "no" };

@@ -1,5 +1,7 @@
 //! Commands that concern the connection alone: who is it, what does it speak, is anyone there.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
@@ -417,7 +419,7 @@ fn list(view: &View, words: &[Bytes]) -> Result<Reply, Reply> {
         [option, name] if option.eq_ignore_ascii_case(b"TYPE") => kind = client_kind(name)?,
         [option, list @ ..] if option.eq_ignore_ascii_case(b"ID") && !list.is_empty() => {
             let id = |word: &Bytes| crate::resp::integer(word).filter(|id| *id > 0);
-            let list: Option<Vec<i64>> = list.iter().map(id).collect();
+            let list: Option<BTreeSet<i64>> = list.iter().map(id).collect();
             ids = Some(list.ok_or_else(|| Reply::error("ERR Invalid client ID"))?);
         }
         _ => return Err(errors::syntax()),

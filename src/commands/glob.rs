@@ -1,5 +1,15 @@
 //! Patterns, as `SCAN` and `CONFIG GET` take them: `*`, `?`, `[a-c]`, `[^x]`, and `\` before what is meant literally.
 
+use crate::messages::client::Reply;
+
+/// So many bytes the patterns of one command have at most: each is gone through for each byte of thousands of keys, while other clients wait.
+pub(super) const LONGEST: usize = 1_024;
+
+/// What is said of longer ones.
+pub(super) fn too_long() -> Reply {
+    Reply::error(format!("ERR The patterns of a command cannot be longer than {LONGEST} bytes together"))
+}
+
 /// Whether the text is of the pattern. Takes at most pattern times text steps, whatever the pattern.
 pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut at, mut read) = (0, 0);

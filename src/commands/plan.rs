@@ -163,7 +163,7 @@ fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join
 }
 
 fn scan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
-    let Scan { cursor, count, .. } = Scan::read(&words)?;
+    let whole @ Scan { cursor, count, .. } = Scan::read(&words)?;
     let (from, place) = ((cursor >> PLACE_BITS) as usize, cursor & ((1 << PLACE_BITS) - 1));
     let all: Vec<RangeId> = match reach {
         Reach::Mesh => (from..ranges.min(from + WINDOW + 1)).map(|range| RangeId(range as u16)).collect(),
@@ -176,13 +176,13 @@ fn scan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Resu
     let window = if place == 0 { WINDOW } else { 1 };
     let asked: Vec<RangeId> = all.iter().copied().take(window).collect();
     let request = |(at, range): (usize, &RangeId)| {
-        let mut words = words.clone();
-        words[1] = Bytes::from(if at == 0 { place } else { 0 }.to_string());
+        let mut part = whole;
+        part.cursor = if at == 0 { place } else { 0 };
         // The keys of the nth range are told only where those before it have fewer than that between them; it will have about as many.
         if at > 1 && count > scan::COUNT {
-            words.extend(["COUNT".into(), count.div_ceil(at).max(scan::COUNT).to_string().into()]);
+            part.count = count.div_ceil(at).max(scan::COUNT);
         }
-        Request { range: *range, words: words.into(), write: spec.writes(), session: 0 }
+        Request { range: *range, words: part.words().into(), write: spec.writes(), session: 0 }
     };
     let requests = asked.iter().enumerate().map(request).collect();
     let how = How::Scan { next: all.get(window).copied(), ranges: asked, count };

@@ -28,18 +28,20 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
 }];
 
 /// What a scan was asked.
+#[derive(Clone, Copy)]
 pub(super) struct Scan<'a> {
     pub(super) cursor: u64,
     pub(super) count: usize,
-    pattern: Option<&'a [u8]>,
-    kind: Option<&'a [u8]>,
+    pattern: Option<&'a Bytes>,
+    /// Whether strings are asked for, which all values are.
+    of_strings: bool,
 }
 
 impl<'a> Scan<'a> {
     pub(super) fn read(words: &'a [Bytes]) -> Result<Self, Reply> {
         let cursor = std::str::from_utf8(&words[1]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
-        let mut scan = Self { cursor, count: COUNT, pattern: None, kind: None };
+        let mut scan = Self { cursor, count: COUNT, pattern: None, of_strings: true };
         for option in words[2..].chunks(2) {
             let [name, value] = option else { return Err(errors::syntax()) };
             match &name.to_ascii_uppercase()[..] {
@@ -47,12 +49,28 @@ impl<'a> Scan<'a> {
                     count if count < 1 => return Err(errors::syntax()),
                     count => scan.count = count.min(MOST as i64) as usize,
                 },
+                b"MATCH" if value.len() > glob::LONGEST => return Err(glob::too_long()),
                 b"MATCH" => scan.pattern = Some(value),
-                b"TYPE" => scan.kind = Some(value),
+                b"TYPE" => scan.of_strings = value.eq_ignore_ascii_case(b"string"),
                 _ => return Err(errors::syntax()),
             }
         }
         Ok(scan)
+    }
+
+    /// The same in as few words as it takes: a client may say an option any number of times.
+    pub(super) fn words(&self) -> Vec<Bytes> {
+        let mut words = vec!["SCAN".into(), self.cursor.to_string().into()];
+        if self.count != COUNT {
+            words.extend(["COUNT".into(), self.count.to_string().into()]);
+        }
+        if let Some(pattern) = self.pattern {
+            words.extend(["MATCH".into(), pattern.clone()]);
+        }
+        if !self.of_strings {
+            words.extend(["TYPE".into(), "none".into()]);
+        }
+        words
     }
 }
 
@@ -61,8 +79,8 @@ fn scan(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {
     let scan = Scan::read(words)?;
     let step = scope.keyspace().scan(scan.cursor, scan.count);
     let wanted = |key: &[u8]| scan.pattern.is_none_or(|pattern| glob::matches(pattern, key));
-    let of_kind = scan.kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
-    let keys = step.entries.iter().filter(|entry| of_kind && !entry.is_over(scope.wall_ms()) && wanted(entry.key()));
+    let keys =
+        step.entries.iter().filter(|entry| scan.of_strings && !entry.is_over(scope.wall_ms()) && wanted(entry.key()));
     let keys = keys.map(|entry| Reply::Bulk(entry.to_key())).collect();
     Ok(Reply::Array(vec![Reply::text(step.next.unwrap_or(0).to_string()), Reply::Array(keys)]))
 }

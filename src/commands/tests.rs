@@ -221,6 +221,21 @@ fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
 }
 
 #[test]
+fn ranges_are_not_told_all_that_a_client_says_of_a_scan() {
+    let (requests, _) = many(&format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000)));
+    assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE none")));
+}
+
+#[test]
+fn patterns_are_short() {
+    let is_refused = |reply| matches!(reply, Reply::Error(why) if why.contains("1024 bytes"));
+    assert!(planned(&format!("SCAN 0 MATCH {}", "?".repeat(1_024)), Reach::Mesh).is_ok());
+    assert!(planned(&format!("SCAN 0 MATCH {}", "?".repeat(1_025)), Reach::Mesh).is_err_and(is_refused));
+    let mut state = ConnectionState::new(1, false);
+    assert!(is_refused(said(&mut state, &view(), &format!("CONFIG GET{}", " ?".repeat(1_025)))));
+}
+
+#[test]
 fn a_scan_goes_on_where_a_range_could_not_answer() {
     let ranges = filled(&(0..500).collect());
     let (requests, merge) = many("SCAN 0 COUNT 1000");
