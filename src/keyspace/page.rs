@@ -23,6 +23,8 @@ const MOST_BYTES: usize = 4_096;
 const SLOT: usize = 6;
 /// What an allocator and [`Bytes`] need beside the bytes that lie outside.
 const OUTSIDE: usize = 2 * size_of::<Bytes>();
+/// Bytes that an operating system gives at a time, on most machines.
+const SYSTEM_PAGE: usize = 4 << 10;
 
 /// Some tens of entries.
 #[derive(Clone, Debug, Default)]
@@ -72,7 +74,7 @@ impl Page {
     /// What it has allocated.
     pub fn memory(&self) -> usize {
         let outside = self.outside.as_ref().map_or(0, |outside| {
-            let long: usize = outside.0.iter().filter(|bytes| !bytes.is_empty()).map(|it| it.len() + OUTSIDE).sum();
+            let long: usize = outside.0.iter().filter(|bytes| !bytes.is_empty()).map(taken_outside).sum();
             long + size_of::<Outside>() + outside.0.len() * size_of::<Bytes>()
         });
         self.buffer.len() + outside
@@ -210,7 +212,7 @@ impl Page {
         let Record { key, value, .. } = self.record(slot);
         let outside = |part| match part {
             Part::Inside(_) => 0,
-            Part::Outside(number) => self.long(number).len() + OUTSIDE + size_of::<Bytes>(),
+            Part::Outside(number) => taken_outside(self.long(number)) + size_of::<Bytes>(),
         };
         let inside = SLOT + self.bytes(slot).len();
         inside * self.buffer.len() / usize::from(self.used) + outside(key) + outside(value)
@@ -492,6 +494,11 @@ impl Page {
 fn capacity(bytes: usize) -> usize {
     let step = (bytes.next_power_of_two() / 8).max(16);
     bytes.next_multiple_of(step)
+}
+
+/// What a long key or value takes. Of the room that an allocator gives beyond it, whole pages of the system are never touched.
+fn taken_outside(bytes: &Bytes) -> usize {
+    capacity(bytes.len()).min(bytes.len().next_multiple_of(SYSTEM_PAGE)) + OUTSIDE
 }
 
 fn upper(hash: u64) -> u32 {

@@ -102,10 +102,20 @@ fn nothing_acknowledged_is_lost_where_nothing_gives_way() {
 
 #[test]
 fn what_is_told_of_memory_is_what_is_taken() {
+    told_is_taken(100, 1_200_000);
+}
+
+/// An allocator gives a fifth more for these.
+#[test]
+fn so_it_is_of_values_just_beyond_a_round_size() {
+    told_is_taken(4_200, 40_000);
+}
+
+fn told_is_taken(bytes: usize, count: usize) {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     let told = |what: &str| mesh.info(0, "memory", what) as usize;
     let (used, resident) = (told("used_memory"), told("used_memory_rss"));
-    let (mut client, value, count) = (mesh.client(0), "v".repeat(100), 1_200_000);
+    let (mut client, value) = (mesh.client(0), "v".repeat(bytes));
     for first in (0..count).step_by(1_000) {
         for key in first..first + 1_000 {
             client.send(&["SET", &format!("key:{key:012}"), &value]).expect("sent");
