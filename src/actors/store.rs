@@ -3,11 +3,8 @@
 //! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. All
 //! outcomes of one turn that follow each other in a batch leave as one message.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 
@@ -16,17 +13,14 @@ use crate::actors::node::Node;
 use crate::actors::post::{Desk, Gathering, Postman, offer};
 use crate::actors::waiting::Asker;
 use crate::actors::worker::{Shared, Worker};
-use crate::machines::store::{self, Effect, Gone, Input, Transfers};
+use crate::machines::store::{self, Effect, Input};
 use crate::messages::chain::ChainFrame;
 use crate::messages::client::Request;
-use crate::types::{Incarnation, Instant, NodeId, Now, RangeId};
+use crate::types::{Incarnation, NodeId, Now};
 
 impl Message for Input {
     type Result = ();
 }
-
-/// How often what is held is counted.
-const COUNTING: Duration = Duration::from_secs(1);
 
 /// Carry these out.
 #[derive(Debug, Message)]
@@ -64,8 +58,6 @@ pub struct Store {
     /// The machine, and who waits for what.
     shared: Rc<Worker>,
     desk: Desk<Shared>,
-    /// When what is held was last counted.
-    counted: Cell<Instant>,
 }
 
 impl Store {
@@ -73,50 +65,7 @@ impl Store {
     pub fn new(node: Arc<Node>, worker: usize, machine: store::Store) -> Self {
         let shared = Worker::begin(&node, worker, machine);
         let desk = Desk::new(Shared(shared.clone()));
-        Self { node, worker, shared, desk, counted: Cell::default() }
-    }
-
-    /// What was sent to others is counted already, and told at each beat.
-    fn count_sent(&self) {
-        let tally = &self.node.tallies[self.worker];
-        let Transfers { entries_streamed, writes_repaired, streamings, recipes_sent, recipes_refused, .. } =
-            self.shared.store().transfers();
-        tally.entries_streamed.store(entries_streamed, Ordering::Relaxed);
-        tally.writes_repaired.store(writes_repaired, Ordering::Relaxed);
-        tally.streamings.store(streamings, Ordering::Relaxed);
-        tally.recipes_sent.store(recipes_sent, Ordering::Relaxed);
-        tally.recipes_refused.store(recipes_refused, Ordering::Relaxed);
-    }
-
-    /// Counts what is held, for `INFO`.
-    fn count(&self) {
-        self.count_sent();
-        let now = self.node.now().instant;
-        if now.since(self.counted.get()) < COUNTING {
-            return;
-        }
-        self.counted.set(now);
-        let Some(published) = self.node.published() else { return };
-        let machine = self.shared.store();
-        let me = (self.node.me.id, self.node.me.incarnation);
-        let heads = |range: &RangeId| {
-            let chain = published.dictionary.chains.get(usize::from(range.0));
-            chain.and_then(|chain| chain.head()).is_some_and(|head| (head.node, head.incarnation) == me)
-        };
-        let headed = machine.ranges().filter(heads).filter_map(|range| machine.keyspace(range));
-        let (keys, expiring) =
-            headed.fold((0, 0), |(keys, ends), keyspace| (keys + keyspace.len(), ends + keyspace.expiring()));
-        let tally = &self.node.tallies[self.worker];
-        tally.keys.store(keys as u64, Ordering::Relaxed);
-        tally.expiring.store(expiring as u64, Ordering::Relaxed);
-        tally.bytes.store(machine.memory() as u64, Ordering::Relaxed);
-        tally.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
-        tally.held.store(machine.held() as u64, Ordering::Relaxed);
-        let held_keys = machine.ranges().map(|range| machine.keys(range)).sum::<usize>();
-        tally.held_keys.store(held_keys as u64, Ordering::Relaxed);
-        let Gone { expired, evicted } = machine.gone();
-        tally.expired.store(expired, Ordering::Relaxed);
-        tally.evicted.store(evicted, Ordering::Relaxed);
+        Self { node, worker, shared, desk }
     }
 }
 
@@ -145,7 +94,7 @@ impl Handler<AreYouWell> for Store {
     type Result = ();
 
     fn handle(&mut self, _: AreYouWell, _context: &mut Context<Self>) {
-        self.count();
+        self.shared.count_if_due();
         offer(&self.node.crew().heartbeat, Well { worker: self.worker });
     }
 }

@@ -8,6 +8,8 @@
 //! Several workers, and in tests several nodes, share nothing of this. Each finds its own by name, for an `Rc` cannot be handed to a
 //! thread from outside.
 
+mod counting;
+
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -27,6 +29,7 @@ use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::PeerMessage;
 use crate::types::{Incarnation, Instant, NodeId, Now};
+use counting::Counted;
 
 /// Which worker: of which node, in which life.
 type Name = (NodeId, Incarnation, usize);
@@ -53,6 +56,7 @@ pub struct Worker {
     expected: RefCell<Vec<Way>>,
     /// For a session that reads, and one that writes: so one that has nothing to say needs neither.
     buffers: [Cell<BytesMut>; 2],
+    counted: Cell<Counted>,
 }
 
 /// The machine, for the desk of the store's actor.
@@ -80,6 +84,7 @@ impl Worker {
             wound: Cell::default(),
             expected: RefCell::default(),
             buffers: Default::default(),
+            counted: Cell::default(),
         });
         WORKERS.with_borrow_mut(|workers| {
             workers.retain(|_, worker| worker.strong_count() > 0);

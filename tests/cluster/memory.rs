@@ -112,7 +112,8 @@ fn so_it_is_of_values_just_beyond_a_round_size() {
 }
 
 fn told_is_taken(bytes: usize, count: usize) {
-    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
+    // What other workers hold is told a beat late.
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__NODE__WORKERS", "1"));
     let told = |what: &str| mesh.info(0, "memory", what) as usize;
     let (used, resident) = (told("used_memory"), told("used_memory_rss"));
     let (mut client, value) = (mesh.client(0), "v".repeat(bytes));
@@ -124,8 +125,8 @@ fn told_is_taken(bytes: usize, count: usize) {
     }
     let taken = told("used_memory_rss") - resident;
     let is_near = |told: usize| (taken * 9 / 10..taken * 11 / 10).contains(&told);
-    // It is counted each second.
-    until("what is used is told", Duration::from_secs(10), || is_near(told("used_memory").saturating_sub(used)));
+    let more = told("used_memory") - used;
+    assert!(is_near(more), "{taken} bytes are taken, {more} told");
     let Ok(Reply::Array(stats)) = client.ask(&["MEMORY", "STATS"]) else { panic!("MEMORY STATS tells a list") };
     let allocated = stats.chunks(2).find(|pair| pair[0].text().as_deref() == Some("total.allocated"));
     assert!(matches!(allocated, Some([_, Reply::Integer(bytes)]) if is_near(*bytes as usize - used)), "{stats:?}");

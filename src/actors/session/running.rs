@@ -167,6 +167,9 @@ impl Session {
         if is_kept(spec.name, words.len()) {
             return self.on_kept(spec, words, context);
         }
+        if connection::need(spec) == Some(Need::Facts) {
+            self.worker.count();
+        }
         let view = self.speaker.view(&self.node, spec);
         let ran = connection::run(&mut self.speaker.state, &view, spec, words);
         self.batch.ready(self.speaker.protocol(), ran.reply);
