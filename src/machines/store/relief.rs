@@ -2,7 +2,7 @@
 //!
 //! Ranges are drawn by how much they hold, keys within one by chance, and of some keys the one goes whose turn it is
 //! (`chain::memory`): so each key of the store is as likely to be looked at as any other. Where ranges have few keys, those of several are
-//! compared. What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
+//! compared; and what is chosen must not come later than a few keys of other ranges, for those of one `{tag}` may all be young. What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
 
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ const SAMPLE: usize = 16;
 const AT_ONCE: usize = 8;
 /// So many ranges at most are drawn to have a sample.
 const DRAWS: usize = 2 * SAMPLE;
+/// So many other ranges are asked whether they have a key that should go sooner, and so many keys of each.
+const RIVALS: (usize, usize) = (2, 4);
 
 /// Keys of one range that are to go, in their order, and where that range stands.
 type Chosen = (Vec<(Turn, Bytes)>, usize);
@@ -62,6 +64,20 @@ impl Relief {
     fn draw_range(&mut self) -> Option<usize> {
         let (all, _) = *self.from.last()?;
         let at = (self.draw() % all as u64) as usize;
+        self.range_at(at)
+    }
+
+    /// The same of all but this one.
+    fn draw_other(&mut self, than: usize) -> Option<usize> {
+        let (all, _) = *self.from.last()?;
+        let own = self.from.partition_point(|(_, place)| *place < than);
+        let before = own.checked_sub(1).map_or(0, |before| self.from[before].0);
+        let weight = self.from[own].0 - before;
+        let at = self.draw().checked_rem((all - weight) as u64)? as usize;
+        self.range_at(if at < before { at } else { at + weight })
+    }
+
+    fn range_at(&self, at: usize) -> Option<usize> {
         self.from.get(self.from.partition_point(|(until, _)| *until <= at)).map(|(_, place)| *place)
     }
 }
@@ -138,7 +154,8 @@ impl Store {
 
     /// Has some keys give way, so many at most. Says how many.
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
-        let Some((keys, place)) = self.choose(now, most, effects) else { return 0 };
+        let Some(chosen) = self.choose(now, most, effects) else { return 0 };
+        let (keys, place) = (0..RIVALS.0).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
         let holding = self.holdings[place].as_deref_mut().expect("it was just looked at");
         let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
         holding.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
@@ -167,5 +184,16 @@ impl Store {
             }
         }
         best
+    }
+
+    /// Looks at a few keys of another range. Those chosen stay whose turn comes after one of these; if all stay, that one goes.
+    fn challenge(&mut self, (mut keys, place): Chosen, now: Now, effects: &mut Vec<Effect>) -> Chosen {
+        let Some(other) = self.relief.draw_other(place) else { return (keys, place) };
+        let Some(holding) = self.holdings[other].as_deref_mut() else { return (keys, place) };
+        let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
+        let sample = holding.sample(self.relief.draw(), RIVALS.1, &ctx);
+        let Some((first, key)) = sample.iter().min_by_key(|(turn, _)| *turn) else { return (keys, place) };
+        keys.retain(|(turn, _)| turn <= first);
+        if keys.is_empty() { (vec![(*first, key.entry.to_key())], other) } else { (keys, place) }
     }
 }

@@ -172,6 +172,22 @@ fn where_ranges_have_few_keys_those_of_several_are_compared() {
 }
 
 #[test]
+fn young_keys_of_one_tag_outlast_old_ones_elsewhere() {
+    let mut world = chain_of(&[A], Limits { memory: 512 << 10, ..limits(Eviction::Idlest) });
+    (0..600).for_each(|number| set_anywhere(&mut world, &format!("old{number}")));
+    world.advance(5_000);
+    world.lease(A);
+    let young: Vec<String> = (0..200).map(|number| format!("{{tag}}{number}")).collect();
+    for key in &young {
+        world.advance(10);
+        world.lease(A);
+        set_anywhere(&mut world, key);
+    }
+    let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(b"tag", 16)).expect("it is held");
+    assert_eq!(young.iter().filter(|key| keyspace.peek(key.as_bytes()).is_none()).count(), 0);
+}
+
+#[test]
 fn keys_give_way_however_many_are_written_within_a_beat() {
     let mut world = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
     for number in 0..600 {
