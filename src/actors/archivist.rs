@@ -151,7 +151,7 @@ pub fn salvage(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
     let work = move |node: &Node, archive: &dyn Archive| {
         for store::Lookup { range, epoch, after } in lookups {
             let copy = loop {
-                match read(|each| archive.read_any(range, after, each)) {
+                match read(node.now().instant, |each| archive.read_any(range, after, each)) {
                     Ok(copy) => break Some(Box::new(copy)),
                     Err(ArchiveError::Missing(_)) => break None,
                     Err(error @ ArchiveError::Damaged { .. }) => {
@@ -399,7 +399,7 @@ pub fn recall(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
         let (count, start) = (ranges.len(), node.now().instant);
         let (mut left, mut in_vain) = (VecDeque::from(ranges), 0);
         while let Some(range) = left.pop_front() {
-            match recall_one(archive, range) {
+            match recall_one(archive, range, node.now().instant) {
                 Ok(copy) => {
                     deliver(&node.crew().stores[worker], store::Input::Recalled { range, copy });
                     in_vain = 0;
@@ -422,8 +422,12 @@ pub fn recall(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
 }
 
 /// None: what there is cannot be used.
-fn recall_one(archive: &dyn Archive, range: RangeId) -> Result<Option<Box<(Archived, Keyspace)>>, ArchiveError> {
-    match patiently(|| read(|each| archive.read(range, each))) {
+fn recall_one(
+    archive: &dyn Archive,
+    range: RangeId,
+    now: Instant,
+) -> Result<Option<Box<(Archived, Keyspace)>>, ArchiveError> {
+    match patiently(|| read(now, |each| archive.read(range, each))) {
         Ok(copy) => Ok(Some(Box::new(copy))),
         Err(ArchiveError::Missing(_)) => Ok(None),
         Err(error @ ArchiveError::Damaged { .. }) => {
@@ -445,21 +449,18 @@ pub fn patiently<T>(mut ask: impl FnMut() -> Result<T, ArchiveError>) -> Result<
     ask()
 }
 
-/// A copy, out of the changes that make it.
+/// A copy, out of the changes that make it. Its keys count as written `now`: no archive knows when they were used.
 ///
 /// # Errors
 /// Those of whoever hands them over.
 pub fn read(
+    now: Instant,
     hand_over: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError>,
 ) -> Result<(Archived, Keyspace), ArchiveError> {
     let mut keyspace = Keyspace::new();
+    keyspace.tick(now.seconds());
     let archived = hand_over(&mut |changes| {
-        for change in changes {
-            match change {
-                Change::Clear => keyspace = Keyspace::new(),
-                _ => keyspace.apply(&change),
-            }
-        }
+        changes.iter().for_each(|change| keyspace.apply(change));
     })?;
     Ok((archived, keyspace))
 }
@@ -565,12 +566,15 @@ mod tests {
         archive.append(&[Record { range, copy: Some(copy), changes: changes.into() }]).unwrap();
 
         archive.refuses.store(3, Ordering::Relaxed);
-        let (archived, keyspace) = *recall_one(&archive, range).unwrap().expect("it can be used");
+        let now = Instant(0) + Duration::from_secs(5_000);
+        let (archived, mut keyspace) = *recall_one(&archive, range, now).unwrap().expect("it can be used");
         assert_eq!((archived, keyspace.len()), (copy, 1));
+        keyspace.tick(now.seconds() + 3);
+        assert_eq!(keyspace.usage(b"color").map(|key| key.idle), Some(3));
 
         // One that does not come back is no empty one.
         archive.refuses.store(u32::MAX, Ordering::Relaxed);
-        assert!(matches!(recall_one(&archive, range), Err(ArchiveError::Unavailable { .. })));
+        assert!(matches!(recall_one(&archive, range, now), Err(ArchiveError::Unavailable { .. })));
         assert_eq!(archive.kept.ranges().unwrap(), BTreeMap::from([(range, copy)]));
     }
 }

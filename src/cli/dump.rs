@@ -18,6 +18,7 @@ use crate::archive::{Archive, Embedded};
 use crate::io::journal::{self, Kept};
 use crate::messages::election::{Entry, Payload};
 use crate::messages::ownership::{Command, Member};
+use crate::types::Instant;
 use crate::wire::codec;
 
 /// So much of a record is printed for people: one that gives many ranges to others says all of them.
@@ -106,7 +107,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let mut missing = 0;
     for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
-        match archivist::read(|each| archive.read(range, each)) {
+        match archivist::read(Instant::default(), |each| archive.read(range, each)) {
             Ok((copy, keyspace)) if copy.whole => outlet.put(&keyspace).map_err(|error| error.to_string())?,
             Ok(_) => missing += 1,
             Err(error) => {

@@ -82,6 +82,12 @@ impl Instant {
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// Whole seconds since this clock began: by these the uses of keys are told apart.
+    #[inline]
+    pub fn seconds(self) -> u32 {
+        (self.0 / 1_000_000_000) as u32
+    }
 }
 
 impl Add<Duration> for Instant {

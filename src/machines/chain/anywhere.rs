@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 
 use crate::commands;
-use crate::machines::chain::memory::seconds;
 use crate::machines::chain::write::by_key;
 use crate::machines::chain::{Archiving, Around, Context, Holding};
 use crate::messages::client::{Reply, Request};
@@ -43,7 +42,7 @@ impl Holding {
         if self.clean < self.applied.sequence && self.looks_at_dirty(words) && !planted::is(Bug::DirtyRead) {
             return None;
         }
-        self.keyspace.tick(seconds(ctx.now));
+        self.keyspace.tick(ctx.instant().seconds());
         let executed = commands::execute(&self.keyspace, ctx.now, words);
         // G9: a key has ended, and the head has its deletion written.
         if !executed.changes.is_empty() {

@@ -12,7 +12,6 @@ use bytes::Bytes;
 
 use crate::commands::{self, Ask, Brief};
 use crate::keyspace::{Entry, Hint};
-use crate::machines::chain::memory::seconds;
 use crate::machines::chain::queue::{Asked, Fate};
 use crate::machines::chain::{Context, Holding};
 use crate::messages::chain::{ChangeRef, DataRef};
@@ -130,7 +129,7 @@ impl Holding {
         if dirty && !planted::is(Bug::DirtyRead) {
             return None;
         }
-        let entry = self.keyspace.read(hint, key, seconds(ctx.now), ctx.around.limits.eviction.evicts());
+        let entry = self.keyspace.read(hint, key, ctx.instant().seconds(), ctx.around.limits.eviction.evicts());
         // G9: its deletion would have to be written.
         if entry.is_some_and(|entry| entry.is_over(ctx.now.wall_ms)) { None } else { Some(entry) }
     }
@@ -166,7 +165,7 @@ impl Holding {
         ctx: &mut Context,
     ) -> Written {
         if self.is_alone(ctx) {
-            self.keyspace.tick(seconds(ctx.now));
+            self.keyspace.tick(ctx.instant().seconds());
             self.keyspace.set(hint, key, DataRef::Among(value), end);
             self.weigh(ctx.around);
             self.applied = self.next_stamp();

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 
 use crate::keyspace::Keyspace;
-use crate::machines::chain::memory::seconds;
 use crate::machines::chain::{Context, Holding};
 use crate::messages::chain::{ChainMessage, ChangeRef, DataRef};
 
@@ -92,7 +91,7 @@ impl Holding {
             let (key, mut data) = (assembling.key.clone(), std::mem::take(&mut assembling.data));
             data.shrink_to_fit();
             predecessor.assembling = None;
-            self.keyspace.tick(seconds(ctx.now));
+            self.keyspace.tick(ctx.instant().seconds());
             self.apply(ChangeRef::Put(&key, DataRef::Alone(&data.into()), expires_ms), ctx);
         }
         self.took_part(false, ctx);

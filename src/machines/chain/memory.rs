@@ -24,7 +24,7 @@ use crate::machines::chain::{Around, Context, Holding, Limits};
 use crate::messages::chain::Change;
 use crate::messages::client::Reply;
 use crate::messages::heartbeat::Full;
-use crate::types::{Eviction, NodeId, Now};
+use crate::types::{Eviction, NodeId};
 
 /// All that a node may hold: fullness is told in thousandths of it.
 pub const FULL: u16 = 1_000;
@@ -199,7 +199,7 @@ impl Holding {
         if !self.heads() || self.keyspace.is_empty() || !self.numbers(ctx) {
             return Vec::new();
         }
-        self.keyspace.tick(seconds(ctx.now));
+        self.keyspace.tick(ctx.instant().seconds());
         let (policy, place) = (ctx.around.limits.eviction, chance >> (u64::BITS - PLACE_BITS));
         let sample = match policy.spares_lasting() {
             true => self.keyspace.sample_ending(place, count),
@@ -224,7 +224,7 @@ impl Holding {
         let touches = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"touch"));
         let Ok(spec) = commands::resolve(words) else { return };
         if touches || spec.group == "string" {
-            self.keyspace.tick(seconds(ctx.now));
+            self.keyspace.tick(ctx.instant().seconds());
             commands::keys(spec, words).for_each(|key| self.keyspace.touch(key));
         }
     }
@@ -240,9 +240,4 @@ fn turn(policy: Eviction, key: &Sample<'_>) -> Turn {
         Eviction::Rarest | Eviction::EndingRarest => (key.frequency.into(), Reverse(key.idle), 0),
         Eviction::EndingFirst => (key.entry.expires_ms.unwrap_or(u64::MAX), Reverse(key.idle), 0),
     }
-}
-
-/// The clock by which uses of keys are told apart.
-pub(super) fn seconds(now: Now) -> u32 {
-    (now.instant.0 / 1_000_000_000) as u32
 }

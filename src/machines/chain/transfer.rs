@@ -15,7 +15,6 @@ use bytes::Bytes;
 
 use crate::keyspace::{Keyspace, Portion};
 use crate::machines::chain::large::Large;
-use crate::machines::chain::memory::seconds;
 use crate::machines::chain::{Context, Holding, Limits, Transfers};
 use crate::machines::store::Effect;
 use crate::messages::chain::{ChainMessage, ChangeRef, DataRef, Value};
@@ -329,7 +328,7 @@ impl Holding {
             return;
         }
         self.forget_pieces();
-        self.keyspace.tick(seconds(ctx.now));
+        self.keyspace.tick(ctx.instant().seconds());
         let appended = self.keyspace.append(&entries);
         for (at, (key, value)) in entries.iter().enumerate() {
             let change = ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms);

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::commands::{self, Executed, Route, Work};
-use crate::machines::chain::memory::seconds;
 use crate::machines::chain::queue::{Asked, Fate};
 use crate::machines::chain::{Archiving, Context, Holding, Limits};
 use crate::messages::chain::{ChainMessage, Change, ChangeRef, Recipe, Write};
@@ -40,7 +39,7 @@ impl Holding {
         if self.expires_now(ctx) && !commands::resolve(&asked.request.words).is_ok_and(by_key) {
             self.expire(ctx);
         }
-        self.keyspace.tick(seconds(ctx.now));
+        self.keyspace.tick(ctx.instant().seconds());
         let refusal = if asked.request.write { self.refuse_growth(&asked.request.words, ctx) } else { None };
         let executed = match refusal.or_else(|| self.tell_follower(&asked.request.words, ctx)) {
             Some(reply) => Executed { reply, changes: Vec::new() },
@@ -137,7 +136,7 @@ impl Holding {
         let follows = stamp.sequence == self.applied.sequence.next() && stamp.epoch >= self.applied.epoch;
         assert!(follows, "{}: {stamp} does not follow: {}", self.range, self.words());
         let alone = self.is_alone(ctx);
-        self.keyspace.tick(seconds(ctx.now));
+        self.keyspace.tick(ctx.instant().seconds());
         change(self, write, ctx);
         self.weigh(ctx.around);
         self.keep_write(write, ctx);
