@@ -2,12 +2,13 @@
 //! key is told that it is not there.
 //!
 //! Where very many end at once, as a load does in which all keys live equally long, they go a few at a time: the ranges of a store take
-//! turns, and between two of them clients are heard. Turns come faster the later they are, so that no memory fills with what is over.
+//! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
+//! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
 
 use std::time::Duration;
 
 use crate::machines::chain::{Context, Holding, garbage};
-use crate::messages::chain::Change;
+use crate::messages::chain::{Change, ChangeRef};
 use crate::planted::{self, Bug};
 use crate::types::Instant;
 
@@ -16,6 +17,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// So many ranges have their turn in one step at most, and so many times as fast they come at most.
 const TOGETHER: u32 = 4;
+
+/// So many more keys with an end, and a range waits for its turn no longer.
+const OUTRUN: usize = 16;
 
 /// Whose turn it is to delete keys, among the ranges of a store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,21 +58,54 @@ impl Holding {
         if self.expires_at.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
             self.expire(ctx);
         }
+        if self.is_outrun() {
+            let most = ctx.around.limits.dirty_bytes / self.bytes_a_key();
+            self.delete_over((2 * (self.keyspace.expiring() - self.ending)).min(most + 1), ctx);
+            self.ending = self.keyspace.expiring();
+        }
+    }
+
+    /// Whether keys that end come faster than those go that have ended: then the range has to be settled.
+    #[inline]
+    pub fn is_outrun(&self) -> bool {
+        self.expires_at.is_some() && self.keyspace.expiring() >= self.ending + OUTRUN
     }
 
     /// The same whoever has his turn, as far as there is room in this step.
     pub(super) fn expire(&mut self, ctx: &mut Context) {
         let most = ctx.around.limits.keys_a_step;
         let room = ctx.around.expiry.room(ctx.instant(), most);
-        if room == 0 || !self.heads() || !self.numbers(ctx) {
-            return;
-        }
         // A large one counts for several.
-        let times = (self.keyspace.bytes() / self.keyspace.len().max(1) * most / garbage::A_TURN).max(1);
-        let over = self.keyspace.expired(ctx.now.wall_ms, room.div_ceil(times));
-        ctx.around.expiry.gone += over.len() * times;
-        ctx.around.memory.gone.expired += over.len() as u64;
-        self.number(over.into_iter().map(Change::Delete).collect(), None, ctx);
+        let times = (self.bytes_a_key() * most / garbage::A_TURN).max(1);
+        let gone = self.delete_over(room.div_ceil(times), ctx);
+        ctx.around.expiry.gone += gone * times;
+    }
+
+    /// Deletes so many at most, if this head may now. Says how many.
+    fn delete_over(&mut self, most: usize, ctx: &mut Context) -> usize {
+        if most == 0 || !self.heads() || !self.numbers(ctx) {
+            return 0;
+        }
+        let over = self.keyspace.expired(ctx.now.wall_ms, most);
+        let count = over.len();
+        if count > 0 {
+            ctx.around.memory.gone.expired += count as u64;
+            self.number(over.into_iter().map(Change::Delete).collect(), None, ctx);
+        }
+        count
+    }
+
+    /// Counts the keys that a command has found ended, before its changes are made.
+    pub(super) fn count_found(&self, changes: &[Change], ctx: &mut Context) {
+        if self.expires_now(ctx) {
+            let entries = changes.iter().filter_map(|change| self.keyspace.peek(ChangeRef::from(change).key()?));
+            ctx.around.memory.gone.expired += entries.filter(|entry| entry.is_over(ctx.now.wall_ms)).count() as u64;
+        }
+    }
+
+    /// What a key takes here, on average; 1 at least.
+    pub(super) fn bytes_a_key(&self) -> usize {
+        (self.keyspace.bytes() / self.keyspace.len().max(1)).max(1)
     }
 
     pub(super) fn expires_now(&self, ctx: &Context) -> bool {
@@ -91,6 +128,10 @@ impl Holding {
         // Where memory is full nothing may lie about that is over.
         let is_full = !ctx.around.memory.has_room(&ctx.around.limits);
         let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
-        Some(*self.expires_at.get_or_insert_with(|| ctx.around.expiry.turn(now, late)))
+        if self.expires_at.is_none() {
+            self.expires_at = Some(ctx.around.expiry.turn(now, late));
+            self.ending = self.keyspace.expiring();
+        }
+        self.expires_at
     }
 }

@@ -210,7 +210,7 @@ impl Holding {
 
     /// About how many keys of this range would make up for the debt.
     pub fn keys_owed(&self, around: &Around) -> usize {
-        around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
+        around.memory.debt.div_ceil(self.bytes_a_key())
     }
 
     /// Deletes keys that were just sampled, as a write of this head.

@@ -148,6 +148,8 @@ pub(super) struct Holding {
     followed_until: Option<Instant>,
     /// Its turn to delete keys whose time has come, where some are left of which it has come.
     expires_at: Option<Instant>,
+    /// How many keys had an end when it was given that turn, or last deleted some out of turn.
+    ending: usize,
     /// When the store looks at this range again: where it wants to be looked at, or before.
     pub alarm: Option<Instant>,
 }
@@ -246,6 +248,7 @@ impl Holding {
             kept_in: None,
             followed_until: None,
             expires_at: None,
+            ending: 0,
             alarm: None,
         }
     }

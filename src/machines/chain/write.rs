@@ -59,6 +59,7 @@ impl Holding {
                 return Err(asked);
             }
             let recipe = self.recipe(&asked.request.words, &executed.changes, ctx);
+            self.count_found(&executed.changes, ctx);
             self.number(executed.changes, recipe, ctx);
             let fate = if asked.request.write { Fate::Numbered } else { Fate::Read };
             (self.applied.sequence, fate)

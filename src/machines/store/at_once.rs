@@ -33,7 +33,7 @@ impl Store {
         let is_called = || match brief.ask {
             Ask::Set(_, Some(end)) => {
                 let end = now.instant + Duration::from_millis(end.saturating_sub(now.wall_ms));
-                holding.alarm.is_some_and(|alarm| alarm <= end)
+                holding.alarm.is_some_and(|alarm| alarm <= end) && !holding.is_outrun()
             }
             _ => true,
         };

@@ -234,6 +234,29 @@ fn many_keys_that_end_at_once_go_in_small_steps() {
 }
 
 #[test]
+fn keys_that_end_go_as_fast_as_they_come() {
+    let limits = Limits { keys_a_step: 10, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    for round in 0..100 {
+        for n in 0..100 {
+            world.at_once(A, &format!("SET k{round}:{n} v PX 2"));
+        }
+        world.advance(1);
+        assert!(world.see(A).len < 500, "{} are there in round {round}", world.see(A).len);
+    }
+}
+
+#[test]
+fn keys_that_a_command_finds_ended_are_counted() {
+    let limits = Limits { keys_a_step: 1, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    (0..50).for_each(|n| drop(world.at_once(A, &format!("SET k{n} v PX 100"))));
+    world.advance(100);
+    (0..50).for_each(|n| assert_eq!(world.read(A, &format!("k{n}")), None));
+    assert_eq!((world.see(A).len, world.nodes[&A].store.gone().expired), (0, 50));
+}
+
+#[test]
 fn fewer_large_keys_go_in_a_step() {
     let mut world = World::with_limits(1, 1, unhurried()).chained(&[A]);
     let value = "v".repeat(200 << 10);
