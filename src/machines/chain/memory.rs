@@ -47,9 +47,11 @@ pub(in crate::machines) struct Memory {
     held: usize,
     /// Bytes that the heads here have to make room for.
     pub debt: usize,
+    /// For so much of that nothing could give way when it was last looked for.
+    pub unpayable: usize,
     /// The other nodes that are full, and how full.
     full: Arc<Full>,
-    /// Something has to give way, and nothing may.
+    /// More than a little has to give way, and nothing may.
     pub stuck: bool,
     /// As last told to others.
     told: u16,
@@ -96,7 +98,17 @@ impl Memory {
     }
 
     fn is_easy(&self, limits: &Limits) -> bool {
-        limits.eviction.evicts() && !self.stuck && self.debt < SLACK.min(self.held / 256)
+        limits.eviction.evicts() && !self.stuck && self.owes_little()
+    }
+
+    /// Whether the debt is too small to hold anybody up for.
+    pub fn owes_little(&self) -> bool {
+        self.debt < SLACK.min(self.held / 256)
+    }
+
+    /// Whether there is debt for which something may be found.
+    pub fn has_to_pay(&self) -> bool {
+        self.debt > self.unpayable
     }
 
     /// Whether what may need more is refused where somebody is full: nothing gives way, or not fast enough.
@@ -191,7 +203,8 @@ impl Holding {
             false => all,
         };
         let excess = if level >= NEAR { usize::from(level - FULL) } else { 0 };
-        (level >= FULL && may > 0).then(|| (may, all * excess / usize::from(level)))
+        // No more than may go: others have to give the rest.
+        (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
     }
 
     /// Looks at keys that may give way, so many at most, from a place that `chance` names: none if this head cannot delete any now.

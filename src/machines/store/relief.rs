@@ -87,7 +87,7 @@ impl Store {
     pub(super) fn tell_filled(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Around { memory, limits, .. } = &mut self.around;
         effects.extend(memory.news(limits).map(Effect::Filled));
-        if memory.debt > 0 && limits.eviction.evicts() && !memory.stuck {
+        if memory.has_to_pay() && limits.eviction.evicts() && !memory.stuck {
             self.relief.due.get_or_insert(now.instant + BETWEEN);
         }
     }
@@ -96,7 +96,8 @@ impl Store {
     pub(super) fn relieve(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.relief.due = None;
         if self.around.memory.has_room(&self.around.limits) {
-            (self.around.memory.debt, self.around.memory.stuck) = (0, false);
+            let memory = &mut self.around.memory;
+            (memory.debt, memory.unpayable, memory.stuck) = (0, 0, false);
             return;
         }
         if !self.around.limits.eviction.evicts() {
@@ -105,7 +106,7 @@ impl Store {
         let beat = self.around.timing.beat();
         // Who became full since then may hold other ranges.
         let is_old = self.relief.surveyed.is_none_or(|at| now.instant >= at + beat);
-        let is_nothing = self.relief.from.is_empty() && self.around.memory.debt > 0;
+        let is_nothing = self.relief.from.is_empty() && self.around.memory.has_to_pay();
         if is_old {
             self.relief.surveyed = Some(now.instant);
         }
@@ -113,7 +114,7 @@ impl Store {
             self.survey(is_old);
         }
         let mut left = A_STEP;
-        while self.around.memory.debt > 0 && !self.around.memory.has_room(&self.around.limits) && left > 0 {
+        while self.around.memory.has_to_pay() && !self.around.memory.has_room(&self.around.limits) && left > 0 {
             match self.evict_some(now, left, effects) {
                 // What was found is used up, and others were written meanwhile.
                 0 if self.relief.has_given => self.survey(false),
@@ -122,7 +123,7 @@ impl Store {
             }
         }
         let next = now.instant + if left == 0 { BETWEEN } else { beat };
-        let goes_on = (self.around.memory.debt > 0 || self.relief.excess) && !self.around.memory.stuck;
+        let goes_on = (self.around.memory.has_to_pay() || self.relief.excess) && !self.around.memory.stuck;
         self.relief.due = goes_on.then_some(next);
     }
 
@@ -143,13 +144,17 @@ impl Store {
         self.relief.excess = excess > 0;
         let Around { memory, limits, .. } = &mut self.around;
         if is_first {
-            memory.debt = memory.debt.max(excess.div_ceil(PART));
+            (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(PART)), 0);
         }
         // Where any key may go and none is left, nothing that this store has added takes room any more.
         if self.relief.from.is_empty() && !limits.eviction.spares_lasting() {
             memory.debt = 0;
         }
-        memory.stuck = self.relief.from.is_empty() && memory.debt > 0;
+        if self.relief.from.is_empty() {
+            memory.unpayable = memory.debt;
+        }
+        // For a little nobody is refused: a head that takes no keys with an end would never have any to give.
+        memory.stuck = self.relief.from.is_empty() && memory.debt > 0 && !memory.owes_little();
     }
 
     /// Has some keys give way, so many at most. Says how many.

@@ -126,6 +126,23 @@ fn what_may_not_give_way_is_not_taken() {
 }
 
 #[test]
+fn a_head_whose_keys_with_an_end_have_all_gone_still_takes_such() {
+    let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
+    (0..500).for_each(|number| set_anywhere(&mut world, &format!("lasting{number}")));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+    // It owes a little from here on.
+    assert_eq!(refusal(world.at_once(A, &format!("SET one {}", "v".repeat(700)))), None);
+    for number in 0..50 {
+        world.lease_all();
+        world.advance(30);
+        assert_eq!(refusal(world.at_once(A, &format!("SET k{number} v PX 1000000"))), None, "{number}");
+    }
+    let value = "v".repeat(1_000);
+    let taken = (0..50).take_while(|number| refusal(world.at_once(A, &format!("SET more{number} {value}"))).is_none());
+    assert!(taken.count() < 5, "what lasts is refused soon");
+}
+
+#[test]
 fn a_head_makes_room_at_a_smaller_follower() {
     let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
     let value = "v".repeat(100);
@@ -152,6 +169,7 @@ fn set_anywhere(world: &mut World, key: &str) {
     world.tickets += 1;
     let set = Request { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
     world.tell(A, Input::Batch { ticket, from: A, requests: vec![set] });
+    world.deliver();
     assert!(world.ok(ticket), "{key}: {:?}", world.outcome(ticket));
 }
 
