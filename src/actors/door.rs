@@ -14,7 +14,7 @@ use crate::actors::node::Node;
 use crate::actors::post::{Desk, Gathering, Postman, deliver, offer};
 use crate::actors::session::Session;
 use crate::actors::store::Batch;
-use crate::actors::waiting::Asker;
+use crate::actors::waiting::{Asker, Run};
 use crate::actors::worker::Worker;
 use crate::machines::door::{self, Effect, Input};
 use crate::machines::heartbeat;
@@ -47,6 +47,16 @@ pub struct Submit {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Answers(pub Vec<(u32, Reply)>);
+
+/// What became of commands at one store in one turn. Of a batch that was split between stores few of them are neighbours.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Runs {
+    /// The door's name for the batch.
+    pub ticket: u64,
+    /// In their order.
+    pub runs: Vec<Run>,
+}
 
 struct Asked {
     session: Addr<Session>,
@@ -96,6 +106,13 @@ impl Door {
         deliver(&asked.session, Answers(answers));
         if asked.left == 0 {
             self.asked.remove(&ticket);
+        }
+    }
+
+    /// The machine hears what was not sent before anything else: were it told first that the link broke, it would call that uncertain.
+    fn tell_unsent(&mut self, context: &mut Context<Self>) {
+        while let Some((peer, id)) = self.unsent.pop() {
+            self.tell_all([Input::NotSent { peer, id }], context);
         }
     }
 
@@ -167,6 +184,16 @@ impl Handler<Submit> for Door {
     }
 }
 
+impl Handler<Runs> for Door {
+    type Result = ();
+
+    fn handle(&mut self, Runs { ticket, runs }: Runs, context: &mut Context<Self>) {
+        let input = |(from, outcomes): Run| Input::Outcomes { ticket, from, outcomes: outcomes.into_vec() };
+        self.tell_all(runs.into_iter().map(input), context);
+        self.tell_unsent(context);
+    }
+}
+
 impl Handler<Input> for Door {
     type Result = ();
 
@@ -202,12 +229,9 @@ impl Postman for Door {
         Input::Timer
     }
 
-    /// The machine hears what was not sent before anything else: were it told first that the link broke, it would call that uncertain.
     fn tell(&mut self, input: Input, context: &mut Context<Self>) {
         self.tell_all([input], context);
-        while let Some((peer, id)) = self.unsent.pop() {
-            self.tell_all([Input::NotSent { peer, id }], context);
-        }
+        self.tell_unsent(context);
     }
 
     fn perform(&mut self, effect: Effect, context: &mut Context<Self>) {

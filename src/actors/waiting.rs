@@ -12,11 +12,10 @@ use std::task::Waker;
 use actix::Addr;
 use rustc_hash::FxHashMap;
 
-use crate::actors::door::Door;
+use crate::actors::door::{Door, Runs};
 use crate::actors::outbox::{Outbox, Unsaid};
 use crate::actors::post::deliver;
 use crate::actors::switchboard;
-use crate::machines::door;
 use crate::machines::store::Outcomes;
 use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
@@ -170,11 +169,7 @@ impl Asker {
     /// Says what became of commands.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
-            Self::Door { door, ticket } => {
-                for (from, outcomes) in runs {
-                    deliver(door, door::Input::Outcomes { ticket: *ticket, from, outcomes: outcomes.into_vec() });
-                }
-            }
+            Self::Door { door, ticket } => deliver(door, Runs { ticket: *ticket, runs: runs.into_iter().collect() }),
             Self::Peer { back, id, .. } => {
                 runs.into_iter().for_each(|(from, outcomes)| pass_back(back, *id, from, outcomes.into_vec()));
             }
