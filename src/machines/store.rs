@@ -354,7 +354,12 @@ impl Store {
         let count = requests.len();
         // What a session asks of a range behind a command that was refused must not overtake it.
         let mut refused: Vec<(u64, RangeId)> = Vec::new();
-        for (place, request) in requests.into_iter().enumerate() {
+        let mut requests = requests.into_iter();
+        for place in 0..count {
+            if place % GROUP == 0 {
+                self.approach_requests(requests.as_slice());
+            }
+            let request = requests.next().expect("they were counted");
             let range = request.range;
             let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
             let asked = Asked { ticket, place: place as u32, since: now.instant, from, request };

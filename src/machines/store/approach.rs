@@ -8,6 +8,7 @@ use crate::keyspace::{Approach, Hint};
 use crate::machines::chain::{Archiving, Holding, Touch};
 use crate::machines::store::Store;
 use crate::messages::chain::{ChainFrame, ChainMessage};
+use crate::messages::client::Request;
 use crate::types::RangeId;
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
@@ -31,7 +32,11 @@ impl Store {
     /// The way to a key, which is to be written or not; none if this store does not hold its range.
     #[inline(always)]
     pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
-        let range = self.range_of(key)?;
+        self.way_in(self.range_of(key)?, key, writes)
+    }
+
+    #[inline(always)]
+    fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
         let touch = match writes {
             false => Touch::Read,
             true if self.around.factor > 1 || self.limits.archiving != Archiving::Off => Touch::SharedWrite,
@@ -55,6 +60,18 @@ impl Store {
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }
+    }
+
+    /// A batch goes on with these: the same for the first key of each, as far as they go together. One alone has nobody to wait with.
+    pub(super) fn approach_requests(&self, requests: &[Request]) {
+        if requests.len() < 2 {
+            return;
+        }
+        let ways = &mut [Way::default(); GROUP][..requests.len().min(GROUP)];
+        for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
+            *way = words.get(1).and_then(|key| self.way_in(*range, key, *write)).unwrap_or_default();
+        }
+        self.approach(ways);
     }
 
     /// Members of chains say these next: the same for what that takes, as far as they go together.
