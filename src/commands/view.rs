@@ -86,7 +86,7 @@ pub struct View {
     pub now: Now,
     /// All clients of this node, where [`need`](super::connection::need) says so; else empty.
     pub clients: Vec<ClientInfo>,
-    /// Counters and gauges of this process, where `needs` says so; else none.
+    /// Counters and gauges of this process, where `need` says so; else none.
     pub facts: Option<Arc<Facts>>,
 }
 
