@@ -2,7 +2,8 @@
 //!
 //! Ranges are drawn by how much they hold, keys within one by chance, and of some keys the one goes whose turn it is
 //! (`chain::memory`): so each key of the store is as likely to be looked at as any other. Where ranges have few keys, those of several are
-//! compared; and what is chosen must not come later than a few keys of other ranges, for those of one `{tag}` may all be young. What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
+//! compared; and what is chosen must not come later than a few keys of other ranges, for those of one `{tag}` may all be young.
+//! What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
 
 use std::time::Duration;
 
@@ -27,8 +28,10 @@ const SAMPLE: usize = 16;
 const AT_ONCE: usize = 8;
 /// So many ranges at most are drawn to have a sample.
 const DRAWS: usize = 2 * SAMPLE;
-/// So many other ranges are asked whether they have a key that should go sooner, and so many keys of each.
-const RIVALS: (usize, usize) = (2, 4);
+/// So many other ranges are asked whether they have a key that should go sooner.
+const RIVALS: usize = 2;
+/// So many keys of each of them are looked at.
+const RIVAL_SAMPLE: usize = 4;
 
 /// Keys of one range that are to go, in their order, and where that range stands.
 type Chosen = (Vec<(Turn, Bytes)>, usize);
@@ -146,11 +149,11 @@ impl Store {
         if is_first {
             (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(PART)), 0);
         }
-        // Where any key may go and none is left, nothing that this store has added takes room any more.
-        if self.relief.from.is_empty() && !limits.eviction.spares_lasting() {
-            memory.debt = 0;
-        }
         if self.relief.from.is_empty() {
+            // Where any key may go and none is left, nothing that this store has added takes room any more.
+            if !limits.eviction.spares_lasting() {
+                memory.debt = 0;
+            }
             memory.unpayable = memory.debt;
         }
         // For a little nobody is refused: a head that takes no keys with an end would never have any to give.
@@ -160,7 +163,7 @@ impl Store {
     /// Has some keys give way, so many at most. Says how many.
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
         let Some(chosen) = self.choose(now, most, effects) else { return 0 };
-        let (keys, place) = (0..RIVALS.0).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
+        let (keys, place) = (0..RIVALS).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
         let holding = self.holdings[place].as_deref_mut().expect("it was just looked at");
         let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
         holding.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
@@ -196,7 +199,7 @@ impl Store {
         let Some(other) = self.relief.draw_other(place) else { return (keys, place) };
         let Some(holding) = self.holdings[other].as_deref_mut() else { return (keys, place) };
         let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-        let sample = holding.sample(self.relief.draw(), RIVALS.1, &ctx);
+        let sample = holding.sample(self.relief.draw(), RIVAL_SAMPLE, &ctx);
         let Some((first, key)) = sample.iter().min_by_key(|(turn, _)| *turn) else { return (keys, place) };
         keys.retain(|(turn, _)| turn <= first);
         if keys.is_empty() { (vec![(*first, key.entry.to_key())], other) } else { (keys, place) }
