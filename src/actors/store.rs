@@ -1,7 +1,7 @@
 //! The postman of a store machine: one on each worker thread, which owns the ranges whose number, modulo the workers, is its own.
 //!
-//! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. All
-//! outcomes of one turn that follow each other in a batch leave as one message.
+//! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. What one
+//! turn knows of a batch goes to a door as one message; to another node, as one for each run of neighbours.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -51,7 +51,7 @@ pub(in crate::machines) struct Memory {
     pub unpayable: usize,
     /// The other nodes that are full, and how full.
     full: Arc<Full>,
-    /// More than a little has to give way, and nothing may.
+    /// More than a little has to give way, and nothing may: growth is refused.
     pub stuck: bool,
     /// As last told to others.
     told: u16,
