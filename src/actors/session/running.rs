@@ -168,7 +168,7 @@ impl Session {
             return self.on_kept(spec, words, context);
         }
         if connection::need(spec) == Some(Need::Facts) {
-            self.worker.count();
+            self.worker.count_now();
         }
         let view = self.speaker.view(&self.node, spec);
         let ran = connection::run(&mut self.speaker.state, &view, spec, words);

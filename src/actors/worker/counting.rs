@@ -13,6 +13,9 @@ use crate::types::{Instant, RangeId};
 /// After so long all is counted, whether or not anything seems to have changed.
 const COUNTING: Duration = Duration::from_secs(1);
 
+/// Who asks again within so little time, as a pipeline may, is told the same unless keys take more or less.
+const FRESH: Duration = Duration::from_millis(1);
+
 /// When all was counted last, and what keys took then.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counted {
@@ -24,9 +27,18 @@ impl Worker {
     /// At each beat.
     pub fn count_if_due(&self) {
         self.count_sent();
+        self.count_after(COUNTING);
+    }
+
+    /// For a client of this worker.
+    pub fn count_now(&self) {
+        self.count_after(FRESH);
+    }
+
+    fn count_after(&self, span: Duration) {
         let Counted { at, held } = self.counted.get();
         let has_changed = held != self.store().held();
-        if has_changed || self.node.now().instant.since(at) >= COUNTING {
+        if has_changed || self.node.now().instant.since(at) >= span {
             self.count();
         }
     }
@@ -43,7 +55,7 @@ impl Worker {
     }
 
     /// Counts what is held.
-    pub fn count(&self) {
+    fn count(&self) {
         let Some(published) = self.node.published() else { return };
         let machine = self.store();
         self.counted.set(Counted { at: self.node.now().instant, held: machine.held() });
