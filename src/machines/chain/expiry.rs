@@ -5,6 +5,7 @@
 //! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
 //! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::machines::chain::{Context, Holding, garbage};
@@ -98,8 +99,10 @@ impl Holding {
     /// Counts the keys that a command has found ended, before its changes are made.
     pub(super) fn count_found(&self, changes: &[Change], ctx: &mut Context) {
         if self.expires_now(ctx) {
-            let entries = changes.iter().filter_map(|change| self.keyspace.peek(ChangeRef::from(change).key()?));
-            ctx.around.memory.gone.expired += entries.filter(|entry| entry.is_over(ctx.now.wall_ms)).count() as u64;
+            let is_over = |key: &&[u8]| self.keyspace.peek(key).is_some_and(|entry| entry.is_over(ctx.now.wall_ms));
+            let keys = changes.iter().filter_map(|change| ChangeRef::from(change).key());
+            let over: BTreeSet<&[u8]> = keys.filter(is_over).collect();
+            ctx.around.memory.gone.expired += over.len() as u64;
         }
     }
 
