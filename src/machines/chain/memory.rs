@@ -32,6 +32,9 @@ pub const FULL: u16 = 1_000;
 const ROOM: u16 = 980;
 /// So little beyond a bound is not worth a correction.
 const NEAR: u16 = FULL + FULL / 100;
+/// Where only keys with an end give way, another node that is full counts as so far beyond its bound, at least. So heads that have such keys
+/// go on until it has room again: one that has none could neither make any, nor take what would let it.
+const SHORT: u16 = FULL / 100;
 
 /// A head that owes more than this part of what it holds takes nothing more: what gives way does not keep up.
 const DEEP: usize = 4;
@@ -196,13 +199,13 @@ impl Holding {
         if !self.heads() || !self.parking.numbers() || self.keyspace.is_empty() {
             return None;
         }
-        let (level, _) = self.fullest(around);
+        let (level, node) = self.fullest(around);
         let all = self.keyspace.bytes();
-        let may = match around.limits.eviction.spares_lasting() {
-            true => all * self.keyspace.expiring() / self.keyspace.len(),
-            false => all,
+        let (may, least) = match around.limits.eviction.spares_lasting() {
+            true => (all * self.keyspace.expiring() / self.keyspace.len(), if node == around.me { 0 } else { SHORT }),
+            false => (all, 0),
         };
-        let excess = if level >= NEAR { usize::from(level - FULL) } else { 0 };
+        let excess = usize::from(if level >= NEAR { level - FULL } else { least });
         // No more than may go: others have to give the rest.
         (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
     }

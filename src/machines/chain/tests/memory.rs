@@ -143,6 +143,25 @@ fn a_head_whose_keys_with_an_end_have_all_gone_still_takes_such() {
 }
 
 #[test]
+fn who_has_keys_with_an_end_gives_until_a_follower_has_room_though_nobody_writes() {
+    let mut world = chain_of(&[A, B], limits(Eviction::EndingIdlest));
+    let value = "v".repeat(100);
+    (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value} PX 10000000"))));
+    let (bound, mut beats) = (held(&world, B), 0);
+    // Who was full says so until it holds no more than that.
+    while held(&world, B) > bound * 98 / 100 {
+        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+        world.lease_all();
+        world.advance(100);
+        world.deliver();
+        beats += 1;
+        assert!(beats < 15, "{} of {bound}", held(&world, B));
+    }
+    assert!(held(&world, B) > bound * 96 / 100, "{} of {bound}", held(&world, B));
+    world.equal(&[A, B]);
+}
+
+#[test]
 fn a_head_makes_room_at_a_smaller_follower() {
     let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
     let value = "v".repeat(100);
