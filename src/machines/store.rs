@@ -34,7 +34,7 @@ use crate::messages::client::Request;
 use crate::messages::ownership::{Chain, ReplicationMode};
 use crate::messages::pool::Pool;
 use crate::types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
-pub use approach::{GROUP, Way};
+pub use approach::{GROUP, Group, Way};
 pub use recall::Lookup;
 use recall::{Salvage, Unread};
 use relief::Relief;

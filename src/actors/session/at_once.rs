@@ -1,6 +1,6 @@
 //! Commands that are answered where they are read: nothing of them is copied, queued or sent to another actor.
 //!
-//! What most clients ask most of the time ([`Brief`]), and `MGET`, of ranges that this worker's store heads is asked of the store machine
+//! What most clients ask most of the time ([`Brief`](crate::commands::Brief)), and `MGET`, of ranges that this worker's store heads is asked of the store machine
 //! directly (`actors::worker`), in the order in which it came, as long as it can answer or has numbered it. From the first
 //! other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
 //! store before a later one, and what the machines guarantee holds for both ways.
@@ -9,9 +9,9 @@ use super::long::PIECE;
 use super::{COMMANDS, Session, UNREAD};
 use crate::actors::turns;
 use crate::actors::worker::Use;
-use crate::commands::{Ask, Brief, brief_at};
+use crate::commands::Ask;
 use crate::keyspace::Entry;
-use crate::machines::store::{GROUP, Store, Told, Way, Written};
+use crate::machines::store::{GROUP, Group, Store, Told, Way, Written};
 use crate::messages::client::Reply;
 use crate::resp;
 use crate::types::{Now, Slot};
@@ -33,40 +33,6 @@ impl Done {
     fn add(&mut self, length: usize) {
         self.commands += 1;
         self.bytes += length;
-    }
-}
-
-/// The next few commands, seen together so that the store can approach their keys together.
-#[derive(Default)]
-struct Group<'a> {
-    /// With how many bytes of the input each takes.
-    seen: [Option<(Brief<'a>, usize)>; GROUP],
-    ways: [Way; GROUP],
-}
-
-impl<'a> Group<'a> {
-    /// Sees commands up to the first that is not to be answered here, and says how many. `is_near`: they were approached with those of other sessions.
-    #[inline]
-    fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
-        let mut count = 0;
-        while count < GROUP
-            && let Some((brief, length)) = brief_at(input, now.wall_ms)
-            && let Some(way) = store.way(brief.key, !matches!(brief.ask, Ask::Get))
-        {
-            (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
-            input = &input[length..];
-            count += 1;
-        }
-        if !is_near {
-            store.approach(&mut self.ways[..count]);
-        }
-        count
-    }
-
-    /// The first of them, so many.
-    #[inline]
-    fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
-        self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
     }
 }
 

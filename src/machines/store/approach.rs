@@ -4,12 +4,13 @@
 //! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
+use crate::commands::{Ask, Brief, brief_at};
 use crate::keyspace::{Approach, Hint};
 use crate::machines::chain::{Archiving, Holding, Touch};
 use crate::machines::store::Store;
 use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::client::Request;
-use crate::types::RangeId;
+use crate::types::{Now, RangeId};
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
 pub const GROUP: usize = 16;
@@ -25,6 +26,40 @@ pub struct Way {
 impl Default for Way {
     fn default() -> Self {
         Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: Touch::Read }
+    }
+}
+
+/// The next few commands, seen together so that the store can approach their keys together.
+#[derive(Default)]
+pub struct Group<'a> {
+    /// With how many bytes of the input each takes.
+    seen: [Option<(Brief<'a>, usize)>; GROUP],
+    ways: [Way; GROUP],
+}
+
+impl<'a> Group<'a> {
+    /// Sees commands up to the first that is not to be answered here, and says how many. `is_near`: they were approached with those of other sessions.
+    #[inline]
+    pub fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
+        let mut count = 0;
+        while count < GROUP
+            && let Some((brief, length)) = brief_at(input, now.wall_ms)
+            && let Some(way) = store.way(brief.key, !matches!(brief.ask, Ask::Get))
+        {
+            (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
+            input = &input[length..];
+            count += 1;
+        }
+        if !is_near {
+            store.approach(&mut self.ways[..count]);
+        }
+        count
+    }
+
+    /// The first of them, so many.
+    #[inline]
+    pub fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
+        self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
     }
 }
 
