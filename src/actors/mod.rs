@@ -10,6 +10,7 @@
 
 pub(crate) mod archivist;
 mod buffers;
+mod bundle;
 mod calling;
 mod clients;
 mod connection;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, Handler, Message};
 
+use crate::actors::bundle::Bundle;
 use crate::actors::heartbeat::{AreYouWell, Begin, Well};
 use crate::actors::node::Node;
 use crate::actors::post::{Desk, Gathering, Postman, offer};
@@ -105,6 +106,14 @@ impl Handler<Batch> for Store {
     fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
         let input = self.shared.enter(batch);
         self.tell(input, context);
+    }
+}
+
+impl Handler<Bundle> for Store {
+    type Result = ();
+
+    fn handle(&mut self, bundle: Bundle, _context: &mut Context<Self>) {
+        bundle.carry_out(&self.shared, self.node.now());
     }
 }
 

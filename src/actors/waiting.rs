@@ -12,10 +12,12 @@ use std::task::Waker;
 use actix::Addr;
 use rustc_hash::FxHashMap;
 
+use crate::actors::bundle::{Answer, Bundle};
 use crate::actors::door::{Door, Runs};
 use crate::actors::outbox::{Outbox, Unsaid};
 use crate::actors::post::deliver;
 use crate::actors::switchboard;
+use crate::commands::errors;
 use crate::machines::store::Outcomes;
 use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
@@ -59,6 +61,7 @@ struct Asked {
 
 enum By {
     Session(Rc<Tray>),
+    Bundle(Box<Bundle>),
     /// With where its commands stood in the asker's batch, when that was split.
     Asker(Asker, Option<Vec<u32>>),
 }
@@ -93,6 +96,11 @@ impl Waiting {
         self.asked.borrow_mut().insert(ticket, Asked { by: By::Session(tray.clone()), left: count });
     }
 
+    /// The same for a bundle, which goes back with the last of them.
+    pub fn enter_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
+        self.asked.borrow_mut().insert(ticket, Asked { by: By::Bundle(Box::new(bundle)), left: count });
+    }
+
     /// Keeps outcomes until all of a turn are there, beside those they follow.
     pub fn keep(&self, ticket: u64, from: u32, outcomes: Outcomes) {
         let mut runs = self.runs.borrow_mut();
@@ -124,13 +132,16 @@ impl Waiting {
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match by {
             By::Session(tray) => tray.put(runs),
+            By::Bundle(bundle) => tell_numbered(runs, |place, reply| bundle.answers[place] = Answer::Reply(reply)),
             By::Asker(asker, None) => asker.answer(runs),
             By::Asker(asker, Some(places)) => {
                 asker.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
             }
         }
-        if *left == 0 {
-            entry.remove();
+        if *left == 0
+            && let By::Bundle(bundle) = entry.remove().by
+        {
+            bundle.go_back();
         }
     }
 }
@@ -141,15 +152,22 @@ impl Tray {
         self.session.borrow().iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Takes each outcome that is there, with the place of its command, and says whether there was any. Who asks is woken when more come.
-    pub fn take(&self, session: &Waker, mut each: impl FnMut(usize, Outcome)) -> bool {
+    /// Takes each reply that is there, with the place of its command, and says whether there was any. Who asks is woken when more come.
+    pub fn take(&self, session: &Waker, each: impl FnMut(usize, Reply)) -> bool {
         self.session.borrow_mut().get_or_insert_with(|| session.clone()).clone_from(session);
         let mut runs = self.runs.borrow_mut();
         let has_any = !runs.is_empty();
-        for (from, outcomes) in runs.drain(..) {
-            (from as usize..).zip(outcomes).for_each(|(place, outcome)| each(place, outcome));
-        }
+        tell_numbered(runs.drain(..), each);
         has_any
+    }
+}
+
+/// What clients are told of writes that were numbered at once, with the place of each. Such are never surely not applied.
+fn tell_numbered(runs: impl Iterator<Item = Run>, mut each: impl FnMut(usize, Reply)) {
+    for (from, outcomes) in runs {
+        for (place, outcome) in (from as usize..).zip(outcomes) {
+            each(place, if let Outcome::Replied(reply) = outcome { reply } else { errors::uncertain() });
+        }
     }
 }
 

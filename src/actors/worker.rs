@@ -136,7 +136,7 @@ impl Worker {
         self.answer_all();
         let (before, after) = (self.wound.get(), self.store().deadline());
         if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
-            self.call();
+            self.settle_soon();
         }
     }
 
@@ -165,11 +165,11 @@ impl Worker {
 
     /// Has ranges settled in which a session had writes numbered: now, or, where others may have some as well, after these.
     pub fn settle(&self) {
-        if turns::are_several() { self.call() } else { self.tell([Input::Timer]) }
+        if turns::are_several() { self.settle_soon() } else { self.tell([Input::Timer]) }
     }
 
-    /// Has the store's actor look at the machine, unless it was called and has not heard it yet.
-    fn call(&self) {
+    /// Has the store's actor look at the machine, behind what waits in its mailbox; unless it was called and has not heard it yet.
+    pub fn settle_soon(&self) {
         if !self.called.replace(true) {
             deliver(&self.node.crew().stores[self.number], Settle);
         }

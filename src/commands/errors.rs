@@ -139,6 +139,11 @@ pub fn out_of_memory(node: &str) -> Reply {
     ))
 }
 
+/// An answer is not waited for any more: to a command that may write, or not.
+pub fn given_up(writes: bool) -> Reply {
+    if writes { uncertain() } else { try_again() }
+}
+
 /// The command may have happened or not. No client sends it again by itself.
 pub fn uncertain() -> Reply {
     Reply::error(

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
 use tokio::time::interval;
 
 use super::client::Connection;
 use super::place::Over;
-use super::world::{Plan, WELL_WITHIN, World, play};
+use super::world::{Plan, RANGES, WELL_WITHIN, World, play};
 use crate::actors::harm::{Harm, Victim};
 use crate::actors::supervisor::Ending;
 use crate::messages::client::Reply;
@@ -14,6 +17,7 @@ use crate::messages::peer::PROTOCOL;
 use crate::settings::OnTerm;
 use crate::sim::network::Host;
 use crate::sim::world::Told;
+use crate::types::RangeId;
 
 /// How long a seed does harm.
 const HARM: Duration = Duration::from_secs(20);
@@ -232,7 +236,7 @@ fn what_is_deleted_behind_the_clients_backs_is_found() {
 }
 
 /// How often a node and its client take memory in a life in which the client says a command so many times at once, a thousand times over.
-fn allocations(command: &str, reply: &str, times: usize) -> u64 {
+fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> u64 {
     let (said, expected) = (command.repeat(times), reply.repeat(times));
     let mut heard = vec![0; expected.len()];
     let life = async |world: &mut World| {
@@ -251,19 +255,97 @@ fn allocations(command: &str, reply: &str, times: usize) -> u64 {
         }
         turns.tick().await;
     };
-    let plan = Plan { places: 1, copies: 1, workers: 1, ..Plan::USUAL };
+    let plan = Plan { places: 1, copies: 1, workers, ..Plan::USUAL };
     allocation_counter::measure(|| play(7, |_| plan, life)).count_total
 }
 
 #[test]
 fn a_get_takes_no_memory() {
     const GET: &str = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
-    let at_rest = allocations("", "", 0);
+    let at_rest = allocations("", "", (0, 1));
     for times in [1, 64] {
-        let more = allocations(GET, "$5\r\nvalue\r\n", times).saturating_sub(at_rest);
+        let more = allocations(GET, "$5\r\nvalue\r\n", (times, 1)).saturating_sub(at_rest);
         // The first ones make the buffers.
         assert!(more < 30, "{more} allocations for {times} thousand GETs");
     }
-    let long_way = allocations("*2\r\n$6\r\nSTRLEN\r\n$1\r\nk\r\n", ":5\r\n", 1).saturating_sub(at_rest);
+    let long_way = allocations("*2\r\n$6\r\nSTRLEN\r\n$1\r\nk\r\n", ":5\r\n", (1, 1)).saturating_sub(at_rest);
     assert!(long_way >= 1_000, "those of other commands are not counted: {long_way}");
+}
+
+#[test]
+fn what_other_workers_are_asked_takes_memory_for_each_of_them_and_not_for_each_command() {
+    let gets = (10..74).map(|key| format!("*2\r\n$3\r\nGET\r\n$3\r\nk{key}\r\n")).collect::<Vec<_>>().concat();
+    let more = allocations(&gets, &"$-1\r\n".repeat(64), (1, 2)) - allocations("", "", (0, 2));
+    assert!(more < 32_000, "{more} allocations for 64 thousand GETs");
+}
+
+/// What a client is told that says the same pipelines to a mesh of whatever kind.
+fn pipelines(plan: Plan) -> Vec<Told> {
+    let mut random = ChaCha8Rng::seed_from_u64(3);
+    let (long, mut told) = ("v".repeat(2_000), Vec::new());
+    story(Plan { clients: 0, ..plan }, async |world| {
+        let door = world.places[0].settings.client.listen;
+        let mut connection = Connection::to(&world.network, 0, door).await.ok_or("it does not listen")?;
+        for _ in 0..120 {
+            // Of a hundred commands so many are of the kinds that go the long way.
+            let (count, odd) = (1 << random.gen_range(0..10), [0, 0, 2, 30][random.gen_range(0..4)]);
+            let command = |number: usize| {
+                let [key, other] = [(); 2].map(|()| format!("k{}", random.gen_range(0..40)));
+                let line = match (random.gen_ratio(odd, 100), random.gen_range(0..20)) {
+                    (false, 0..8) => format!("GET {key}"),
+                    (false, 8..13) => format!("SET {key} {number}"),
+                    (false, 13..17) => format!("INCR {key}"),
+                    (false, 17) => format!("SET {key} {long}"),
+                    (false, _) => format!("SET {key} {number} EX 1000"),
+                    (true, 0..8) => format!("DEL {key}"),
+                    (true, 8..16) => format!("MGET {key} {other}"),
+                    (true, _) => format!("ECHO {number}"),
+                };
+                line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()
+            };
+            told.extend(connection.ask((0..count).map(command).collect(), Duration::from_secs(10)).await);
+        }
+        Ok(())
+    });
+    told
+}
+
+#[test]
+fn pipelines_are_told_the_same_however_many_workers_and_copies_there_are() {
+    let alone = pipelines(Plan { places: 1, copies: 1, workers: 1, ..Plan::USUAL });
+    assert!(alone.iter().all(|told| matches!(told, Told::Reply(_))));
+    for (places, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true)] {
+        let told = pipelines(Plan { places, copies, workers: 3, read_any, ..Plan::USUAL });
+        let other = alone.iter().zip(&told).position(|(alone, told)| alone != told);
+        assert_eq!(other.map(|at| (at, &alone[at], &told[at])), None, "{places} nodes, read_any {read_any}");
+    }
+}
+
+#[test]
+fn a_worker_that_stands_still_is_given_up_and_what_it_says_later_is_told_nobody() {
+    story(Plan { places: 1, copies: 1, clients: 0, ..Plan::USUAL }, async |world| {
+        let keys = (0..).map(|number| format!("k{number}"));
+        let mut of_first = keys.filter(|key| RangeId::of_key(key.as_bytes(), usize::from(RANGES)).worker(2) == 0);
+        let key = Bytes::from(of_first.next().expect("half of all are"));
+        let (add, get) = (vec!["INCR".into(), key.clone()], vec!["GET".into(), key]);
+        let door = world.places[0].settings.client.listen;
+        // Workers take clients in turn: one of two is not the first worker's.
+        let mut clients = Vec::new();
+        for name in 0..2 {
+            clients.push(Connection::to(&world.network, name, door).await.ok_or("it does not listen")?);
+        }
+        let mut given_up = 0;
+        for client in &mut clients {
+            Victim::Store.befall(&world.places[0].node().expect("it lives"), Harm::Stall(Duration::from_secs(5)));
+            let told = client.ask(vec![add.clone(), get.clone()], Duration::from_secs(10)).await;
+            let is = |told: &Told, code| matches!(told, Told::Reply(Reply::Error(text)) if text.starts_with(code));
+            given_up += usize::from(is(&told[0], "UNCERTAIN") && is(&told[1], "TRYAGAIN"));
+            // It waits for this when the worker goes on.
+            let told = client.ask(vec![get.clone()], Duration::from_secs(10)).await;
+            assert!(matches!(&told[..], [Told::Reply(Reply::Bulk(_) | Reply::Null)]), "{told:?}");
+            world.pass(Duration::from_secs(8)).await?;
+        }
+        assert_eq!(given_up, 1);
+        Ok(())
+    });
 }

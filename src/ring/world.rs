@@ -39,7 +39,7 @@ pub const WELL_WITHIN: Duration = Duration::from_secs(80);
 const PROBES: usize = 40;
 
 /// Ranges of the mesh: the fewest that may be.
-const RANGES: u16 = 16;
+pub const RANGES: u16 = 16;
 
 /// What kind of mesh it is.
 #[derive(Clone, Copy, Debug)]

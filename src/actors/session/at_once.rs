@@ -1,9 +1,11 @@
 //! Commands that are answered where they are read: nothing of them is copied, queued or sent to another actor.
 //!
 //! What most clients ask most of the time ([`Brief`](crate::commands::Brief)), and `MGET`, of ranges that this worker's store heads is asked of the store machine
-//! directly (`actors::worker`), in the order in which it came, as long as it can answer or has numbered it. From the first
-//! other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
+//! directly (`actors::worker`), in the order in which it came, as long as it can answer or has numbered it. Where a key
+//! is another worker's, such commands are handed over from there on (`bundles`). From the first other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
 //! store before a later one, and what the machines guarantee holds for both ways.
+
+use actix::Context;
 
 use super::long::PIECE;
 use super::{COMMANDS, Session, UNREAD};
@@ -30,7 +32,7 @@ pub(super) struct Done {
 }
 
 impl Done {
-    fn add(&mut self, length: usize) {
+    pub fn add(&mut self, length: usize) {
         self.commands += 1;
         self.bytes += length;
     }
@@ -48,15 +50,29 @@ impl Session {
     }
 
     /// Deals with the commands at the front of the input. `now` was read after the input.
-    pub(super) fn carry_out_at_once(&mut self, input: &[u8], now: Now) -> Done {
-        let mut done = Done::default();
+    pub(super) fn carry_out_briefs(&mut self, input: &[u8], now: Now, context: &mut Context<Self>) -> Done {
         if !self.speaker.is_known() || self.speaker.refuses || input.is_empty() {
-            return done;
+            return Done::default();
         }
-        let worker = self.worker.clone();
+        let here = self.carry_out_at_once(input, now);
+        if here.bytes == input.len() || self.node.workers == 1 || !self.has_room() {
+            return here;
+        }
+        let there = self.send_bundles(&input[here.bytes..], now, context);
+        Done { commands: here.commands + there.commands, bytes: here.bytes + there.bytes }
+    }
+
+    /// Replies follow.
+    pub(super) fn prepare_output(&mut self) {
         if self.output.capacity() == 0 {
-            self.output = worker.borrow(Use::Output, self.usual.next_multiple_of(REPLIES).max(REPLIES));
+            self.output = self.worker.borrow(Use::Output, self.usual.next_multiple_of(REPLIES).max(REPLIES));
         }
+    }
+
+    /// Those that are this worker's.
+    fn carry_out_at_once(&mut self, input: &[u8], now: Now) -> Done {
+        let (worker, mut done) = (self.worker.clone(), Done::default());
+        self.prepare_output();
         let (ticket, mut numbered) = (worker.waiting.next_ticket(), 0);
         let (mut store, mut group) = (worker.store(), Group::default());
         'input: while done.bytes < input.len() && self.has_room() {

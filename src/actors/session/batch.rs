@@ -119,9 +119,10 @@ impl Batch {
         self.slots.push_back(Slot { protocol, write: false, state: State::Ready(reply), held });
     }
 
-    /// A command that is answered at once, by bytes that were encoded before.
-    pub fn encoded(&mut self, bytes: bytes::Bytes) {
-        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held: 0 });
+    /// A command that is answered at once, by bytes that were encoded before. So many of them are in memory for it alone.
+    pub fn encoded(&mut self, bytes: bytes::Bytes, held: usize) {
+        self.held += held;
+        self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held });
     }
 
     /// A command that an actor answers later. Gives its place.
@@ -276,7 +277,7 @@ impl Batch {
         self.requests.clear();
         for slot in &mut self.slots {
             if slot.is_open() {
-                slot.state = State::Ready(if slot.write { errors::uncertain() } else { errors::try_again() });
+                slot.state = State::Ready(errors::given_up(slot.write));
             }
         }
     }

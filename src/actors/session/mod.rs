@@ -7,11 +7,12 @@
 //! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
 //! kept (`ahead`).
 //!
-//! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer.
+//! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer, or has another worker do so (`bundles`).
 
 mod ahead;
 mod at_once;
 mod batch;
+mod bundles;
 mod draining;
 mod long;
 mod reading;
@@ -39,14 +40,14 @@ use crate::actors::supervisor::PARTING;
 use crate::actors::turns::{self, Spoke};
 use crate::actors::waiting::Tray;
 use crate::actors::worker::{Use, Worker};
-use crate::commands::errors;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::{Outcome, Reply};
+use crate::messages::client::Reply;
 use crate::resp::{Parser, ProtocolError};
 use crate::types::Now;
 use ahead::Ahead;
 use at_once::Done;
 use batch::Batch;
+use bundles::Bundles;
 use draining::Draining;
 use reading::Reading;
 use running::Speaker;
@@ -117,6 +118,10 @@ pub struct Session {
     /// Input that was read may hold a whole command.
     unparsed: bool,
     batch: Batch,
+    /// What workers have been handed. It follows the batch.
+    bundles: Option<Box<Bundles>>,
+    /// How often they have been.
+    round: u32,
     /// Bytes of the input that became the commands of the batch.
     parsed: usize,
     /// What this client was last said to hold (`actors::buffers`).
@@ -173,6 +178,8 @@ impl Session {
             ahead: Ahead::default(),
             unparsed: false,
             batch: Batch::default(),
+            bundles: None,
+            round: 0,
             parsed: 0,
             held: 0,
             speaker,
@@ -193,9 +200,14 @@ impl Session {
         }
     }
 
+    /// Whether all replies are in the output, or beyond it.
+    fn is_answered(&self) -> bool {
+        self.batch.is_done() && self.bundles.is_none()
+    }
+
     /// Whether more commands may come in.
     fn hears(&self) -> bool {
-        !self.closing && self.batch.is_done() && self.output.len() < UNREAD
+        !self.closing && self.is_answered() && self.output.len() < UNREAD
     }
 
     /// Whether what the client says is kept for later while no more commands may come in. Nothing is kept for a stranger.
@@ -208,7 +220,7 @@ impl Session {
         self.worker.approach_expected();
         let now = self.node.now();
         let input = std::mem::take(&mut self.input);
-        let done = self.carry_out_at_once(&input, now);
+        let done = self.carry_out_briefs(&input, now, context);
         self.input = input;
         if done.bytes > 0 {
             self.input.advance(done.bytes);
@@ -226,7 +238,7 @@ impl Session {
             return true;
         }
         let now = self.node.now();
-        let done = self.carry_out_at_once(buffer, now);
+        let done = self.carry_out_briefs(buffer, now, context);
         if done.bytes > 0 {
             self.parser.begin_anew();
         }
@@ -236,9 +248,9 @@ impl Session {
 
     fn digest_rest(&mut self, done: Done, now: Now, context: &mut Context<Self>) -> bool {
         self.spoke.again();
-        self.unparsed = false;
+        self.unparsed = self.bundles.is_some() && !self.input.is_empty();
         let (mut commands, before) = (done.commands, done.bytes + self.input.len());
-        if !self.input.is_empty() {
+        if self.bundles.is_none() && !self.input.is_empty() {
             commands += self.parse(context);
         }
         self.speaker.note(&self.client, now.wall_ms);
@@ -251,7 +263,11 @@ impl Session {
         self.submit(context);
         // Where many speak, all are heard before the first is told: who is told first is still awake for the next.
         let has_waited = std::mem::take(&mut self.announced);
-        if !has_waited && turns::are_many() && self.batch.is_done() && self.output.len() <= BRIEF {
+        if self.bundles.is_some() {
+            // What is known is written with what they bring.
+            self.wait_for(self.patience());
+            self.count_held(context);
+        } else if !has_waited && turns::are_many() && self.batch.is_done() && self.output.len() <= BRIEF {
             self.heard = true;
         } else {
             self.settle(context);
@@ -318,7 +334,7 @@ impl Session {
         }
         self.wait_for(self.patience());
         self.count_held(context);
-        if self.closing && self.batch.is_done() && self.output.is_empty() {
+        if self.closing && self.is_answered() && self.output.is_empty() {
             self.say_goodbye(context);
         }
     }
@@ -327,6 +343,8 @@ impl Session {
     fn patience(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
+            // Not the client's deadline: from then on they are looked after.
+            () if self.bundles.is_some() => Some(settings.park),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.batch.known();
                 Some(if unread > settings.output_limit { HURRIED } else { STALLED })
@@ -344,7 +362,7 @@ impl Session {
 
     /// Says what is held for this client, if that has changed much.
     fn count_held(&mut self, context: &mut Context<Self>) {
-        let unanswered = if self.batch.is_done() { 0 } else { self.parsed };
+        let unanswered = if self.is_answered() { 0 } else { self.parsed };
         let said = self.ahead.held() + self.input.len() + self.parser.held() + unanswered;
         let held = said + self.batch.held() + self.longest;
         let held = held - held % STEP;
@@ -428,12 +446,7 @@ impl ActorFuture<Session> for Settling {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
-        let numbered = session.tray.take(task.waker(), |place, outcome| {
-            let reply = match outcome {
-                Outcome::Replied(reply) => reply,
-                // What was numbered is never surely not applied.
-                Outcome::Uncertain | Outcome::NotApplied(_) => errors::uncertain(),
-            };
+        let numbered = session.tray.take(task.waker(), |place, reply| {
             session.batch.answer_later(place, reply);
         });
         if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.heard) {
@@ -488,6 +501,9 @@ impl Handler<Overdue> for Session {
     type Result = ();
 
     fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
+        if self.bundles.is_some() {
+            return self.look_after_bundles(context);
+        }
         // It has spoken since, and is about to be answered.
         if self.heard || self.announced && self.hears() {
             return;
@@ -516,6 +532,7 @@ impl Handler<Part> for Session {
         self.settle(context);
         // What is under way may yet be answered.
         context.run_later(PARTING * 4 / 5, |session, context| {
+            session.unpack_bundles(context);
             session.batch.give_up();
             session.settle(context);
         });

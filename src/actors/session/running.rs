@@ -203,7 +203,7 @@ impl Session {
             let ran = connection::run(&mut speaker.state, &view, spec, words);
             resp::encode_flat(&ran.reply, protocol)
         });
-        self.batch.encoded(bytes);
+        self.batch.encoded(bytes, 0);
     }
 
     fn on_data(&mut self, spec: &'static Spec, route: Route, words: Vec<Bytes>) {

@@ -43,6 +43,17 @@ impl Store {
         written
     }
 
+    /// Which worker has the range of a key, if this node is the one to ask by the dictionary adopted. `here`: it is to be read, by a client that
+    /// is answered though another node heads it. This is a guess: that worker's store decides.
+    #[inline]
+    pub fn worker_for(&self, key: &[u8], here: bool) -> Option<usize> {
+        let (range, dictionary) = (self.range_of(key)?, self.around.dictionary.as_ref()?);
+        let members = if here && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
+        let mut asked = dictionary.chain(range).holders.iter().take(members);
+        let is_asked = asked.any(|holder| holder.node == self.config.me && holder.state.serves());
+        is_asked.then(|| range.worker(self.config.workers))
+    }
+
     /// Whether something was done at once that a step has to settle: then the store is to be told something, be it [`Input::Timer`](super::Input::Timer).
     pub fn is_unsettled(&self) -> bool {
         !self.touched.is_empty()
