@@ -106,6 +106,13 @@ pub fn cross_slot() -> Reply {
     Reply::error("CROSSSLOT Keys in request don't hash to the same slot")
 }
 
+/// More keys of one range than one command may write.
+pub fn too_many_keys(most: usize) -> Reply {
+    Reply::error(format!(
+        "ERR too many keys: a command writes at most {most} that share a range or a {{tag}}; nothing was applied, send fewer at a time"
+    ))
+}
+
 /// Surely not applied: the range changes hands, or is held up, for longer than commands are held.
 pub fn try_again() -> Reply {
     Reply::error("TRYAGAIN The range of this key changes hands; nothing was applied, try again")

@@ -21,6 +21,9 @@ use crate::types::{RangeId, Slot};
 /// How many ranges one step of a scan looks into at most.
 const WINDOW: usize = 64;
 
+/// So many keys of one range a command writes at most. A million would hold up a worker for longer than a node may be silent.
+const WRITTEN: usize = 1 << 16;
+
 /// Which ranges a door speaks for.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach<'a> {
@@ -116,33 +119,47 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
     if !(words.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
     }
-    if let Reach::Node(_) = reach {
-        let slot = shared_slot(spec, &words)?;
-        return Ok(one(spec, words, slot.range(ranges)));
-    }
     let first = RangeId::of_key(&words[1], ranges);
-    if keys(spec, &words).skip(1).all(|key| RangeId::of_key(key, ranges) == first) {
+    let is_of_one = match reach {
+        Reach::Node(_) => shared_slot(spec, &words).map(|_| true)?,
+        Reach::Mesh => keys(spec, &words).skip(1).all(|key| RangeId::of_key(key, ranges) == first),
+    };
+    if is_of_one {
+        check_length(spec, &words)?;
         return Ok(one(spec, words, first));
     }
-    let mut parts: BTreeMap<RangeId, Vec<usize>> = BTreeMap::new();
-    for place in spec.keys.places(words.len()) {
-        parts.entry(RangeId::of_key(&words[place], ranges)).or_default().push(place);
-    }
-    let request = |(range, places): (&RangeId, &Vec<usize>)| {
-        let arguments = places.iter().flat_map(|place| &words[*place..*place + step]);
-        let words = std::iter::once(&words[0]).chain(arguments).cloned().collect();
-        Request { range: *range, words, write: spec.writes(), session: 0 }
-    };
-    let requests = parts.iter().map(request).collect();
+    let (requests, places): (Vec<_>, Vec<_>) = parts(spec, words, ranges).unzip();
+    requests.iter().try_for_each(|request| check_length(spec, &request.words))?;
     let how = match join {
         Join::Sum => How::Sum,
         Join::Ok => How::Ok,
         Join::Each => How::Each,
-        Join::Values => {
-            How::Values(parts.into_values().map(|places| places.into_iter().map(|place| place - 1).collect()).collect())
-        }
+        Join::Values => How::Values(places),
     };
     Ok(Plan::Many(requests, Merge { how, writes: spec.writes(), skips_moved: false }))
+}
+
+/// One request for each range that has some of the keys, and which of them these are. Each word is touched once: they may be a million.
+fn parts(spec: &Spec, words: Vec<Bytes>, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
+    let mut parts: BTreeMap<RangeId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
+    let mut words = words.into_iter();
+    let (name, mut place) = (words.next().expect("it was admitted by its name"), 0);
+    while let Some(key) = words.next() {
+        let part = parts.entry(RangeId::of_key(&key, ranges)).or_insert_with(|| (vec![name.clone()], Vec::new()));
+        part.0.extend(std::iter::once(key).chain(words.by_ref().take(spec.keys.step as usize - 1)));
+        part.1.push(place);
+        place += 1;
+    }
+    let write = spec.writes();
+    parts
+        .into_iter()
+        .map(move |(range, (words, places))| (Request { range, words: words.into(), write, session: 0 }, places))
+}
+
+/// What one range is asked is one write, which each holder carries out in one step.
+fn check_length(spec: &Spec, words: &[Bytes]) -> Result<(), Reply> {
+    let is_too_long = spec.writes() && (words.len() - 1) / spec.keys.step as usize > WRITTEN;
+    if is_too_long { Err(errors::too_many_keys(WRITTEN)) } else { Ok(()) }
 }
 
 fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {

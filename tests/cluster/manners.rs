@@ -216,6 +216,12 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
         client.raw(format!("*{}\r\n$3\r\nDEL\r\n{}", pairs + 1, keys("")).as_bytes()).expect("sent");
         assert_eq!(client.reply().expect("a reply"), Reply::Integer(pairs as i64));
+        // Those of one range are written in one step: they have to be fewer, with others beside them or not.
+        for others in [0, 1] {
+            let words = [&["DEL"][..], &["a"; 65_537], &["b"][..others]].concat();
+            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.starts_with("ERR too many keys")));
+        }
+        assert_eq!(client.ask(&[&["DEL"][..], &["a"; 65_536]].concat()).expect("a reply"), Reply::Integer(0));
         // What would be kept for as long as the connection, or make a reply of gigabytes, is refused.
         let (name, names) = ("n".repeat(1 << 20), vec!["client"; 100_000]);
         let about = |what| [&["COMMAND", what][..], &names].concat();
