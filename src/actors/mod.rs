@@ -79,6 +79,7 @@ pub fn run(settings: Settings) -> ExitCode {
             premises.settings.client.max_clients
         );
     }
+    allocator::take_small_pages();
     allocator::keep_giving_back().expect("a thread can be had when the process starts");
     let directory = premises.settings.node.data_dir.clone();
     let system = System::new();

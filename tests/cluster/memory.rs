@@ -155,3 +155,10 @@ fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
     assert_eq!(client.ask(&["FLUSHALL"]).expect("a reply"), Reply::Simple("OK".into()));
     until("half of it is given back", Duration::from_secs(30), || resident() < full / 2);
 }
+
+#[test]
+fn a_node_takes_no_huge_pages_whatever_its_host_gives() {
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others());
+    let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[0].pid)).expect("it runs");
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
+}
