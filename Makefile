@@ -26,11 +26,12 @@ run: build ## Start a three-node mesh on this machine (release build; Ctrl-C sto
 test: build ## Run all tests: facts, stories, random seeds, real processes (of the release build); some: make test TESTS="--test scenarios"
 	KEYVAL_BINARY=$(CURDIR)/target/release/keyval $(CARGO) test --locked $(TESTS)
 
+# With the examples, dependencies have the features that tests give them: so all three look at the same ones, which are checked once.
 verify: ## Check format, lints, docs and licences; changes nothing
 	$(CARGO) fmt --check
-	$(CARGO) clippy --locked -- -D warnings
+	$(CARGO) clippy --locked --lib --bins --examples -- -D warnings
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --document-private-items --quiet
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
 	$(MAKE) --no-print-directory $(TOOLS)/bin/cargo-deny
 	$(CARGO) fetch --locked --quiet
 	$(TOOLS)/bin/cargo-deny --offline --log-level error check licenses bans sources
