@@ -106,10 +106,10 @@ pub fn cross_slot() -> Reply {
     Reply::error("CROSSSLOT Keys in request don't hash to the same slot")
 }
 
-/// More keys of one range than one command may write.
+/// More keys than one command may name.
 pub fn too_many_keys(most: usize) -> Reply {
     Reply::error(format!(
-        "ERR too many keys: a command writes at most {most} that share a range or a {{tag}}; nothing was applied, send fewer at a time"
+        "ERR too many keys: a command names at most {most}; nothing was applied, send fewer at a time"
     ))
 }
 

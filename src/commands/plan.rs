@@ -21,8 +21,9 @@ use crate::types::{RangeId, Slot};
 /// How many ranges one step of a scan looks into at most.
 const WINDOW: usize = 64;
 
-/// So many keys of one range a command writes at most. A million would hold up a worker for longer than a node may be silent.
-const WRITTEN: usize = 1 << 16;
+/// So many keys a command names at most. They are sorted in one step, and those of one range are carried out in one: with a million the other
+/// clients of a worker would wait for longer than a node may be silent.
+const KEYS: usize = 100_000;
 
 /// Which ranges a door speaks for.
 #[derive(Clone, Copy, Debug)]
@@ -119,17 +120,18 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
     if !(words.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
     }
+    if (words.len() - 1) / step > KEYS {
+        return Err(errors::too_many_keys(KEYS));
+    }
+    if let Reach::Node(_) = reach {
+        let slot = shared_slot(spec, &words)?;
+        return Ok(one(spec, words, slot.range(ranges)));
+    }
     let first = RangeId::of_key(&words[1], ranges);
-    let is_of_one = match reach {
-        Reach::Node(_) => shared_slot(spec, &words).map(|_| true)?,
-        Reach::Mesh => keys(spec, &words).skip(1).all(|key| RangeId::of_key(key, ranges) == first),
-    };
-    if is_of_one {
-        check_length(spec, &words)?;
+    if keys(spec, &words).skip(1).all(|key| RangeId::of_key(key, ranges) == first) {
         return Ok(one(spec, words, first));
     }
     let (requests, places): (Vec<_>, Vec<_>) = parts(spec, words, ranges).unzip();
-    requests.iter().try_for_each(|request| check_length(spec, &request.words))?;
     let how = match join {
         Join::Sum => How::Sum,
         Join::Ok => How::Ok,
@@ -139,7 +141,7 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
     Ok(Plan::Many(requests, Merge { how, writes: spec.writes(), skips_moved: false }))
 }
 
-/// One request for each range that has some of the keys, and which of them these are. Each word is touched once: they may be a million.
+/// One request for each range that has some of the keys, and which of them these are.
 fn parts(spec: &Spec, words: Vec<Bytes>, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
     let mut parts: BTreeMap<RangeId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
     let mut words = words.into_iter();
@@ -154,12 +156,6 @@ fn parts(spec: &Spec, words: Vec<Bytes>, ranges: usize) -> impl Iterator<Item = 
     parts
         .into_iter()
         .map(move |(range, (words, places))| (Request { range, words: words.into(), write, session: 0 }, places))
-}
-
-/// What one range is asked is one write, which each holder carries out in one step.
-fn check_length(spec: &Spec, words: &[Bytes]) -> Result<(), Reply> {
-    let is_too_long = spec.writes() && (words.len() - 1) / spec.keys.step as usize > WRITTEN;
-    if is_too_long { Err(errors::too_many_keys(WRITTEN)) } else { Ok(()) }
 }
 
 fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {

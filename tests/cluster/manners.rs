@@ -200,15 +200,16 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
             assert_eq!(client.ask(&["PING"]).expect("a reply"), Reply::Simple("PONG".into()));
             client
         };
-        // A million words are a command like any other.
+        // A million keys are refused, and the connection goes on.
         let mut client = known();
-        let count = 1_000_000;
-        let mut words = format!("*{}\r\n$4\r\nMGET\r\n", count + 1).into_bytes();
-        words.extend(b"$1\r\na\r\n".repeat(count));
-        client.raw(&words).expect("sent");
-        let Ok(Reply::Array(values)) = client.reply() else { panic!("a list") };
-        assert!(values.len() == count && values.iter().all(|value| *value == Reply::Null));
-        // So are pairs of a hundred thousand keys of all ranges.
+        let mget = |count: usize| format!("*{}\r\n$4\r\nMGET\r\n{}", count + 1, "$1\r\na\r\n".repeat(count));
+        for count in [1_000_000, 100_001] {
+            client.raw(mget(count).as_bytes()).expect("sent");
+            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with("ERR too many keys")));
+        }
+        // A hundred thousand are a command like any other, be they of one range or of all.
+        client.raw(mget(100_000).as_bytes()).expect("sent");
+        assert!(client.reply().expect("a reply") == Reply::Array(vec![Reply::Null; 100_000]));
         let pairs = 100_000;
         let key = |number: usize| format!("$7\r\n{number:07}\r\n");
         let keys = |between: &str| (0..pairs).map(|number| key(number) + between).collect::<String>();
@@ -216,12 +217,6 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         assert_eq!(client.reply().expect("a reply"), Reply::Simple("OK".into()));
         client.raw(format!("*{}\r\n$3\r\nDEL\r\n{}", pairs + 1, keys("")).as_bytes()).expect("sent");
         assert_eq!(client.reply().expect("a reply"), Reply::Integer(pairs as i64));
-        // Those of one range are written in one step: they have to be fewer, with others beside them or not.
-        for others in [0, 1] {
-            let words = [&["DEL"][..], &["a"; 65_537], &["b"][..others]].concat();
-            assert!(matches!(client.ask(&words), Ok(Reply::Error(why)) if why.starts_with("ERR too many keys")));
-        }
-        assert_eq!(client.ask(&[&["DEL"][..], &["a"; 65_536]].concat()).expect("a reply"), Reply::Integer(0));
         // What would be kept for as long as the connection, or make a reply of gigabytes, is refused.
         let (name, names) = ("n".repeat(1 << 20), vec!["client"; 100_000]);
         let about = |what| [&["COMMAND", what][..], &names].concat();
