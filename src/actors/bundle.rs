@@ -59,7 +59,7 @@ pub enum Answer {
 }
 
 impl Bundle {
-    /// An empty one, with room for so many commands of so many bytes, and so much text. Who makes it takes all the memory, and frees it.
+    /// An empty one, with room for so many commands of so many bytes, and for as much text as is expected.
     pub fn new(sender: Sender, place: usize, (count, bytes): (usize, usize), text: usize) -> Self {
         let (commands, answers) = (BytesMut::with_capacity(bytes), VecDeque::with_capacity(count));
         Self { sender, place, commands, answers, text: BytesMut::with_capacity(text) }

@@ -194,3 +194,21 @@ fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
     eprintln!("{direct:?} at the head, {passed_on:?} passed on");
     assert!(passed_on < 15 * direct.max(Duration::from_millis(50)), "{direct:?} at the head, {passed_on:?} passed on");
 }
+
+#[test]
+fn pipelines_that_are_between_workers_while_their_node_stands_still_are_answered() {
+    const DEPTH: usize = 16;
+    let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off");
+    let mesh = Mesh::of(plan.with("KEYVAL__NODE__WORKERS", "3").with("KEYVAL__CLIENT__PARK", "100ms"));
+    let pipeline: Vec<String> = (10..10 + DEPTH).map(|key| format!("*2\r\n$4\r\nINCR\r\n$3\r\nk{key}\r\n")).collect();
+    let (pipeline, mut clients) = (pipeline.concat().repeat(50), [(); 24].map(|()| mesh.client(0)));
+    for _ in 0..4 {
+        clients.iter_mut().for_each(|client| client.raw(pipeline.as_bytes()).expect("sent"));
+        mesh.pause(0);
+        thread::sleep(Duration::from_millis(1_100)); // not a guess: deadlines of clients are looked at each second
+        mesh.resume(0);
+        for client in &mut clients {
+            (0..50 * DEPTH).for_each(|_| drop(client.reply().expect("a reply, be it an error")));
+        }
+    }
+}

@@ -85,7 +85,7 @@ impl Session {
 
     /// Sees commands up to the first that no worker of this node is likely to answer at once.
     fn sort(&mut self, input: &[u8], now: Now) -> (Vec<Sorted>, Vec<Pile>, Done) {
-        let (mut sorted, mut piles, mut done) = (Vec::with_capacity(COMMANDS), Vec::<Pile>::new(), Done::default());
+        let (mut sorted, mut piles, mut done) = (Vec::new(), Vec::<Pile>::new(), Done::default());
         let store = self.worker.store();
         while self.batch.len() + sorted.len() < COMMANDS
             && let Some((brief, length)) = brief_at(&input[done.bytes..], now.wall_ms)
@@ -94,6 +94,7 @@ impl Session {
             // This worker has been asked for the first already.
             && (worker != self.worker.number || !sorted.is_empty())
         {
+            sorted.reserve_exact(COMMANDS - sorted.len());
             let place = piles.iter().position(|pile| pile.worker == worker).unwrap_or_else(|| {
                 piles.push(Pile { worker, commands: 0, bytes: 0 });
                 piles.len() - 1
@@ -112,10 +113,11 @@ impl Session {
         let longest = self.node.settings.client.park + 2 * self.node.timing().failure_timeout + GRACE;
         if self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + longest) {
             self.unpack_bundles(context);
+            self.submit(context);
         }
     }
 
-    /// Takes what has come back in the order of the commands. What has not is given up.
+    /// Takes what has come back in the order of the commands. What has not is given up. What is untouched is still to be submitted.
     pub(super) fn unpack_bundles(&mut self, context: &mut Context<Self>) {
         let Some(mut bundles) = self.bundles.take() else { return };
         if bundles.back.iter().flatten().any(|bundle| !bundle.commands.is_empty()) {
@@ -128,7 +130,6 @@ impl Session {
                 None => self.batch.ready(self.speaker.protocol(), errors::given_up(writes)),
             }
         }
-        self.submit(context);
         self.answered = true;
     }
 
@@ -159,6 +160,7 @@ impl Handler<Bundle> for Session {
         bundles.out -= 1;
         if bundles.out == 0 {
             self.unpack_bundles(context);
+            self.submit(context);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! goes to the door of this thread as one message, or in parts if it has thousands of words. While a batch is out nothing more
 //! is read: the client's next commands wait in the operating system's buffers, so a client that reads has us hold one batch at most,
 //! and a client that sends faster than the mesh answers is slowed down rather than refused. Writing does not wait for reading:
-//! what is known is written at once, and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
+//! what is known is written at once (but for what goes with bundles), and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
 //! kept (`ahead`).
 //!
 //! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer, or has another worker do so (`bundles`).
@@ -84,7 +84,7 @@ const HURRIED: Duration = Duration::from_secs(1);
 /// How long a client that is told goodbye may take to hear it.
 const GOODBYE: Duration = Duration::from_secs(1);
 
-/// The client's deadline is over.
+/// The client's deadline was over when the gateway looked.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Overdue;
@@ -343,7 +343,7 @@ impl Session {
     fn patience(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
-            // Not the client's deadline: from then on they are looked after.
+            // It waits for us. From then on the bundles are looked after.
             () if self.bundles.is_some() => Some(settings.park),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.batch.known();
@@ -504,8 +504,8 @@ impl Handler<Overdue> for Session {
         if self.bundles.is_some() {
             return self.look_after_bundles(context);
         }
-        // It has spoken since, and is about to be answered.
-        if self.heard || self.announced && self.hears() {
+        // It has spoken since, or what it waited for has come, and it is about to be answered.
+        if self.heard || self.answered || self.announced && self.hears() {
             return;
         }
         match self.output.len() + self.batch.known() {
