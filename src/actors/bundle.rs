@@ -59,10 +59,9 @@ pub enum Answer {
 }
 
 impl Bundle {
-    /// An empty one, with room for so many commands of so many bytes, and for as much text as is expected.
-    pub fn new(sender: Sender, place: usize, (count, bytes): (usize, usize), text: usize) -> Self {
-        let (commands, answers) = (BytesMut::with_capacity(bytes), VecDeque::with_capacity(count));
-        Self { sender, place, commands, answers, text: BytesMut::with_capacity(text) }
+    /// With these commands, and room for so many answers of so many bytes.
+    pub fn new(sender: Sender, place: usize, commands: BytesMut, (count, bytes): (usize, usize)) -> Self {
+        Self { sender, place, commands, answers: VecDeque::with_capacity(count), text: BytesMut::with_capacity(bytes) }
     }
 
     /// Has the worker of this thread carry it out. `now` was read after it came.

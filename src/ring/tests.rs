@@ -275,8 +275,12 @@ fn a_get_takes_no_memory() {
 #[test]
 fn what_other_workers_are_asked_takes_memory_for_each_of_them_and_not_for_each_command() {
     let gets = (10..74).map(|key| format!("*2\r\n$3\r\nGET\r\n$3\r\nk{key}\r\n")).collect::<Vec<_>>().concat();
-    let more = allocations(&gets, &"$-1\r\n".repeat(64), (1, 2)) - allocations("", "", (0, 2));
+    let at_rest = allocations("", "", (0, 2));
+    let more = allocations(&gets, &"$-1\r\n".repeat(64), (1, 2)) - at_rest;
     assert!(more < 32_000, "{more} allocations for 64 thousand GETs");
+    let mget = format!("*65\r\n$4\r\nMGET\r\n{}", gets.replace("*2\r\n$3\r\nGET\r\n", ""));
+    let more = allocations(&mget, &format!("*64\r\n{}", "$-1\r\n".repeat(64)), (1, 2)) - at_rest;
+    assert!(more < 48_000, "{more} allocations for a thousand MGETs of 64 keys");
 }
 
 /// What a client is told that says the same pipelines to a mesh of whatever kind.
@@ -289,9 +293,13 @@ fn pipelines(plan: Plan) -> Vec<Told> {
         for _ in 0..120 {
             // Of a hundred commands so many are of the kinds that go the long way.
             let (count, odd) = (1 << random.gen_range(0..10), [0, 0, 2, 30][random.gen_range(0..4)]);
+            // Some only read, but for their first few.
+            let writing = if random.gen_ratio(1, 3) { random.gen_range(0..4) } else { count };
             let command = |number: usize| {
                 let [key, other] = [(); 2].map(|()| format!("k{}", random.gen_range(0..40)));
                 let line = match (random.gen_ratio(odd, 100), random.gen_range(0..20)) {
+                    (_, 0..12) if number >= writing => format!("MGET {key} {other} {key} none"),
+                    _ if number >= writing => format!("GET {key}"),
                     (false, 0..8) => format!("GET {key}"),
                     (false, 8..13) => format!("SET {key} {number}"),
                     (false, 13..17) => format!("INCR {key}"),

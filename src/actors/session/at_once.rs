@@ -143,18 +143,21 @@ impl Session {
         true
     }
 
+    /// The keys of an `MGET` that the input begins with, so many at most, and how many bytes it takes.
+    pub(super) fn glance_at_many<'a>(&self, input: &'a [u8], most: usize) -> Option<(Vec<&'a [u8]>, usize)> {
+        let (keys, length) = resp::glance_along(input, "mget", most)?;
+        // At the cluster door keys of several slots are refused.
+        let is_of_first = |key: &&[u8]| Slot::of_key(key) == Slot::of_key(keys[0]);
+        (self.speaker.passes_on() || keys[1..].iter().all(is_of_first)).then_some((keys, length))
+    }
+
     /// An `MGET` that the input begins with, if all its keys can be read here and now. Gives how many bytes it takes.
     fn read_many(&mut self, input: &[u8], store: &mut Store, now: Now) -> Option<usize> {
         // Behind something that waits it would have to be kept, which is what the long way is for.
         if !self.batch.is_done() {
             return None;
         }
-        let (keys, length) = resp::glance_along(input, "mget", COMMANDS)?;
-        // At the cluster door keys of several slots are refused.
-        let is_of_first = |key: &&[u8]| Slot::of_key(key) == Slot::of_key(keys[0]);
-        if !self.speaker.passes_on() && !keys[1..].iter().all(is_of_first) {
-            return None;
-        }
+        let (keys, length) = self.glance_at_many(input, COMMANDS)?;
         let (protocol, here) = (self.speaker.protocol(), self.speaker.reads_here());
         let before = self.output.len();
         resp::encode_array(keys.len(), &mut self.output);
