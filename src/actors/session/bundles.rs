@@ -141,7 +141,7 @@ impl Session {
 
     /// Gives up the bundles of a worker that has long stood still.
     pub(super) fn look_after_bundles(&mut self, context: &mut Context<Self>) {
-        let longest = self.node.settings.client.park + 2 * self.node.timing().failure_timeout + GRACE;
+        let longest = self.worker.store().patience() + GRACE;
         if self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + longest) {
             self.unpack_bundles(context);
             self.submit(context);

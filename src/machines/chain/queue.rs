@@ -7,7 +7,7 @@
 //! key could be answered as of before its own write of another. When commands have waited for as long as commands are held, they are
 //! refused as surely not applied. An answer that waits is refused then too if nothing of it was numbered; a numbered write
 //! waits for its chain for as long as the epoch lasts, but its client is told that the outcome is uncertain
-//! [`Queue::patience`] after it came: by then a lost member has been found out, dropped and its lease waited out, or will
+//! [`Around::patience`] after it came: by then a lost member has been found out, dropped and its lease waited out, or will
 //! not be soon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -112,7 +112,7 @@ impl Answer {
     fn until(&self, around: &Around) -> Instant {
         match self.fate {
             Fate::Read => self.since + around.park,
-            Fate::Numbered => self.since + Queue::patience(around),
+            Fate::Numbered => self.since + around.patience(),
         }
     }
 
@@ -125,12 +125,14 @@ impl Answer {
     }
 }
 
-impl Queue {
+impl Around {
     /// How long the client of a numbered write waits: as commands are held, and two failure timeouts more.
-    pub fn patience(around: &Around) -> Duration {
-        around.park + 2 * around.timing.failure_timeout
+    pub fn patience(&self) -> Duration {
+        self.park + 2 * self.timing.failure_timeout
     }
+}
 
+impl Queue {
     pub fn is_empty(&self) -> bool {
         self.held.is_empty() && self.answers.is_empty()
     }

@@ -54,6 +54,11 @@ impl Store {
         is_asked.then(|| range.worker(self.config.workers))
     }
 
+    /// How long after it was numbered a write has its outcome at the latest.
+    pub fn patience(&self) -> Duration {
+        self.around.patience()
+    }
+
     /// Whether something was done at once that a step has to settle: then the store is to be told something, be it [`Input::Timer`](super::Input::Timer).
     pub fn is_unsettled(&self) -> bool {
         !self.touched.is_empty()
