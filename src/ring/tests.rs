@@ -190,23 +190,51 @@ fn full_mailboxes_lose_nothing() {
     });
 }
 
+/// A key of such a range that the node of this name heads.
+async fn key_headed_by(world: &World, name: &str, is_meant: impl Fn(RangeId) -> bool) -> String {
+    for key in (0..100).map(|number| format!("key:{number}")) {
+        let told = world.ask(0, &["MESH".into(), "LOCATE".into(), key.clone()]).await;
+        let Told::Reply(Reply::Bulk(text)) = told else { panic!("{told:?}") };
+        let location: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
+        if location["head"]["name"] == name && is_meant(RangeId::of_key(key.as_bytes(), usize::from(RANGES))) {
+            return key;
+        }
+    }
+    panic!("{name} heads none");
+}
+
+#[test]
+fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
+    // All four together are shorter than a follower may be silent.
+    const PATIENCE: Duration = Duration::from_millis(80);
+    story(Plan { places: 2, clients: 0, ..Plan::USUAL }, async |world| {
+        world.pass(Duration::from_secs(5)).await?;
+        let mut writes = Vec::new();
+        for worker in 0..2 {
+            let key = key_headed_by(world, "n1", |range| range.worker(2) == worker).await;
+            // Workers take clients in turn: of two one has the key at hand, and the other sends a bundle.
+            for name in 0..2 {
+                let door = world.places[0].settings.client.listen;
+                let client = Connection::to(&world.network, name, door).await.ok_or("it does not listen")?;
+                writes.push((client, vec!["SET".into(), Bytes::from(key.clone()), "1".into()]));
+            }
+        }
+        for (is_paused, expected) in [(false, Told::Reply(Reply::ok())), (true, Told::Nothing)] {
+            world.places[1].pause(is_paused);
+            for (client, write) in &mut writes {
+                assert_eq!(client.ask(vec![write.clone()], PATIENCE).await[0], expected);
+            }
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn a_write_to_a_head_that_falls_silent_is_answered_though_nobody_else_asks() {
     story(Plan { clients: 0, ..Plan::USUAL }, async |world| {
         // Heads change in rounds: until then it may head nothing.
         world.pass(Duration::from_secs(5)).await?;
-        let mut key = None;
-        for number in 0..100 {
-            let name = format!("key:{number}");
-            let told = world.ask(0, &["MESH".into(), "LOCATE".into(), name.clone()]).await;
-            let Told::Reply(Reply::Bulk(text)) = told else { panic!("{told:?}") };
-            let location: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
-            if location["head"]["name"] == "n3" {
-                key = Some(name);
-                break;
-            }
-        }
-        let write = ["SET".into(), key.expect("it heads a third"), "1".into()];
+        let write = ["SET".into(), key_headed_by(world, "n3", |_| true).await, "1".into()];
         world.places[2].pause(true);
         let told = world.ask(0, &write).await;
         assert!(matches!(&told, Told::Reply(Reply::Error(why)) if why.starts_with("UNCERTAIN")), "{told:?}");
