@@ -1,7 +1,8 @@
 //! The postman of a store machine: one on each worker thread, which owns the ranges whose number, modulo the workers, is its own.
 //!
 //! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. What one
-//! turn knows of a batch goes to a door as one message; to another node, as one for each run of neighbours.
+//! turn knows of a batch goes to a door as one message; to another node, as one for each run of neighbours. Sessions of other threads hand it
+//! bundles, which go back whole (`bundle`).
 
 use std::rc::Rc;
 use std::sync::Arc;

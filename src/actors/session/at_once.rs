@@ -1,9 +1,10 @@
 //! Commands that are answered where they are read: nothing of them is copied, queued or sent to another actor.
 //!
-//! What most clients ask most of the time ([`Brief`](crate::commands::Brief)), and `MGET`, of ranges that this worker's store heads is asked of the store machine
-//! directly (`actors::worker`), in the order in which it came, as long as it can answer or has numbered it. Where a key
-//! is another worker's, such commands are handed over from there on (`bundles`). From the first other command on, what was read goes the long way: parser, door, store. So an earlier command of a session is always at the
-//! store before a later one, and what the machines guarantee holds for both ways.
+//! What most clients ask most of the time ([`Brief`](crate::commands::Brief)), and `MGET`, of ranges that this worker's store heads is
+//! asked of the store machine directly (`actors::worker`), in the order in which it came, as long as it can answer or has numbered it.
+//! From the first key of another worker on, such commands are handed over (`bundles`). From the first other command on, what was read goes
+//! the long way: parser, door, store. So of a session's commands for one range an earlier one is always at the store before a later one,
+//! and what the machines guarantee holds for all three ways.
 
 use actix::Context;
 
