@@ -162,6 +162,10 @@ impl State {
         encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
         bounds: Bounds,
     ) -> Result<(), Unsaid> {
+        if !self.is_open(kind) {
+            self.wanted = true;
+            return Err(Unsaid::Down);
+        }
         let Bundle { bytes, frames, weight } = &mut self.waiting;
         let start = bytes.len();
         let encoded = encode(bytes);
@@ -196,16 +200,20 @@ impl Outbox {
     /// # Errors
     /// When it cannot be taken; then nothing of it will ever leave.
     pub fn push(&self, kind: Kind, encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>) -> Result<(), Unsaid> {
-        let mut state = self.lock();
-        let result = if state.is_open(kind) {
-            state.push(kind, encode, self.bounds)
-        } else {
-            state.wanted = true;
-            Err(Unsaid::Down)
-        };
-        drop(state);
+        let result = self.lock().push(kind, encode, self.bounds);
         self.wake.notify_one();
         result
+    }
+
+    /// The same for frames of chains, with one lock for all. Who says them is not told of one that is not taken: there is no connection, or it will be
+    /// broken for this.
+    pub fn push_in_order(&self, frames: impl Iterator<Item = impl FnOnce(&mut BytesMut) -> Result<(), FrameError>>) {
+        let mut state = self.lock();
+        for encode in frames {
+            let _ = state.push(Kind::InOrder, encode, self.bounds);
+        }
+        drop(state);
+        self.wake.notify_one();
     }
 
     /// Fills a bundle, what it held being done with, with all that waits; waits until there is something, or the connection is

@@ -61,6 +61,11 @@ pub trait Postman: Actor<Context = Context<Self>> {
     /// Carries out one effect.
     fn perform(&mut self, effect: <Self::Machine as Machine>::Effect, context: &mut Context<Self>);
 
+    /// Carries out all effects of what came at once, and leaves the list empty.
+    fn perform_all(&mut self, effects: &mut Vec<<Self::Machine as Machine>::Effect>, context: &mut Context<Self>) {
+        effects.drain(..).for_each(|effect| self.perform(effect, context));
+    }
+
     /// What is to be done once all that waited in the mailbox has been heard, where [`Gathering`] looks after it, and after a
     /// timer.
     fn heard_all(&mut self, _context: &mut Context<Self>) {}
@@ -79,7 +84,7 @@ pub trait Postman: Actor<Context = Context<Self>> {
         let now = self.now();
         let mut effects = std::mem::take(&mut self.desk().effects);
         step_all(&mut self.desk().machine, now, inputs, &mut effects);
-        effects.drain(..).for_each(|effect| self.perform(effect, context));
+        self.perform_all(&mut effects, context);
         self.desk().effects = effects;
         self.wind(context);
     }

@@ -160,7 +160,11 @@ impl Postman for Store {
     }
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
-        self.shared.perform(effect);
+        self.shared.perform([effect]);
+    }
+
+    fn perform_all(&mut self, effects: &mut Vec<Effect>, _context: &mut Context<Self>) {
+        self.shared.perform(effects.drain(..));
     }
 
     fn heard_all(&mut self, _context: &mut Context<Self>) {

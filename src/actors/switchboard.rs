@@ -94,17 +94,35 @@ impl Switchboard {
     /// # Errors
     /// When no connection takes it: then no byte of it will leave.
     pub fn say(&self, to: NodeId, message: PeerMessage) -> Result<(), Unsaid> {
+        let outbox = self.way(to, &message).ok_or(Unsaid::Down)?;
+        push(&outbox, &message)
+    }
+
+    /// Says frames of chains, and leaves the list empty. Those for one connection leave in their order, and are put there together: each lock
+    /// waits for all that the thread has written to memory before.
+    pub fn say_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>) {
+        let connection = |(to, frame): &(NodeId, PeerMessage)| (*to, frame.lane());
+        frames.sort_by_key(connection);
+        for together in frames.chunk_by(|one, next| connection(one) == connection(next)) {
+            let (to, first) = &together[0];
+            let Some(outbox) = self.way(*to, first) else { continue };
+            outbox.push_in_order(together.iter().map(|(_, said)| |bytes: &mut _| frame::push_message(said, bytes)));
+        }
+        frames.clear();
+    }
+
+    /// Where this waits for a peer.
+    fn way(&self, to: NodeId, message: &PeerMessage) -> Option<Arc<Outbox>> {
         let lane = message.lane();
         let link = read(&self.links).get(&to).map(|linked| linked.lanes.of(lane).clone());
         // One that came back at another address must hear who commands before the roster can say where it is. Nothing else is said so: a node
         // that nobody can dial is not to seem fit for anything.
         let serves =
             |link: &Arc<Outbox>| !matches!(message, PeerMessage::Election(_)) || link.standing() == Standing::Up;
-        let outbox = match link {
-            Some(link) if serves(&link) => link,
-            link => self.called_by(to, lane).or(link).ok_or(Unsaid::Down)?,
-        };
-        push(&outbox, &message)
+        match link {
+            Some(link) if serves(&link) => Some(link),
+            link => self.called_by(to, lane).or(link),
+        }
     }
 
     /// The way back to a peer that has called us.

@@ -48,6 +48,8 @@ pub struct Worker {
     store: RefCell<Store>,
     /// Kept between steps so that a step allocates nothing for them.
     effects: Cell<Vec<Effect>>,
+    /// Frames of chains, while effects are carried out.
+    unsaid: RefCell<Vec<(NodeId, PeerMessage)>>,
     /// The store's actor was called and has not heard it yet.
     called: Cell<bool>,
     /// The machine's deadline as its actor saw it last: the timer fires no later.
@@ -80,6 +82,7 @@ impl Worker {
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),
+            unsaid: RefCell::default(),
             called: Cell::new(false),
             wound: Cell::default(),
             expected: RefCell::default(),
@@ -128,7 +131,7 @@ impl Worker {
     fn step(&self, inputs: impl IntoIterator<Item = Input>) {
         let mut effects = self.effects.take();
         step_all(&mut *self.store(), self.node.now(), inputs, &mut effects);
-        effects.drain(..).for_each(|effect| self.perform(effect));
+        self.perform(effects.drain(..));
         self.effects.set(effects);
     }
 
@@ -192,13 +195,19 @@ impl Worker {
         Input::Batch { ticket, from, requests: batch.requests }
     }
 
-    /// Carries out what follows from a step.
-    pub fn perform(&self, effect: Effect) {
+    /// Carries out what follows from steps. Their frames leave together, behind the last.
+    pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
+        effects.into_iter().for_each(|effect| self.perform_one(effect));
+        // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
+        self.node.switchboard.say_frames(&mut self.unsaid.borrow_mut());
+    }
+
+    fn perform_one(&self, effect: Effect) {
         match effect {
             Effect::Outcomes { ticket, from, outcomes } => self.waiting.keep(ticket, from, outcomes),
             Effect::Send { to, frame } => {
-                // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
-                let _ = self.node.say(to, PeerMessage::Chain(frame));
+                assert_ne!(to, self.node.me.id, "a node forwards nothing to itself");
+                self.unsaid.borrow_mut().push((to, PeerMessage::Chain(frame)));
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
