@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use self::lessons::Lessons;
 use self::refusals::Why;
-use self::traffic::{Batch, Destination, Entry, Line, Outgoing, Path, Sent, Traffic, Which};
+use self::traffic::{Batch, Destination, Entry, Lines, Outgoing, Path, Sent, Traffic, Which};
 use crate::machines::Machine;
 use crate::machines::heartbeat::Adoption;
 use crate::messages::client::{Outcome, Reply, Request};
@@ -156,7 +156,8 @@ pub struct Door {
     sent: BTreeMap<u64, Sent>,
     batch: u64,
     carry: u64,
-    /// Range by range, what is under way.
+    lines: Lines,
+    /// Range by range.
     traffic: Vec<Traffic>,
     /// All that is parked, oldest first: so also in the order in which it ends.
     parked: BTreeSet<Which>,
@@ -231,6 +232,7 @@ impl Door {
             sent: BTreeMap::new(),
             batch: 0,
             carry: 0,
+            lines: Lines::default(),
             traffic: Vec::new(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
@@ -341,10 +343,6 @@ impl Door {
         &mut self.traffic[place]
     }
 
-    fn line_of(&mut self, range: RangeId, session: u64) -> &mut Line {
-        self.traffic_of(range).lines.entry(session).or_default()
-    }
-
     /// A command that is not answered yet, which names its session.
     fn request(&self, which: Which) -> &Request {
         self.batches[&which.batch].commands[which.place as usize].request.as_ref().expect("it is not answered")
@@ -358,7 +356,7 @@ impl Door {
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
         let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].takes(bytes));
         let carry = place.map_or(self.carry + 1, |place| self.outgoing[place].id);
-        let line = self.line_of(request.range, request.session);
+        let line = self.lines.of(request.range, request.session);
         if line.flying > 0 && line.carry != carry {
             return false;
         }

@@ -48,11 +48,11 @@ impl Door {
     ) {
         let (range, write) = self.land(which);
         // What another member answers says nothing of the head. Where the dictionary has changed since, the new head is asked at once.
-        let is_of_head = self.route(range) == Route::To(to);
+        let is_of_head = |door: &Self| door.route(range) == Route::To(to);
         let why = match outcome {
             Outcome::Replied(reply) => {
                 self.conclude(which, reply, effects);
-                if is_of_head && self.let_go(range) {
+                if self.was_held_back(range) && is_of_head(self) && self.let_go(range) {
                     self.resume(now, range, effects);
                 }
                 return;
@@ -63,7 +63,7 @@ impl Door {
             Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
         };
         // One that held the command as long as may be has answered others meanwhile: they need not wait for this one.
-        if is_of_head && why != Why::Held {
+        if is_of_head(self) && why != Why::Held {
             self.hold_back(now, range);
         }
         self.park(now, which, why, effects);
@@ -182,7 +182,7 @@ impl Door {
     /// A command is not waited for any more where it was sent. Gives its range, and whether it may write.
     fn land(&mut self, which: Which) -> (RangeId, bool) {
         let Request { range, session, write, .. } = *self.request(which);
-        let line = self.line_of(range, session);
+        let line = self.lines.of(range, session);
         line.flying -= 1;
         if line.flying == 0 {
             self.eased.push((range, session));

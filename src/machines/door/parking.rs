@@ -1,6 +1,5 @@
 //! Hold and resume: what waits for a head, and what lets it go on.
 
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ impl Door {
         self.parked.insert(which);
         self.parked_bytes += bytes;
         self.standing.insert((range, session));
-        self.line_of(range, session).parked.insert(which);
+        self.lines.of(range, session).parked.insert(which);
     }
 
     fn unpark(&mut self, which: Which) {
@@ -51,7 +50,7 @@ impl Door {
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
         self.parked.remove(&which);
         self.parked_bytes -= bytes;
-        let line = self.line_of(range, session);
+        let line = self.lines.of(range, session);
         line.parked.remove(&which);
         if line.parked.is_empty() {
             self.standing.remove(&(range, session));
@@ -74,7 +73,7 @@ impl Door {
     }
 
     fn first_parked(&self, range: RangeId, session: u64) -> Option<Which> {
-        self.traffic.get(range.0 as usize)?.lines.get(&session)?.parked.first().copied()
+        self.lines.get(range, session)?.parked.first().copied()
     }
 
     /// Does not ask the head of this range again at once.
@@ -94,6 +93,11 @@ impl Door {
         let traffic = self.traffic_of(range);
         traffic.pause = Duration::ZERO;
         traffic.not_before.take().is_some_and(|at| self.retries.remove(&(at, range)))
+    }
+
+    /// Whether the head of a range has said no since it last answered.
+    pub(super) fn was_held_back(&self, range: RangeId) -> bool {
+        self.traffic.get(usize::from(range.0)).is_some_and(|traffic| !traffic.pause.is_zero())
     }
 
     /// Does not try this node again at once.
@@ -161,14 +165,7 @@ impl Door {
     pub(super) fn resume_eased(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let standing = self.eased.iter().filter(|line| self.standing.contains(line));
         self.resume_lines(now, standing.copied().collect(), effects);
-        for (range, session) in self.eased.drain(..) {
-            if let Entry::Occupied(line) = self.traffic[range.0 as usize].lines.entry(session)
-                && line.get().flying == 0
-                && line.get().parked.is_empty()
-            {
-                line.remove();
-            }
-        }
+        self.lines.end(self.eased.drain(..));
     }
 
     /// Who has waited longest goes first.
@@ -182,7 +179,7 @@ impl Door {
     /// Goes on with what is parked of a line, in order, as far as it can.
     fn resume_line(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
         let Route::To(to) = self.route(range) else { return };
-        if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.line_of(range, session).flying > 0 {
+        if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.lines.of(range, session).flying > 0 {
             return;
         }
         while let Some(which) = self.first_parked(range, session) {

@@ -1,12 +1,17 @@
 //! What is under way: commands, the batches they came in, the batches they left in, and the order of a session in a range.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, hash_map};
 use std::time::Duration;
+
+use rustc_hash::FxHashMap;
 
 use super::refusals::Why;
 use super::{CARRY, CARRY_BYTES};
 use crate::messages::client::Request;
-use crate::types::{Incarnation, Instant, NodeId};
+use crate::types::{Incarnation, Instant, NodeId, RangeId};
+
+/// Room for so many lines is kept when there is none.
+const USUAL: usize = 4_096;
 
 /// A command: in the order of coming in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,11 +103,47 @@ pub(super) struct Line {
     pub parked: BTreeSet<Which>,
 }
 
-/// What is under way for one range.
+/// All lines, by range and session; none that is empty outlives a step.
+///
+/// Each command that is passed on begins one and ends it, so they lie in one table, which takes no memory for that. Nobody can go through
+/// it, and so its order shows nowhere.
+#[derive(Debug, Default)]
+pub(super) struct Lines(FxHashMap<(RangeId, u64), Line>);
+
+impl Lines {
+    pub fn get(&self, range: RangeId, session: u64) -> Option<&Line> {
+        self.0.get(&(range, session))
+    }
+
+    /// It is begun if there is none.
+    pub fn of(&mut self, range: RangeId, session: u64) -> &mut Line {
+        self.0.entry((range, session)).or_default()
+    }
+
+    /// Those of these end that have nothing under way.
+    pub fn end(&mut self, lines: impl Iterator<Item = (RangeId, u64)>) {
+        for line in lines {
+            if let hash_map::Entry::Occupied(line) = self.0.entry(line)
+                && line.get().flying == 0
+                && line.get().parked.is_empty()
+            {
+                line.remove();
+            }
+        }
+        if self.0.is_empty() {
+            self.0.shrink_to(USUAL);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// How soon the head of a range is asked again.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
-    /// By session; none that is empty outlives a step.
-    pub lines: BTreeMap<u64, Line>,
     /// The head said no: it is not asked again before this instant, unless the chain changes.
     pub not_before: Option<Instant>,
     pub pause: Duration,

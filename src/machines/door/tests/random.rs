@@ -364,7 +364,7 @@ impl World {
         }
         let door = &self.case.door;
         assert!(door.batches.is_empty() && door.sent.is_empty() && door.parked.is_empty());
-        assert!(door.traffic.iter().all(|traffic| traffic.lines.is_empty()));
+        assert!(door.lines.is_empty());
         assert_eq!((door.parked_bytes, door.standing.len()), (0, 0));
         (self.asked.len(), words)
     }
