@@ -46,7 +46,7 @@ fn read_commands(limits: Limits, input: &[u8], step: usize) -> (Vec<Vec<Bytes>>,
         buffer.extend_from_slice(piece);
         loop {
             match parser.next(&mut buffer) {
-                Ok(Some(words)) => commands.push(words),
+                Ok(Some(words)) => commands.push(words.into_vec()),
                 Ok(None) => break,
                 Err(error) => return (commands, Some(error)),
             }

@@ -10,12 +10,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use smallvec::smallvec;
 
 use super::scan::{self, Scan};
 use super::spec::{Join, Route, Spec, Work};
 use super::{errors, keys};
 use crate::keyspace::PLACE_BITS;
-use crate::messages::client::{Reply, Request, Words};
+use crate::messages::client::{Reply, Request, WordList, Words};
 use crate::types::{RangeId, Slot};
 
 /// How many ranges one step of a scan looks into at most.
@@ -75,7 +76,7 @@ enum How {
 ///
 /// # Errors
 /// What the client is told when nothing can be done.
-pub fn plan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let route = match spec.work {
         Work::Connection(_) | Work::Subcommands => return Ok(Plan::Connection),
         Work::Mesh => return Ok(Plan::Mesh),
@@ -96,7 +97,7 @@ pub fn plan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> 
     }
 }
 
-fn one(spec: &Spec, words: Vec<Bytes>, range: RangeId) -> Plan {
+fn one(spec: &Spec, words: WordList, range: RangeId) -> Plan {
     Plan::One(Request { range, words: words.into(), write: spec.writes(), session: 0 })
 }
 
@@ -115,7 +116,7 @@ pub(super) fn slot_word(words: &[Bytes]) -> Result<Slot, Reply> {
     }
 }
 
-fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
+fn split(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>, join: Join) -> Result<Plan, Reply> {
     let step = spec.keys.step as usize;
     if !(words.len() - 1).is_multiple_of(step) {
         return Err(errors::wrong_number(spec.name));
@@ -142,12 +143,12 @@ fn split(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>, join: 
 }
 
 /// One request for each range that has some of the keys, and which of them these are.
-fn parts(spec: &Spec, words: Vec<Bytes>, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
-    let mut parts: BTreeMap<RangeId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
+fn parts(spec: &Spec, words: WordList, ranges: usize) -> impl Iterator<Item = (Request, Vec<usize>)> {
+    let mut parts: BTreeMap<RangeId, (WordList, Vec<usize>)> = BTreeMap::new();
     let mut words = words.into_iter();
     let (name, mut place) = (words.next().expect("it was admitted by its name"), 0);
     while let Some(key) = words.next() {
-        let part = parts.entry(RangeId::of_key(&key, ranges)).or_insert_with(|| (vec![name.clone()], Vec::new()));
+        let part = parts.entry(RangeId::of_key(&key, ranges)).or_insert_with(|| (smallvec![name.clone()], Vec::new()));
         part.0.extend(std::iter::once(key).chain(words.by_ref().take(spec.keys.step as usize - 1)));
         part.1.push(place);
         place += 1;
@@ -175,7 +176,7 @@ fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join
     Ok(Plan::Many(requests, Merge { how, writes: spec.writes(), skips_moved: matches!(reach, Reach::Node(_)) }))
 }
 
-fn scan(spec: &Spec, words: Vec<Bytes>, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+fn scan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let whole @ Scan { cursor, count, .. } = Scan::read(&words)?;
     let (from, place) = ((cursor >> PLACE_BITS) as usize, cursor & ((1 << PLACE_BITS) - 1));
     let all: Vec<RangeId> = match reach {

@@ -31,7 +31,7 @@ fn words(text: &str) -> Vec<Bytes> {
 
 fn planned(text: &str, reach: Reach<'_>) -> Result<Plan, Reply> {
     let words = words(text);
-    plan(resolve(&words)?, words, RANGES, reach)
+    plan(resolve(&words)?, words.into(), RANGES, reach)
 }
 
 fn many(text: &str) -> (Vec<Request>, Merge) {
@@ -199,7 +199,7 @@ proptest! {
         words[0] = Bytes::from_static(TABLE[name].name.as_bytes());
         let (mut state, view) = (ConnectionState::new(1, false), view());
         let Ok(spec) = admit(&state, &words) else { return Ok(()) };
-        match plan(spec, words.clone(), RANGES, Reach::Mesh) {
+        match plan(spec, words[..].into(), RANGES, Reach::Mesh) {
             Ok(Plan::Connection) => drop(run(&mut state, &view, spec, &words)),
             Ok(Plan::One(request)) => drop(execute(&Keyspace::new(), Now::default(), &request.words)),
             _ => {}

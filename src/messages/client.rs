@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
+use smallvec::SmallVec;
 
 use crate::types::{Epoch, RangeId};
 
@@ -28,17 +29,26 @@ pub struct Request {
 /// The words of a command. Copies share them: a door keeps what it sends on, and they may be a million. No words take no memory.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<Bytes>")]
-pub struct Words(Option<Arc<Vec<Bytes>>>);
+pub struct Words(Option<Arc<WordList>>);
+
+/// The words of a command while one alone has them. Most have three at most, and need no memory for the list.
+pub type WordList = SmallVec<[Bytes; 3]>;
+
+impl From<WordList> for Words {
+    fn from(words: WordList) -> Self {
+        Self((!words.is_empty()).then(|| Arc::new(words)))
+    }
+}
 
 impl From<Vec<Bytes>> for Words {
     fn from(words: Vec<Bytes>) -> Self {
-        Self((!words.is_empty()).then(|| Arc::new(words)))
+        WordList::from(words).into()
     }
 }
 
 impl FromIterator<Bytes> for Words {
     fn from_iter<I: IntoIterator<Item = Bytes>>(words: I) -> Self {
-        Vec::from_iter(words).into()
+        WordList::from_iter(words).into()
     }
 }
 
@@ -46,7 +56,7 @@ impl Deref for Words {
     type Target = [Bytes];
 
     fn deref(&self) -> &[Bytes] {
-        self.0.as_deref().map_or(&[], Vec::as_slice)
+        self.0.as_deref().map_or(&[], WordList::as_slice)
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Limits, ProtocolError, inline};
+use crate::messages::client::WordList;
 
 /// How long the line that tells a count or a length may be.
 const LINE: usize = 64 << 10;
@@ -61,7 +62,7 @@ impl Parser {
     ///
     /// # Errors
     /// When the input breaks the protocol or a limit; then for ever.
-    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -85,7 +86,7 @@ impl Parser {
         size_of_val(&self.aside[..]) + size_of_val(&self.words[..]) + copied
     }
 
-    fn read(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    fn read(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         loop {
             if self.missing == 0 {
                 match input.first() {
@@ -110,7 +111,7 @@ impl Parser {
         }
     }
 
-    fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    fn read_inline(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         let limit = self.limits.inline;
         let end = input[self.searched..].iter().position(|byte| *byte == b'\n').map(|place| self.searched + place);
         match end {
@@ -124,7 +125,7 @@ impl Parser {
                 if words.first().is_some_and(is_http) {
                     return Err(ProtocolError::Http);
                 }
-                Ok(Some(words))
+                Ok(Some(words.into()))
             }
             None if input.len() <= limit => {
                 self.searched = input.len();
@@ -233,9 +234,9 @@ impl Parser {
         }
     }
 
-    fn take(&mut self, input: &mut BytesMut) -> Vec<Bytes> {
+    fn take(&mut self, input: &mut BytesMut) -> WordList {
         let whole = input.split_to(self.at).freeze();
-        let mut words = std::mem::take(&mut self.aside);
+        let mut words = WordList::from(std::mem::take(&mut self.aside));
         words.extend(self.words.drain(..).map(|word| whole.slice(word)));
         self.reset();
         words

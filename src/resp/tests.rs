@@ -11,7 +11,7 @@ type Commands = Result<Vec<Vec<Bytes>>, ProtocolError>;
 
 fn read_all(parser: &mut Parser, input: &mut BytesMut, commands: &mut Vec<Vec<Bytes>>) -> Result<(), ProtocolError> {
     while let Some(words) = parser.next(input)? {
-        commands.push(words);
+        commands.push(words.into_vec());
     }
     Ok(())
 }

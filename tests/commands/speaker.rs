@@ -50,7 +50,7 @@ impl<S: Speaker> Runner for Script<S> {
                 let mut input = BytesMut::from(format!("{line}\r\n").as_bytes());
                 let words = Parser::new(Limits::CLIENT).next(&mut input)?.ok_or("an empty command")?;
                 let reply = self.speaker.call(&words);
-                self.said.insert(words);
+                self.said.insert(words.into_vec());
                 return Ok(cut(shown(&reply)));
             }
         };

@@ -132,7 +132,7 @@ impl World {
         let published = self.view.published.clone().expect("this mesh is known");
         let own = headed(&published, NodeId(1));
         let reach = if self.view.door == Door::Plain { Reach::Mesh } else { Reach::Node(&own) };
-        Ok(match plan(spec, words.to_vec(), RANGES.into(), reach)? {
+        Ok(match plan(spec, words.into(), RANGES.into(), reach)? {
             Plan::Connection => {
                 self.look(spec.name);
                 run(&mut self.state, &self.view, spec, words).reply

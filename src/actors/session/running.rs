@@ -17,7 +17,7 @@ use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
 use crate::commands::{Plan, Reach, Route, Spec, Work, admit, connection, plan};
 use crate::machines::election::Published;
-use crate::messages::client::Reply;
+use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Limits, Protocol};
 use crate::settings::Settings;
 use crate::types::{RangeId, Version};
@@ -143,7 +143,7 @@ impl Speaker {
 
 impl Session {
     /// Carries out a command as far as this connection can, or notes what others must do.
-    pub(super) fn on_command(&mut self, words: Vec<Bytes>, context: &mut Context<Self>) {
+    pub(super) fn on_command(&mut self, words: WordList, context: &mut Context<Self>) {
         let refused = self.speaker.refuses;
         if let Some(reply) = self.speaker.refuse_transaction(&words) {
             // Nothing has come behind MULTI yet. The rest may be on its way, or the client waits for the answer, to go on with something else:
@@ -206,7 +206,7 @@ impl Session {
         self.batch.encoded(bytes, 0);
     }
 
-    fn on_data(&mut self, spec: &'static Spec, route: Route, words: Vec<Bytes>) {
+    fn on_data(&mut self, spec: &'static Spec, route: Route, words: WordList) {
         let ranges = self.speaker.ranges(&self.node);
         if self.speaker.door == Door::Cluster && matches!(route, Route::Every(_) | Route::Scan) {
             if self.speaker.published.is_none() {

@@ -155,7 +155,7 @@ impl World {
         let mut state = ConnectionState::new(name, false);
         let spec = commands::admit(&state, &words)?;
         let ranges = view.published.as_ref().map_or(usize::from(self.settings.ranges), |it| it.dictionary.chains.len());
-        let (requests, merge) = match commands::plan(spec, words.clone(), ranges, Reach::Mesh)? {
+        let (requests, merge) = match commands::plan(spec, words[..].into(), ranges, Reach::Mesh)? {
             Plan::Connection => {
                 let ran = commands::connection::run(&mut state, &view, spec, &words);
                 return Err(ran.reply);
