@@ -1,8 +1,12 @@
-//! The two messages that each replicated write takes, and the chunks of a copy, read and written without the detour over every type that
-//! they consist of.
+//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`), and the chunks of a copy, read and written
+//! without the detour over every type that they consist of.
 //!
 //! The bytes are those of [`codec`](super::codec), which reads and writes all others, and these too where they have another form than
 //! nearly always. Where writes come one by one, a twentieth of a node's processor time went into reading them there.
+
+mod relay;
+
+use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -26,6 +30,9 @@ const NONE: u8 = 0xf6;
 /// An entry of a chunk takes no more beside its key and value, nor does what follows the last.
 const AROUND: usize = 32;
 
+/// Room for so many items of a list is made at once.
+const LISTED: u64 = 256;
+
 /// How each message about a chain begins: variants that hold one value go by their names.
 const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
 
@@ -36,6 +43,9 @@ const CHUNK: u8 = 3;
 
 /// What these bytes say, if it is one of these in its usual form.
 pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
+    if frame.starts_with(relay::RELAY) {
+        return relay::read(frame).map(PeerMessage::Relay);
+    }
     let mut reader = Reader { bytes: frame, place: 0 };
     reader.expect(CHAIN)?;
     let range = RangeId(u16::try_from(reader.number(0)?).ok()?);
@@ -58,13 +68,19 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
         CHUNK => reader.chunk()?,
         _ => return None,
     };
-    let is_whole = reader.place == frame.len();
-    is_whole.then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
+    reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
 }
 
 /// Appends the bytes of a message, if it is one of these in its usual form.
 pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
-    let PeerMessage::Chain(ChainFrame { range, epoch, message }) = message else { return false };
+    match message {
+        PeerMessage::Chain(frame) => write_chain(frame, buffer),
+        PeerMessage::Relay(message) => relay::write(message, buffer),
+        _ => false,
+    }
+}
+
+fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
     let begin = |buffer: &mut BytesMut, kind: u8, fields: u8| {
         buffer.put_slice(CHAIN);
         put_number(buffer, 0, u64::from(range.0));
@@ -163,10 +179,9 @@ impl Reader<'_> {
         self.expect(&[1])?;
         let part = u32::try_from(self.number(0)?).ok()?;
         self.expect(&[2])?;
-        // The list grows with what is there, not by what is announced.
-        let entries = (0..self.number(LIST)?).map(|_| self.entry()).collect::<Option<_>>()?;
+        let entries = self.list(Self::entry)?;
         self.expect(&[3])?;
-        let complete = if self.takes_none() { None } else { Some(self.stamp()?) };
+        let complete = if self.takes(&[NONE]) { None } else { Some(self.stamp()?) };
         Some(ChainMessage::Chunk { streaming, part, entries, complete })
     }
 
@@ -178,7 +193,7 @@ impl Reader<'_> {
         self.expect(&[FIELDS + 2, 0])?;
         let data = apart(self.slice()?);
         self.expect(&[1])?;
-        let expires_ms = if self.takes_none() { None } else { Some(self.number(0)?) };
+        let expires_ms = if self.takes(&[NONE]) { None } else { Some(self.number(0)?) };
         Some((key, Value { data, expires_ms }))
     }
 
@@ -189,18 +204,38 @@ impl Reader<'_> {
         Some(Stamp { epoch, sequence: Sequence(self.number(0)?) })
     }
 
-    /// Bytes, where they lie in the frame.
-    fn slice(&mut self) -> Option<Bytes> {
-        let length = usize::try_from(self.number(BYTES)?).ok()?;
-        let end = self.place.checked_add(length).filter(|end| *end <= self.bytes.len())?;
-        Some(self.bytes.slice(std::mem::replace(&mut self.place, end)..end))
+    /// A list. Beyond [`LISTED`] it grows with what is there, not by what is announced.
+    fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = self.number(LIST)?;
+        let mut list = Vec::with_capacity(count.min(LISTED) as usize);
+        for _ in 0..count {
+            list.push(item(self)?);
+        }
+        Some(list)
     }
 
-    /// Steps over [`NONE`], if that is what comes.
-    fn takes_none(&mut self) -> bool {
-        let is_none = self.bytes.get(self.place) == Some(&NONE);
-        self.place += usize::from(is_none);
-        is_none
+    /// Bytes, where they lie in the frame.
+    fn slice(&mut self) -> Option<Bytes> {
+        self.span().map(|span| self.bytes.slice(span))
+    }
+
+    /// Where that is.
+    fn span(&mut self) -> Option<Range<usize>> {
+        let length = usize::try_from(self.number(BYTES)?).ok()?;
+        let end = self.place.checked_add(length).filter(|end| *end <= self.bytes.len())?;
+        Some(std::mem::replace(&mut self.place, end)..end)
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.place == self.bytes.len()
+    }
+
+    /// Steps over these bytes, if they are what comes.
+    #[inline]
+    fn takes(&mut self, bytes: &[u8]) -> bool {
+        let are_there = self.bytes[self.place..].starts_with(bytes);
+        self.place += if are_there { bytes.len() } else { 0 };
+        are_there
     }
 
     fn byte(&mut self) -> Option<u8> {
@@ -209,10 +244,9 @@ impl Reader<'_> {
         Some(byte)
     }
 
+    #[inline]
     fn expect(&mut self, bytes: &[u8]) -> Option<()> {
-        let are_there = self.bytes[self.place..].starts_with(bytes);
-        self.place += bytes.len();
-        are_there.then_some(())
+        self.takes(bytes).then_some(())
     }
 
     fn number(&mut self, kind: u8) -> Option<u64> {
@@ -234,9 +268,11 @@ mod tests {
     use proptest::collection::vec;
     use proptest::option;
     use proptest::prelude::*;
+    use proptest::sample::select;
 
     use super::*;
     use crate::messages::chain::{Change, Write};
+    use crate::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
     use crate::messages::writes::{WriteRef, put_write};
     use crate::wire::codec;
 
@@ -261,6 +297,43 @@ mod tests {
     }
 
     fn any_message() -> impl Strategy<Value = PeerMessage> {
+        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(PeerMessage::Relay)]
+    }
+
+    fn usual_outcome() -> impl Strategy<Value = Outcome> {
+        let reply = prop_oneof![
+            Just(Reply::ok()),
+            Just(Reply::Null),
+            any_number().prop_map(|number| Reply::Integer((number >> 1) as i64)),
+            vec(any::<u8>(), 0..300).prop_map(Reply::bulk),
+        ];
+        reply.prop_map(Outcome::Replied)
+    }
+
+    fn any_outcome() -> impl Strategy<Value = Outcome> {
+        let rare =
+            [Reply::Integer(-1), Reply::error("ERR no"), Reply::Simple("OKAY".into()), Reply::Array(vec![Reply::Null])];
+        let rare =
+            rare.map(Outcome::Replied).into_iter().chain([Outcome::Uncertain, Outcome::NotApplied(NotApplied::Busy)]);
+        prop_oneof![usual_outcome(), select(Vec::from_iter(rare))]
+    }
+
+    fn any_relay(outcome: impl Strategy<Value = Outcome>) -> impl Strategy<Value = RelayMessage> {
+        let words = vec(vec(any::<u8>(), 0..30).prop_map(Bytes::from), 0..6);
+        let request = (any::<u16>(), words, any::<bool>(), any_number()).prop_map(|(range, words, write, session)| {
+            Request { range: RangeId(range), words: words.into(), write, session }
+        });
+        prop_oneof![
+            (any_number(), vec(request, 0..30)).prop_map(|(id, requests)| RelayMessage::Carry { id, requests }),
+            (any_number(), any::<u32>(), vec(outcome, 0..30)).prop_map(|(id, from, outcomes)| RelayMessage::Carried {
+                id,
+                from,
+                outcomes
+            }),
+        ]
+    }
+
+    fn any_frame() -> impl Strategy<Value = PeerMessage> {
         let stamp = || (any_number(), any_number()).prop_map(|(e, s)| Stamp { epoch: Epoch(e), sequence: Sequence(s) });
         let bytes = || vec(any::<u8>(), 0..30).prop_map(Bytes::from);
         let value = (bytes(), option::of(any_number())).prop_map(|(data, expires_ms)| Value { data, expires_ms });
@@ -284,6 +357,14 @@ mod tests {
             prop_assert!(write(&message, &mut buffer));
             prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
             prop_assert_eq!(read(&buffer.freeze()), Some(message));
+        }
+
+        #[test]
+        fn rare_outcomes_among_usual_ones_have_their_bytes_too(message in any_relay(any_outcome())) {
+            let (message, mut buffer) = (PeerMessage::Relay(message), BytesMut::new());
+            prop_assert!(write(&message, &mut buffer));
+            prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
+            prop_assert!(read(&buffer.freeze()).is_none_or(|read| read == message));
         }
 
         #[test]
@@ -313,6 +394,18 @@ mod tests {
             let is_within = |bytes: &Bytes| frame.as_ptr_range().contains(&bytes.as_ptr());
             assert_eq!((is_within(&read.0), is_within(&read.1.data)), shares);
             assert_eq!(read, entry);
+        }
+    }
+
+    #[test]
+    fn nothing_that_was_passed_on_has_a_share_in_its_frame() {
+        let request = Request { range: RangeId(1), words: vec!["word".into()].into(), write: true, session: 2 };
+        let carry = RelayMessage::Carry { id: 3, requests: vec![request] };
+        let carried = RelayMessage::Carried { id: 3, from: 0, outcomes: vec![Outcome::Replied(Reply::text("value"))] };
+        for message in [carry, carried] {
+            let frame = Bytes::from(codec::encode(&PeerMessage::Relay(message)));
+            let read = read(&frame);
+            assert!(read.is_some() && frame.is_unique(), "{read:?}");
         }
     }
 
