@@ -26,6 +26,9 @@ const WINDOW: usize = 64;
 /// clients of a worker would wait for longer than a node may be silent.
 const KEYS: usize = 100_000;
 
+/// So many words a command for one key has at most. None needs a dozen, but options may be repeated, and all are passed on and read in one step.
+const WORDS: usize = 64;
+
 /// Which ranges a door speaks for.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach<'a> {
@@ -83,6 +86,7 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
         Work::Data(route, _) | Work::Head(route) => route,
     };
     match route {
+        Route::Keys | Route::Slot if words.len() > WORDS => Err(errors::wrong_number(spec.name)),
         Route::Keys => {
             let slot = shared_slot(spec, &words)?;
             Ok(one(spec, words, slot.range(ranges)))

@@ -227,6 +227,18 @@ fn ranges_are_not_told_all_that_a_client_says_of_a_scan() {
 }
 
 #[test]
+fn no_range_is_told_options_without_end() {
+    for (command, option) in [("SET k v", " NX"), ("EXPIRE k 1", " GT"), ("GETEX k", " PERSIST")] {
+        let with = |times| planned(&format!("{command}{}", option.repeat(times)), Reach::Mesh);
+        assert!(matches!(with(60), Ok(Plan::One(_))), "{command}");
+        assert!(matches!(with(65), Err(Reply::Error(why)) if why.contains("wrong number")), "{command}");
+    }
+    let has_one_key = |spec: &&Spec| spec.keys.places(100).count() == 1;
+    let all = TABLE.iter().flat_map(|spec| spec.subcommands.iter().chain([*spec]));
+    assert!(all.filter(|spec| matches!(spec.work, Work::Data(Route::Keys, _))).all(|spec| has_one_key(&spec)));
+}
+
+#[test]
 fn patterns_are_short() {
     let is_refused = |reply| matches!(reply, Reply::Error(why) if why.contains("1024 bytes"));
     assert!(planned(&format!("SCAN 0 MATCH {}", "?".repeat(1_024)), Reach::Mesh).is_ok());
