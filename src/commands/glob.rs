@@ -10,21 +10,30 @@ pub(super) fn too_long() -> Reply {
     Reply::error(format!("ERR The patterns of a command cannot be longer than {LONGEST} bytes together"))
 }
 
-/// Whether the text is of the pattern. Takes at most pattern times text steps, whatever the pattern.
+/// Whether a short text is of the pattern. Takes at most pattern times text steps, whatever the pattern.
 pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut read) = (0, 0);
+    matches_within(pattern, text, usize::MAX).is_some_and(|(is, _)| is)
+}
+
+/// The same of any text, with how many steps it took: one for each byte of the pattern that is looked at. None: that takes more than `most`.
+pub(super) fn matches_within(pattern: &[u8], text: &[u8], most: usize) -> Option<(bool, usize)> {
+    let (mut at, mut read, mut steps) = (0, 0, 0);
     // Where to go on when what follows the last star does not fit: there in the pattern, one byte further in the text.
     let mut retry: Option<(usize, usize)> = None;
-    loop {
+    while steps <= most {
         if pattern.get(at) == Some(&b'*') {
-            at += 1;
+            (at, steps) = (at + 1, steps + 1);
+            if at == pattern.len() {
+                return Some((true, steps));
+            }
             retry = Some((at, read));
             continue;
         }
         match (pattern.get(at), text.get(read)) {
-            (None, None) => return true,
+            (None, None) => return Some((true, steps)),
             (Some(_), Some(byte)) => {
                 let (fits, next) = one(pattern, at, *byte);
+                steps += next - at;
                 if fits {
                     (at, read) = (next, read + 1);
                     continue;
@@ -37,9 +46,10 @@ pub(super) fn matches(pattern: &[u8], text: &[u8]) -> bool {
                 retry = Some((star, from + 1));
                 (at, read) = (star, from + 1);
             }
-            _ => return false,
+            _ => return Some((false, steps)),
         }
     }
+    None
 }
 
 /// Whether one byte is of the part of the pattern that begins at `at`, and where the next part begins.

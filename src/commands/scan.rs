@@ -11,6 +11,11 @@ use crate::messages::client::Reply;
 pub(super) const COUNT: usize = 10;
 /// How many at most, whatever the client says: a step never takes long.
 const MOST: usize = 10_000;
+/// A step in a range ends early when it has looked at so many bytes of its pattern, which takes some 20 ms. That is to be rare: what the next ranges
+/// have found is of no use then.
+const MATCHING: usize = 4 << 20;
+/// One key may take that many, and so many more for each of its bytes. Only a long pattern that nearly fits again and again takes more.
+const A_BYTE: usize = 16;
 
 /// This family's part of the table.
 pub(super) const COMMANDS: &[Spec] = &[Spec {
@@ -77,10 +82,30 @@ impl<'a> Scan<'a> {
 /// One step in one range. The cursor is the place in it; 0 in the answer: this range is through.
 fn scan(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {
     let scan = Scan::read(words)?;
-    let step = scope.keyspace().scan(scan.cursor, scan.count);
-    let wanted = |key: &[u8]| scan.pattern.is_none_or(|pattern| glob::matches(pattern, key));
-    let keys =
-        step.entries.iter().filter(|entry| scan.of_strings && !entry.is_over(scope.wall_ms()) && wanted(entry.key()));
-    let keys = keys.map(|entry| Reply::Bulk(entry.to_key())).collect();
+    let mut step = scope.keyspace().scan(scan.cursor, scan.count);
+    let (mut keys, mut seen, mut matching) = (Vec::new(), 0, 0);
+    while let Some(entry) = step.entries.get(seen).copied() {
+        seen += 1;
+        if !scan.of_strings || entry.is_over(scope.wall_ms()) {
+            continue;
+        }
+        let (is_wanted, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;
+        if is_wanted {
+            keys.push(Reply::Bulk(entry.to_key()));
+        }
+        if (matching..matching + steps).contains(&MATCHING) {
+            // It ends here, or with the keys that have the place of this one.
+            step = scope.keyspace().scan(scan.cursor, seen);
+        }
+        matching += steps;
+    }
     Ok(Reply::Array(vec![Reply::text(step.next.unwrap_or(0).to_string()), Reply::Array(keys)]))
+}
+
+/// Whether a key is of the pattern, and how many steps that took.
+fn matches(pattern: &[u8], key: &[u8]) -> Result<(bool, usize), Reply> {
+    glob::matches_within(pattern, key, MATCHING + A_BYTE * key.len()).ok_or_else(|| {
+        let length = key.len();
+        Reply::error(format!("ERR the pattern takes too long for a key of {length} bytes; use a shorter one behind *"))
+    })
 }

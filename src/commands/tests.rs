@@ -247,6 +247,50 @@ fn patterns_are_short() {
     assert!(is_refused(said(&mut state, &view(), &format!("CONFIG GET{}", " ?".repeat(1_025)))));
 }
 
+/// Ranges of which the first holds these keys, whatever their slots.
+fn holding(keys: impl IntoIterator<Item = String>) -> Vec<Keyspace> {
+    let mut ranges = vec![Keyspace::new(); RANGES];
+    for key in keys {
+        ranges[0].apply(&Change::Put(key.into(), Value { data: Bytes::new(), expires_ms: None }));
+    }
+    ranges
+}
+
+#[test]
+fn a_pattern_that_is_much_work_makes_steps_shorter_and_misses_no_key() {
+    let key = |number| format!("{}{number}", "a".repeat(500));
+    let ranges = holding((0..300).map(key));
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    while found.is_empty() || cursor != "0" {
+        let asked = format!("SCAN {cursor} COUNT 1000 MATCH *{}[0-9]*", "a".repeat(100));
+        let (next, keys) = scan_step(&ranges, &asked, Reach::Mesh);
+        assert!(keys.len() <= 110, "each takes 40,000 steps: {}", keys.len());
+        found.extend(keys);
+        cursor = next;
+    }
+    assert_eq!(found.len(), 300);
+    assert!((0..300).all(|number| found.contains(&Reply::text(key(number)))));
+}
+
+#[test]
+fn patterns_that_people_write_are_not_refused() {
+    let ranges = holding(["0123456789abcdef".repeat(500) + ".jpg"]);
+    for pattern in [format!("*{}.jpg", "[0-9a-f]".repeat(32)), format!("*{}.jpg", "?".repeat(32))] {
+        assert_eq!(scan_step(&ranges, &format!("SCAN 0 MATCH {pattern}"), Reach::Mesh).1.len(), 1, "{pattern}");
+    }
+}
+
+#[test]
+fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
+    let ranges = holding(["a".repeat(1 << 20) + "b"]);
+    let told = |pattern: &str| execute(&ranges[0], Now::default(), &words(&format!("SCAN 0 MATCH {pattern}"))).reply;
+    for pattern in ["*", "a*", "*ab", "*[b-z]"] {
+        assert!(told(pattern).weight() > 1 << 20, "{pattern}");
+    }
+    let refused = told(&format!("*{}b", "a".repeat(1_000)));
+    assert!(matches!(&refused, Reply::Error(why) if why.contains("too long for a key of 1048577 bytes")));
+}
+
 #[test]
 fn a_scan_goes_on_where_a_range_could_not_answer() {
     let ranges = filled(&(0..500).collect());
