@@ -65,7 +65,7 @@ fn beside_none(stage: &Stage, folder: &Folder, mode: &str, results: &mut Results
     let start = |mode| {
         stage.progress(format_args!("three nodes start, archive.mode={mode}"))?;
         let mesh = replicated::mesh(2, &[("archive.mode", mode)], folder, &cores)?;
-        let aims = replicated::aims(&mesh)?;
+        let aims = replicated::aims(&mesh, Verb::Set)?;
         Ok::<_, String>((mesh, aims))
     };
     let meshes = [("keyval", start(mode)?), ("keyval, off", start("off")?)];

@@ -1,7 +1,7 @@
 //! Writes that several processes have before they are acknowledged: a mesh of three nodes, Redis Cluster with WAIT, and etcd.
 //!
 //! All keys go to the door of the node that is responsible for them, as cluster-aware clients send them. All servers share the
-//! servers' cores, and the time of all their processes counts.
+//! servers' cores, and the time of all their processes counts. Beside that it is measured what clients pay who ask any node for any key.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,6 +53,7 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
             with_copies(stage, *copies, &folder, &cores, results)?;
         }
     }
+    at_plain_doors(stage, &folder, &cores, results)?;
     if stage.wants("etcd") { beside_etcd(stage, &folder, &cores, results) } else { Ok(()) }
 }
 
@@ -63,11 +64,11 @@ fn what(copies: u8) -> String {
 fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     stage.progress(format_args!("three nodes start, copies {copies}"))?;
     let mesh = mesh(copies, &[], folder, cores)?;
-    let aims = aims(&mesh)?;
+    let aims = aims(&mesh, Verb::Set)?;
     results.met(&mesh);
     stage.progress(format_args!("Redis Cluster starts, {} replicas each", copies - 1))?;
     let cluster = cluster(copies - 1, folder, cores)?;
-    let theirs = cluster.as_ref().map(self::aims).transpose()?;
+    let theirs = cluster.as_ref().map(|cluster| self::aims(cluster, Verb::Set)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
         None => results.lacks("redis-server"),
@@ -112,6 +113,39 @@ fn waits(replicas: u8, pipeline: usize) -> Vec<(&'static str, Option<Wait>)> {
     }
 }
 
+/// Clients that know nothing of heads, beside those that do: two of three commands are passed on.
+fn at_plain_doors(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
+    let mut cases = Vec::new();
+    for (verb, name) in [(Verb::Get, "GET"), (Verb::Set, "SET")] {
+        let what = format!("{name}, plain door, 2 copies");
+        cases.extend([1, 16].map(|pipeline| (verb, case("replicated", &what, (pipeline, 50, VALUE)))));
+    }
+    cases.retain(|(_, case)| stage.wants(&case.title()));
+    if cases.is_empty() {
+        return Ok(());
+    }
+    stage.progress("three nodes start, and are given their keys")?;
+    let nodes = start(2, &[], folder, cores)?;
+    let plain: Vec<String> = nodes.described.iter().map(|node| node.client.clone()).collect();
+    let mesh = by_cluster_doors(nodes);
+    let load = |aims, pipeline, connections| Load {
+        aims,
+        dialect: Dialect::resp(VALUE, KEYS),
+        connections,
+        pipeline,
+        probe: None,
+    };
+    let each = Order::Each { verb: Verb::Set, first: 0, count: KEYS, step: 1 };
+    load(vec![Aim { door: plain[0].clone(), order: each }], 64, 2).run_through(&mesh.cpu, cores)?;
+    for (verb, case) in cases {
+        let any = plain.iter().map(|door| Aim { door: door.clone(), order: Order::even(verb, KEYS) }).collect();
+        let entry = |name, aims| Entry { name, peer: &mesh, load: load(aims, case.pipeline, case.connections) };
+        let entries = [entry("keyval", any), entry("keyval, cluster door", aims(&mesh, verb)?)];
+        results.cases.push(contest(stage, &entries, case, cores)?);
+    }
+    Ok(())
+}
+
 fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Results) -> Result<(), String> {
     stage.progress("three members of etcd start")?;
     let Some(etcd) = peers::etcd(3, folder, cores)? else {
@@ -120,7 +154,7 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
     };
     let mesh = mesh(2, &[], folder, cores)?;
     results.met(&etcd);
-    let ours = aims(&mesh)?;
+    let ours = aims(&mesh, Verb::Set)?;
     let aim = |door: &String| Aim { door: door.clone(), order: Order::even(Verb::Set, KEYS) };
     let theirs: Vec<Aim> = etcd.doors.iter().map(aim).collect();
     for (pipeline, connections) in [(16, 50), (1, 1)] {
@@ -144,14 +178,21 @@ fn beside_etcd(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut Resu
 
 /// Three nodes, one worker each, by their cluster doors.
 pub(super) fn mesh(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
+    start(copies, more, folder, cores).map(by_cluster_doors)
+}
+
+fn start(copies: u8, more: &[(&str, &str)], folder: &Folder, cores: &Cores) -> Result<Mesh, String> {
     let settings = [&[("node.workers", "1"), CALM, HASTY], more].concat();
-    let mesh = Mesh::start(folder, (3, 3), copies, &settings, cores)?;
+    Mesh::start(folder, (3, 3), copies, &settings, cores)
+}
+
+fn by_cluster_doors(mesh: Mesh) -> Peer {
     let doors = mesh.described.iter().map(|node| node.cluster.clone()).collect();
-    Ok(peers::of_mesh(mesh, doors))
+    peers::of_mesh(mesh, doors)
 }
 
 /// Which node is to be told which keys.
-pub(super) fn aims(peer: &Peer) -> Result<Vec<Aim>, String> {
+pub(super) fn aims(peer: &Peer, verb: Verb) -> Result<Vec<Aim>, String> {
     let route = Route::new(peer.doors.clone(), Manners { password: None, patience: Duration::from_secs(5) });
     route.refresh(0, None);
     let mut keys: BTreeMap<String, Vec<u32>> = BTreeMap::new();
@@ -159,7 +200,7 @@ pub(super) fn aims(peer: &Peer) -> Result<Vec<Aim>, String> {
         let door = route.door(Slot::of_key(&key_name(key)).0).1;
         keys.entry(door.ok_or_else(|| format!("{}: nobody has key {key}", peer.name))?).or_default().push(key);
     }
-    Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: Order::among(Verb::Set, &keys) }).collect())
+    Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: Order::among(verb, &keys) }).collect())
 }
 
 /// Three nodes of Redis Cluster that hold keys, with so many replicas each; none where it is not installed.
