@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use self::lessons::Lessons;
 use self::refusals::Why;
-use self::traffic::{Batch, Destination, Entry, Lines, Outgoing, Path, Sent, Traffic, Which};
+use self::traffic::{Batch, Destination, Entry, Lines, Outgoing, Path, Route, Sent, Traffic, Which};
 use crate::machines::Machine;
 use crate::machines::heartbeat::Adoption;
 use crate::messages::client::{Outcome, Reply, Request};
@@ -174,14 +174,6 @@ pub struct Door {
     outgoing: Vec<Outgoing>,
 }
 
-/// Where a command would go now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
-    To(Destination),
-    /// Nobody who could answer is listed.
-    Nobody,
-}
-
 /// What is done with a command now.
 enum Turn {
     Send(Destination),
@@ -284,7 +276,7 @@ impl Door {
 
     /// What to do with a new command of this session for this range, if no earlier one is in its way.
     fn turn(&mut self, now: Instant, session: u64, range: RangeId, passes_on: bool) -> Turn {
-        let Route::To(to) = self.route(range) else { return Turn::Park(Why::Moving) };
+        let Route::To(to) = self.remembered_route(range) else { return Turn::Park(Why::Moving) };
         if let Destination::There(node, _) = to {
             if !passes_on && !self.lessons.spares(now, session, range) {
                 return if self.is_unsettled(now, node) { Turn::Park(Why::Unreachable) } else { Turn::Moved(node) };
@@ -328,6 +320,13 @@ impl Door {
             }
             _ => Route::Nobody,
         }
+    }
+
+    /// The same, worked out once for each dictionary: the chains of a thousand ranges lie far apart.
+    fn remembered_route(&mut self, range: RangeId) -> Route {
+        let route = self.traffic_of(range).route.unwrap_or_else(|| self.route(range));
+        debug_assert_eq!(route, self.route(range), "{range}");
+        *self.traffic_of(range).route.insert(route)
     }
 
     /// Whether this life is on the roster and not known to be over.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::refusals::{self, Why};
-use super::traffic::{Destination, Sent, Which};
-use super::{Door, Effect, Route};
+use super::traffic::{Destination, Route, Sent, Which};
+use super::{Door, Effect};
 use crate::messages::client::{NotApplied, Outcome, Reply, Request};
 use crate::planted::{self, Bug};
 use crate::types::{Instant, NodeId, RangeId};

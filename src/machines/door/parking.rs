@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::refusals::{self, Why};
-use super::traffic::{Destination, Path, Which};
-use super::{Door, Effect, PARKED, PARKED_BYTES, Route};
+use super::traffic::{Destination, Path, Route, Which};
+use super::{Door, Effect, PARKED, PARKED_BYTES};
 use crate::machines::heartbeat::Adoption;
 use crate::messages::client::Request;
 use crate::messages::ownership::Standing;
@@ -133,6 +133,7 @@ impl Door {
 
     pub(super) fn on_adopt(&mut self, now: Instant, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let known = self.adoption.replace(Arc::clone(&adoption));
+        self.traffic.iter_mut().for_each(|traffic| traffic.route = None);
         let known = known.as_ref().map(|known| &*known.published.dictionary);
         let version = known.map_or(Version(0), |known| known.version);
         let dictionary = &adoption.published.dictionary;

@@ -29,6 +29,14 @@ pub(super) enum Destination {
     There(NodeId, Incarnation),
 }
 
+/// Where a command would go now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    To(Destination),
+    /// Nobody who could answer is listed.
+    Nobody,
+}
+
 /// What a session asked at once.
 #[derive(Debug)]
 pub(super) struct Batch {
@@ -141,9 +149,11 @@ impl Lines {
     }
 }
 
-/// How soon the head of a range is asked again.
+/// Where the commands of a range go, and how soon.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
+    /// By the dictionary adopted, once somebody has asked.
+    pub route: Option<Route>,
     /// The head said no: it is not asked again before this instant, unless the chain changes.
     pub not_before: Option<Instant>,
     pub pause: Duration,
