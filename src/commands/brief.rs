@@ -40,6 +40,8 @@ pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
     let (name, ask) = match rest {
         [] if is("get") => ("get", Ask::Get),
         [value] if is("set") => ("set", Ask::Set(value, None)),
+        // That is what nearly all ranges are told of a longer one.
+        [value] if is("mset") => ("mset", Ask::Set(value, None)),
         [] if is("incr") => ("incr", Ask::Add(1)),
         [] if is("decr") => ("decr", Ask::Add(-1)),
         [more] if is("incrby") => ("incrby", Ask::Add(integer(more)?)),
@@ -48,6 +50,7 @@ pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
             ("set", Ask::Set(value, Some(end)))
         }
         [time, value] if is("setex") => ("setex", Ask::Set(value, Some(end(Unit::EX, time, wall_ms)?))),
+        [time, value] if is("psetex") => ("psetex", Ask::Set(value, Some(end(Unit::PX, time, wall_ms)?))),
         _ => return None,
     };
     Some(Brief { name, key, ask })

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 /// Asked in batches of some. Keys repeat, end, and are dirty now and then; some commands are wrong.
-const COMMANDS: [&str; 30] = [
+const COMMANDS: [&str; 35] = [
     "GET a",
     "GET b",
     "GET c",
@@ -27,6 +27,11 @@ const COMMANDS: [&str; 30] = [
     "SET c 8 EX 1",
     "SETEX b 1 9",
     "SETEX b 0 9",
+    "PSETEX c 40 10",
+    "PSETEX c -1 10",
+    "MSET b 11",
+    "MSET b",
+    "MSET a 12 c 13",
     "SET b 5 PXAT 1",
     "INCR a",
     "DECR b",
