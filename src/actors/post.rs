@@ -16,7 +16,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use actix::dev::{MessageResponse, ToEnvelope};
-use actix::{Actor, ActorFuture, Addr, AsyncContext, Context, Handler, Message, SpawnHandle};
+use actix::{Actor, ActorFuture, Addr, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
+use tokio::task::yield_now;
 
 use crate::machines::Machine;
 use crate::types::{Instant, Now};
@@ -24,18 +25,28 @@ use crate::types::{Instant, Now};
 /// Messages that wait in the mailbox of a postman before [`offer`] fails.
 pub const MAILBOX: usize = 4096;
 
+/// After so many messages from other threads in a row, the others of this thread are to have their turn.
+const IN_A_ROW: u32 = 32;
+
+/// What a postman says to itself, behind all that waits for it: time to [`pause`](Postman::pause).
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Pause;
+
 /// A machine at its postman's desk.
 pub struct Desk<M: Machine> {
     machine: M,
     /// Kept between steps so that a step allocates nothing for them.
     effects: Vec<M::Effect>,
     timer: Option<(Instant, SpawnHandle)>,
+    /// Messages from other threads since anybody else had a turn.
+    in_a_row: u32,
 }
 
 impl<M: Machine> Desk<M> {
     /// With this machine.
     pub fn new(machine: M) -> Self {
-        Self { machine, effects: Vec::new(), timer: None }
+        Self { machine, effects: Vec::new(), timer: None, in_a_row: 0 }
     }
 
     /// To be looked at.
@@ -69,6 +80,26 @@ pub trait Postman: Actor<Context = Context<Self>> {
     /// What is to be done once all that waited in the mailbox has been heard, where [`Gathering`] looks after it, and after a
     /// timer.
     fn heard_all(&mut self, _context: &mut Context<Self>) {}
+
+    /// Something was heard of which other threads may say more and more. An actor hears until its mailbox is empty, which then it never is. So it
+    /// pauses behind those who wait now: each of them has one turn for one of each client of this thread.
+    fn share_thread(&mut self, context: &mut Context<Self>)
+    where
+        Self: Handler<Pause>,
+    {
+        self.desk().in_a_row += 1;
+        if self.desk().in_a_row == IN_A_ROW {
+            deliver(&context.address(), Pause);
+        }
+    }
+
+    /// Does all as if the mailbox were empty, and lets the others of this thread have their turn.
+    fn pause(&mut self, context: &mut Context<Self>) {
+        self.desk().in_a_row = 0;
+        self.tell(Self::timer(), context);
+        self.heard_all(context);
+        context.wait(yield_now().into_actor(self));
+    }
 
     /// Tells the machine, and carries out what follows.
     fn tell(&mut self, input: <Self::Machine as Machine>::Input, context: &mut Context<Self>) {
@@ -132,6 +163,7 @@ impl<P: Postman> ActorFuture<P> for Gathering {
         context: &mut Context<P>,
         _: &mut std::task::Context<'_>,
     ) -> Poll<()> {
+        postman.desk().in_a_row = 0;
         postman.heard_all(context);
         Poll::Pending
     }
@@ -172,4 +204,101 @@ where
     M::Result: Send + MessageResponse<A, M>,
 {
     to.do_send(message);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    use super::*;
+
+    /// So many speak, each again when it was heard.
+    const SPEAKERS: u32 = 300;
+
+    /// Until so many are heard.
+    const ENDLESS: u32 = 10_000;
+
+    /// Counts how often it is told that it is time.
+    struct Clock(Rc<Cell<u32>>);
+
+    impl Machine for Clock {
+        type Input = ();
+        type Effect = ();
+
+        fn step(&mut self, _: Now, (): (), _: &mut Vec<()>) {
+            self.0.update(|count| count + 1);
+        }
+
+        fn deadline(&self) -> Option<Instant> {
+            None
+        }
+    }
+
+    #[derive(Message)]
+    #[rtype(result = "()")]
+    struct More;
+
+    /// Its mailbox is never empty.
+    struct Besieged {
+        desk: Desk<Clock>,
+        heard: Rc<Cell<u32>>,
+    }
+
+    impl Actor for Besieged {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<More> for Besieged {
+        type Result = ();
+
+        fn handle(&mut self, _: More, context: &mut Context<Self>) {
+            self.heard.update(|count| count + 1);
+            if self.heard.get() < ENDLESS {
+                deliver(&context.address(), More);
+            }
+            self.share_thread(context);
+        }
+    }
+
+    impl Handler<Pause> for Besieged {
+        type Result = ();
+
+        fn handle(&mut self, _: Pause, context: &mut Context<Self>) {
+            self.pause(context);
+        }
+    }
+
+    impl Postman for Besieged {
+        type Machine = Clock;
+
+        fn now(&self) -> Now {
+            Now::default()
+        }
+
+        fn desk(&mut self) -> &mut Desk<Clock> {
+            &mut self.desk
+        }
+
+        fn timer() {}
+
+        fn perform(&mut self, (): (), _: &mut Context<Self>) {}
+    }
+
+    #[test]
+    fn a_mailbox_that_is_never_empty_keeps_neither_the_thread_nor_the_timer() {
+        actix_rt::System::new().block_on(async {
+            let (heard, timed) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
+            let address = Besieged { desk: Desk::new(Clock(timed.clone())), heard: heard.clone() }.start();
+            (0..SPEAKERS).for_each(|_| deliver(&address, More));
+            while heard.get() < ENDLESS {
+                let before = (heard.get(), timed.get());
+                yield_now().await;
+                let (more, pauses) = (heard.get() - before.0, timed.get() - before.1);
+                assert!(pauses <= 2, "{pauses} pauses, in which nobody else had a turn");
+                let is_each_once = (pauses * SPEAKERS..=pauses * (SPEAKERS + IN_A_ROW)).contains(&more);
+                assert!(is_each_once || heard.get() >= ENDLESS && more < 3 * SPEAKERS, "{more} in {pauses} turns");
+            }
+        });
+    }
 }

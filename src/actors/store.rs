@@ -12,7 +12,7 @@ use actix::{Actor, AsyncContext, Context, Handler, Message};
 use crate::actors::bundle::Bundle;
 use crate::actors::heartbeat::{AreYouWell, Begin, Well};
 use crate::actors::node::Node;
-use crate::actors::post::{Desk, Gathering, Postman, offer};
+use crate::actors::post::{Desk, Gathering, Pause, Postman, offer};
 use crate::actors::waiting::Asker;
 use crate::actors::worker::{Shared, Worker};
 use crate::machines::store::{self, Effect, Input};
@@ -107,14 +107,16 @@ impl Handler<Batch> for Store {
     fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
         let input = self.shared.enter(batch);
         self.tell(input, context);
+        self.share_thread(context);
     }
 }
 
 impl Handler<Bundle> for Store {
     type Result = ();
 
-    fn handle(&mut self, bundle: Bundle, _context: &mut Context<Self>) {
+    fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
         bundle.carry_out(&self.shared, self.node.now());
+        self.share_thread(context);
     }
 }
 
@@ -133,6 +135,15 @@ impl Handler<Said> for Store {
     fn handle(&mut self, Said { from, incarnation, frames }: Said, context: &mut Context<Self>) {
         let input = |frame| Input::Peer { from, incarnation, frame };
         self.tell_all(frames.into_iter().map(input), context);
+        self.share_thread(context);
+    }
+}
+
+impl Handler<Pause> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: Pause, context: &mut Context<Self>) {
+        self.pause(context);
     }
 }
 
