@@ -120,7 +120,7 @@ fn at_plain_doors(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut R
         let what = format!("{name}, plain door, 2 copies");
         cases.extend([1, 16].map(|pipeline| (verb, case("replicated", &what, (pipeline, 50, VALUE)))));
     }
-    cases.retain(|(_, case)| stage.wants(&case.title()));
+    cases.retain(|(_, case)| stage.has_time_for(&case.title()));
     if cases.is_empty() {
         return Ok(());
     }

@@ -49,6 +49,11 @@ impl Stage {
         self.filter.as_ref().is_none_or(|filter| filter.split(',').any(|part| title.contains(part)))
     }
 
+    /// The same of what a quick run has no time for, unless it is named.
+    pub(super) fn has_time_for(&self, title: &str) -> bool {
+        self.wants(title) && (!self.quick || self.filter.is_some())
+    }
+
     /// What is being done now. An error when somebody wants all to end.
     pub(super) fn progress(&self, doing: impl Display) -> Result<(), String> {
         self.steps.set(self.steps.get() + 1);
