@@ -229,8 +229,10 @@ fn kind(message: &PeerMessage) -> Kind {
 mod tests {
     use super::*;
     use crate::actors::exchange::outbox;
+    use crate::actors::outbox::Bundle;
+    use crate::messages::chain::{ChainFrame, ChainMessage};
     use crate::messages::election::{ElectionMessage, MessageKind};
-    use crate::types::Term;
+    use crate::types::{Epoch, RangeId, Term};
 
     fn call(heard: u64) -> Call {
         let back = outbox(Lane::Control, Standing::Up);
@@ -275,6 +277,36 @@ mod tests {
         control.stand(Standing::Up);
         assert_eq!(switchboard.say(peer, said()), Ok(()));
         assert!(!control.was_idle());
+    }
+
+    #[test]
+    fn frames_that_are_said_together_keep_their_order_on_each_connection() {
+        let (switchboard, mut said, mut ways) = (Switchboard::default(), Vec::new(), Vec::new());
+        for peer in [NodeId(2), NodeId(3)] {
+            let [control, data, bulk] = [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| outbox(lane, Standing::Up));
+            ways.extend([(peer, Lane::Data, data.clone()), (peer, Lane::Bulk, bulk.clone())]);
+            switchboard.link(peer, Lanes { control, data, bulk }, Arc::default());
+        }
+        // One has no link: what is for it keeps nobody else from theirs.
+        for (part, peer) in (0..300).zip([3, 1, 2].into_iter().cycle()) {
+            let message = match part % 2 {
+                0 => ChainMessage::Received { streaming: 1, part },
+                _ => ChainMessage::Chunk { streaming: 1, part, entries: Vec::new(), complete: None },
+            };
+            said.push((NodeId(peer), PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(1), message })));
+        }
+        let mut left = said.clone();
+        switchboard.say_frames(&mut left);
+        assert!(left.is_empty());
+        for (peer, lane, outbox) in ways {
+            let (mut expected, mut bundle) = (bytes::BytesMut::new(), Bundle::default());
+            for (_, message) in said.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
+                frame::push_message(message, &mut expected).expect("it is short");
+            }
+            assert!(!outbox.was_idle(), "nothing waits for {peer} on {lane:?}");
+            actix_rt::System::new().block_on(outbox.take(&mut bundle));
+            assert!(bundle.bytes() == expected, "{peer} on {lane:?}");
+        }
     }
 
     fn beat() -> ElectionMessage {
