@@ -106,6 +106,10 @@ impl Bundle {
                 Some(entry) if entry.data().len() > COPIED => return Some(Answer::Reply(Reply::Bulk(entry.to_data()))),
                 entry => resp::encode_bytes(entry.map(|entry| entry.data()), *protocol, &mut self.text),
             },
+            Ask::Look(fact) => {
+                let number = store.look_at_once(now, way, brief.key, fact, *reads_here)?;
+                resp::encode(&Reply::Integer(number), *protocol, &mut self.text);
+            }
             _ => match store.write_at_once(now, way, brief, (ticket, self.answers.len() as u32)) {
                 Written::No => return None,
                 Written::Numbered => return Some(Answer::Awaited),

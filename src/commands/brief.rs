@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::expiry::Unit;
+use crate::keyspace::Entry;
 use crate::resp::{glance, glance_for, integer};
 
 /// The longest has so many words.
@@ -15,10 +16,46 @@ const WORDS: usize = 5;
 pub enum Ask<'a> {
     /// What does it hold?
     Get,
+    /// What is known about it? That is no use of the key.
+    Look(Fact),
     /// It shall hold this, until then if it is to end (milliseconds since 1970).
     Set(&'a [u8], Option<u64>),
     /// So much shall be added to the number that it holds.
     Add(i64),
+    /// It shall be gone.
+    Delete,
+    /// It shall end then, which is still to come (milliseconds since 1970).
+    Expire(u64),
+}
+
+impl Ask<'_> {
+    /// Whether it may change its key.
+    #[inline]
+    pub fn writes(self) -> bool {
+        !matches!(self, Self::Get | Self::Look(_))
+    }
+}
+
+/// What is told about a key by a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fact {
+    /// Whether it is there.
+    Exists,
+    /// In how many seconds it ends.
+    Seconds,
+    /// In how many milliseconds.
+    Millis,
+}
+
+impl Fact {
+    /// The number for a key whose time has not come, or for none.
+    pub fn of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
+        match self {
+            Self::Exists => entry.is_some().into(),
+            Self::Seconds => Unit::EX.end_of(entry, wall_ms),
+            Self::Millis => Unit::PX.end_of(entry, wall_ms),
+        }
+    }
 }
 
 /// One of these commands.
@@ -51,6 +88,13 @@ pub fn brief<'a>(words: &[&'a [u8]], wall_ms: u64) -> Option<Brief<'a>> {
         }
         [time, value] if is("setex") => ("setex", Ask::Set(value, Some(end(Unit::EX, time, wall_ms)?))),
         [time, value] if is("psetex") => ("psetex", Ask::Set(value, Some(end(Unit::PX, time, wall_ms)?))),
+        [] if is("del") => ("del", Ask::Delete),
+        [] if is("unlink") => ("unlink", Ask::Delete),
+        [] if is("exists") => ("exists", Ask::Look(Fact::Exists)),
+        [] if is("ttl") => ("ttl", Ask::Look(Fact::Seconds)),
+        [] if is("pttl") => ("pttl", Ask::Look(Fact::Millis)),
+        [time] if is("expire") => ("expire", Ask::Expire(end(Unit::EX, time, wall_ms)?)),
+        [time] if is("pexpire") => ("pexpire", Ask::Expire(end(Unit::PX, time, wall_ms)?)),
         _ => return None,
     };
     Some(Brief { name, key, ask })

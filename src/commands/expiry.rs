@@ -1,6 +1,7 @@
 //! When keys end: how commands say it, and the instant that they mean.
 
 use super::errors;
+use crate::keyspace::Entry;
 use crate::messages::client::Reply;
 
 /// How a time is told.
@@ -32,6 +33,14 @@ impl Unit {
         let time = if self.millis { Some(time) } else { time.checked_mul(1000) };
         let base = if self.absolute { 0 } else { wall_ms as i64 };
         time.and_then(|time| time.checked_add(base)).ok_or_else(|| errors::invalid_expire(command))
+    }
+
+    /// When a key ends whose time has not come; -1 for never, -2 where there is none.
+    pub(super) fn end_of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
+        let Some(entry) = entry else { return -2 };
+        let Some(end) = entry.expires_ms else { return -1 };
+        let time = if self.absolute { end } else { end - wall_ms };
+        (if self.millis { time } else { time.saturating_add(500) / 1000 }) as i64
     }
 
     /// The instant meant by `time`, which must be above zero.

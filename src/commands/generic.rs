@@ -224,10 +224,7 @@ fn expire(scope: &mut Scope<'_>, words: &[Bytes], unit: Unit, command: &str) -> 
 }
 
 fn ends(scope: &mut Scope<'_>, words: &[Bytes], unit: Unit) -> Reply {
-    let Some(entry) = scope.get(&words[1]) else { return Reply::Integer(-2) };
-    let Some(end) = entry.expires_ms else { return Reply::Integer(-1) };
-    let time = if unit.absolute { end } else { end - scope.wall_ms() };
-    Reply::Integer(if unit.millis { time } else { time.saturating_add(500) / 1000 } as i64)
+    Reply::Integer(unit.end_of(scope.get(&words[1]), scope.wall_ms()))
 }
 
 fn persist(scope: &mut Scope<'_>, words: &[Bytes]) -> Result<Reply, Reply> {

@@ -35,7 +35,7 @@ pub mod view;
 #[cfg(test)]
 mod tests;
 
-pub use brief::{Ask, Brief, brief, brief_at, brief_of};
+pub use brief::{Ask, Brief, Fact, brief, brief_at, brief_of};
 pub use data::{Executed, Scope, execute};
 pub use plan::{Merge, Plan, Reach, plan};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work};

@@ -481,7 +481,7 @@ proptest! {
     /// Where a command lies in the input it is taken for the same as when its words were taken out, whatever follows it.
     #[test]
     fn a_brief_command_is_the_same_where_it_lies(
-        name in "(?i-u)get|set|incr|decr|incrby|setex|del|gets",
+        name in "(?i-u)get|set|incr|decr|incrby|setex|del|gets|exists|ttl|expire",
         rest in vec("(?i-u)[a-z]{0,12}|-?[0-9]{1,3}|ex|px", 0..5),
         behind in vec(any::<u8>(), 0..8),
     ) {

@@ -301,6 +301,16 @@ fn a_get_takes_no_memory() {
 }
 
 #[test]
+fn commands_on_keys_of_any_kind_take_no_memory_where_there_is_no_such_key() {
+    let at_rest = allocations("", "", (0, 1));
+    for (name, told) in [("DEL", ":0\r\n"), ("EXISTS", ":0\r\n"), ("TTL", ":-2\r\n")] {
+        let said = format!("*2\r\n${}\r\n{name}\r\n$4\r\nnone\r\n", name.len());
+        let more = allocations(&said, told, (1, 1)).saturating_sub(at_rest);
+        assert!(more < 30, "{more} allocations for a thousand of {name}");
+    }
+}
+
+#[test]
 fn what_other_workers_are_asked_takes_memory_for_each_of_them_and_not_for_each_command() {
     let gets = (10..74).map(|key| format!("*2\r\n$3\r\nGET\r\n$3\r\nk{key}\r\n")).collect::<Vec<_>>().concat();
     let at_rest = allocations("", "", (0, 2));
@@ -327,13 +337,17 @@ fn pipelines(plan: Plan) -> Vec<Told> {
                 let [key, other] = [(); 2].map(|()| format!("k{}", random.gen_range(0..40)));
                 let line = match (random.gen_ratio(odd, 100), random.gen_range(0..20)) {
                     (_, 0..12) if number >= writing => format!("MGET {key} {other} {key} none"),
+                    (_, 12 | 13) if number >= writing => format!("EXISTS {key}"),
                     _ if number >= writing => format!("GET {key}"),
-                    (false, 0..8) => format!("GET {key}"),
+                    (false, 0..4) => format!("GET {key}"),
+                    (false, 4..6) => format!("EXISTS {key}"),
+                    (false, 6) => format!("DEL {key}"),
+                    (false, 7) => format!("EXPIRE {key} 1000"),
                     (false, 8..13) => format!("SET {key} {number}"),
                     (false, 13..17) => format!("INCR {key}"),
                     (false, 17) => format!("SET {key} {long}"),
                     (false, _) => format!("SET {key} {number} EX 1000"),
-                    (true, 0..8) => format!("DEL {key}"),
+                    (true, 0..8) => format!("GETDEL {key}"),
                     (true, 8..16) => format!("MGET {key} {other}"),
                     (true, _) => format!("ECHO {number}"),
                 };

@@ -87,7 +87,11 @@ impl Session {
                 let is_dealt_with = match brief.ask {
                     _ if !self.has_room() => false,
                     Ask::Get => self.read_one(brief.key, way, &mut store, now),
-                    Ask::Set(..) | Ask::Add(_) => {
+                    Ask::Look(fact) => {
+                        let number = store.look_at_once(now, way, brief.key, fact, self.speaker.reads_here());
+                        number.map(|number| self.tell(Told::Number(number))).is_some()
+                    }
+                    Ask::Set(..) | Ask::Add(_) | Ask::Delete | Ask::Expire(_) => {
                         let written = store.write_at_once(now, way, brief, (ticket, self.batch.next_place()));
                         numbered += usize::from(written == Written::Numbered);
                         self.note_written(written)
@@ -133,15 +137,23 @@ impl Session {
     /// The reply to a write, or its place. False: nothing of it has happened.
     #[inline]
     fn note_written(&mut self, written: Written) -> bool {
-        let protocol = self.speaker.protocol();
         match written {
             Written::No => return false,
-            Written::Clean(told) if !self.batch.is_done() => self.batch.ready(protocol, told.into()),
-            Written::Clean(Told::Ok) => self.output.extend_from_slice(b"+OK\r\n"),
-            Written::Clean(told) => resp::encode(&told.into(), protocol, &mut self.output),
-            Written::Numbered => drop(self.batch.later(protocol)),
+            Written::Clean(told) => self.tell(told),
+            Written::Numbered => drop(self.batch.later(self.speaker.protocol())),
         }
         true
+    }
+
+    /// A short reply that is known: behind those that wait, if any do.
+    #[inline]
+    fn tell(&mut self, told: Told) {
+        let protocol = self.speaker.protocol();
+        match told {
+            _ if !self.batch.is_done() => self.batch.ready(protocol, told.into()),
+            Told::Ok => self.output.extend_from_slice(b"+OK\r\n"),
+            Told::Number(_) => resp::encode(&told.into(), protocol, &mut self.output),
+        }
     }
 
     /// The keys of an `MGET` that the input begins with, so many at most, and how many bytes it takes.

@@ -16,7 +16,7 @@ use super::long::PIECE;
 use super::{COMMANDS, Session};
 use crate::actors::bundle::{Answer, Bundle, Sender};
 use crate::actors::post::deliver;
-use crate::commands::{Ask, brief_at, errors};
+use crate::commands::{brief_at, errors};
 use crate::machines::store::GROUP;
 use crate::messages::chain::COPIED;
 use crate::resp::{self, Protocol};
@@ -113,7 +113,7 @@ impl Session {
     fn sort_next(&mut self, input: &[u8], sorting: &mut Sorting, now: Now) -> Option<usize> {
         let room = COMMANDS.checked_sub(self.batch.len() + sorting.sorted.len() + 1)?;
         let Some((brief, length)) = brief_at(input, now.wall_ms) else { return self.sort_many(input, sorting, room) };
-        let writes = brief.ask != Ask::Get;
+        let writes = brief.ask.writes();
         let worker = self.worker.store().worker_for(brief.key, !writes && self.speaker.reads_here())?;
         if writes && sorting.reads.is_some() || worker == self.worker.number && sorting.sorted.is_empty() {
             return None;

@@ -10,8 +10,8 @@ use std::mem::offset_of;
 
 use bytes::Bytes;
 
-use crate::commands::{self, Ask, Brief};
-use crate::keyspace::{Entry, Hint};
+use crate::commands::{self, Ask, Brief, Fact};
+use crate::keyspace::{Entry, Hint, Keyspace};
 use crate::machines::chain::queue::{Asked, Fate};
 use crate::machines::chain::{Context, Holding};
 use crate::messages::chain::{ChangeRef, DataRef};
@@ -27,7 +27,7 @@ use crate::types::near;
 pub enum Told {
     /// `OK`.
     Ok,
-    /// The number that the key holds now.
+    /// A number: what the key holds now, or how many keys were changed.
     Number(i64),
 }
 
@@ -75,6 +75,10 @@ impl Holding {
                 Some(entry) => entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data())),
                 None => return Err(asked),
             },
+            Ask::Look(fact) => match self.look_at_once(hint, brief.key, fact, false, ctx) {
+                Some(number) => Reply::Integer(number),
+                None => return Err(asked),
+            },
             _ => match self.write_at_once(hint, &brief, &asked, ctx) {
                 Written::Clean(told) => told.into(),
                 Written::Numbered => return Ok(()),
@@ -120,18 +124,28 @@ impl Holding {
     /// What a key holds, if the client may be told so at this instant; `here`: by any member that serves.
     #[inline(always)]
     pub fn get_at_once(&mut self, hint: Hint, key: &[u8], here: bool, ctx: &Context) -> Option<Option<Entry<'_>>> {
-        // G11: the leases are looked at for the instant of this step, at which the value is read, too.
-        let tells = self.answers(ctx) || here && self.is_read(ctx);
-        if self.queue.held() > 0 || !tells {
-            return None;
-        }
-        let dirty = self.clean < self.applied.sequence && self.dirty.has(key, self.clean);
-        if dirty && !planted::is(Bug::DirtyRead) {
+        if !self.tells_of(key, here, ctx) {
             return None;
         }
         let entry = self.keyspace.read(hint, key, ctx.instant().seconds(), ctx.around.limits.eviction.evicts());
         // G9: its deletion would have to be written.
         if entry.is_some_and(|entry| entry.is_over(ctx.now.wall_ms)) { None } else { Some(entry) }
+    }
+
+    /// The same for a fact about it.
+    pub fn look_at_once(&mut self, hint: Hint, key: &[u8], fact: Fact, here: bool, ctx: &Context) -> Option<i64> {
+        let entry = self.tells_of(key, here, ctx).then(|| self.keyspace.peek_at(hint, key))?;
+        let is_over = entry.is_some_and(|entry| entry.is_over(ctx.now.wall_ms));
+        (!is_over).then(|| fact.of(entry, ctx.now.wall_ms))
+    }
+
+    /// Whether a client may be told at this instant how a key stands here.
+    #[inline(always)]
+    fn tells_of(&mut self, key: &[u8], here: bool, ctx: &Context) -> bool {
+        // G11: the leases are looked at for the instant of this step, at which the value is read, too.
+        let tells = self.answers(ctx) || here && self.is_read(ctx);
+        let is_dirty = || self.clean < self.applied.sequence && self.dirty.has(key, self.clean);
+        tells && self.queue.held() == 0 && (!is_dirty() || planted::is(Bug::DirtyRead))
     }
 
     /// Carries out one that writes. If its outcome has to wait, it will be that of `asked`, whose words are not looked at.
@@ -140,7 +154,11 @@ impl Holding {
             return Written::No;
         }
         match brief.ask {
-            Ask::Get => Written::No,
+            Ask::Get | Ask::Look(_) => Written::No,
+            Ask::Delete => self.alter_at_once(hint, brief.key, ChangeRef::Delete(brief.key), asked, ctx),
+            Ask::Expire(end) => {
+                self.alter_at_once(hint, brief.key, ChangeRef::Expire(brief.key, Some(end)), asked, ctx)
+            }
             Ask::Set(value, end) => self.put_at_once(hint, (brief.key, value, end), Told::Ok, asked, ctx),
             Ask::Add(more) => {
                 let old = self.keyspace.peek_at(hint, brief.key);
@@ -156,6 +174,23 @@ impl Holding {
         }
     }
 
+    /// Makes a change to a key if that is there. The client is told whether it was.
+    fn alter_at_once(
+        &mut self,
+        hint: Hint,
+        key: &[u8],
+        change: ChangeRef<'_>,
+        asked: &Asked,
+        ctx: &mut Context,
+    ) -> Written {
+        match self.keyspace.peek_at(hint, key).map(|entry| entry.is_over(ctx.now.wall_ms)) {
+            Some(false) => self.change_at_once(change, |keyspace| keyspace.apply(change), Told::Number(1), asked, ctx),
+            // Nothing is written, so it is a read: not of a deletion that may yet be lost.
+            None if self.tells_of(key, false, ctx) => Written::Clean(Told::Number(0)),
+            _ => Written::No,
+        }
+    }
+
     fn put_at_once(
         &mut self,
         hint: Hint,
@@ -164,9 +199,31 @@ impl Holding {
         asked: &Asked,
         ctx: &mut Context,
     ) -> Written {
+        // A large one is copied once, and shared by all who keep it.
+        let own = (value.len() >= LARGE && !self.is_alone(ctx)).then(|| Bytes::copy_from_slice(value));
+        let data = own.as_ref().map_or(DataRef::Among(value), DataRef::Alone);
+        self.change_at_once(
+            ChangeRef::Put(key, data, end),
+            |keyspace| keyspace.set(hint, key, data, end),
+            told,
+            asked,
+            ctx,
+        )
+    }
+
+    /// Numbers a write of one change, which `make` makes to the keyspace.
+    #[inline(always)]
+    fn change_at_once(
+        &mut self,
+        change: ChangeRef<'_>,
+        make: impl FnOnce(&mut Keyspace),
+        told: Told,
+        asked: &Asked,
+        ctx: &mut Context,
+    ) -> Written {
         if self.is_alone(ctx) {
             self.keyspace.tick(ctx.instant().seconds());
-            self.keyspace.set(hint, key, DataRef::Among(value), end);
+            make(&mut self.keyspace);
             self.weigh(ctx.around);
             self.applied = self.next_stamp();
             self.forget_alone();
@@ -176,12 +233,8 @@ impl Holding {
         if !self.queue.has_room(ctx) {
             return Written::No;
         }
-        // A large one is copied once, and shared by all who keep it.
-        let own = (value.len() >= LARGE).then(|| Bytes::copy_from_slice(value));
-        let data = own.as_ref().map_or(DataRef::Among(value), DataRef::Alone);
         // A recipe would be longer than this.
-        let put = WriteRef::One(ChangeRef::Put(key, data, end));
-        self.number_by(put, ctx, |holding, _, _| holding.keyspace.set(hint, key, data, end));
+        self.number_by(WriteRef::One(change), ctx, |holding, _, _| make(&mut holding.keyspace));
         self.queue.wait(asked, told.into(), self.applied.sequence, Fate::Numbered, ctx);
         Written::Numbered
     }

@@ -4,7 +4,7 @@
 //! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::commands::{Ask, Brief, brief_at};
+use crate::commands::{Brief, brief_at};
 use crate::keyspace::{Approach, Hint};
 use crate::machines::chain::{Archiving, Holding, Touch};
 use crate::machines::store::Store;
@@ -44,7 +44,7 @@ impl<'a> Group<'a> {
         let mut count = 0;
         while count < GROUP
             && let Some((brief, length)) = brief_at(input, now.wall_ms)
-            && let Some(way) = store.way(brief.key, !matches!(brief.ask, Ask::Get))
+            && let Some(way) = store.way(brief.key, brief.ask.writes())
         {
             (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
             input = &input[length..];

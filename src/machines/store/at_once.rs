@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::commands::{Ask, Brief};
+use crate::commands::{Ask, Brief, Fact};
 use crate::keyspace::Entry;
-use crate::machines::chain::{Asked, Context, Written};
+use crate::machines::chain::{Asked, Context, Told, Written};
 use crate::machines::store::{Store, Way, held};
 use crate::messages::client::{Request, Words};
 use crate::types::Now;
@@ -16,6 +16,12 @@ impl Store {
     pub fn get_at_once(&mut self, now: Now, way: Way, key: &[u8], here: bool) -> Option<Option<Entry<'_>>> {
         let ctx = Context { now, around: &mut self.around, effects: &mut Vec::new(), expected: 1 };
         held(&mut self.holdings, way.range)?.get_at_once(way.hint, key, here, &ctx)
+    }
+
+    /// The same for a fact about the key.
+    pub fn look_at_once(&mut self, now: Now, way: Way, key: &[u8], fact: Fact, here: bool) -> Option<i64> {
+        let ctx = Context { now, around: &mut self.around, effects: &mut Vec::new(), expected: 1 };
+        held(&mut self.holdings, way.range)?.look_at_once(way.hint, key, fact, here, &ctx)
     }
 
     /// One that writes, for a session of this thread. What was numbered is answered by [`Effect::Outcomes`](super::Effect::Outcomes) of this ticket.
@@ -31,7 +37,9 @@ impl Store {
         // A key that ends is deleted in its time, for which the range has to be called. Mostly another of its keys ends before: then it will be,
         // and who writes many such keys has nothing settled for it.
         let is_called = || match brief.ask {
-            Ask::Set(_, Some(end)) => {
+            // There is no such key.
+            Ask::Expire(_) if written == Written::Clean(Told::Number(0)) => true,
+            Ask::Set(_, Some(end)) | Ask::Expire(end) => {
                 let end = now.instant + Duration::from_millis(end.saturating_sub(now.wall_ms));
                 holding.alarm.is_some_and(|alarm| alarm <= end) && !holding.is_outrun()
             }

@@ -2,13 +2,14 @@
 
 use super::*;
 use crate::commands::{Ask, brief};
+use crate::keyspace::Entry;
 use crate::machines::store::Written;
 use crate::messages::ownership::Pause;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
 /// Asked in batches of some. Keys repeat, end, and are dirty now and then; some commands are wrong.
-const COMMANDS: [&str; 35] = [
+const COMMANDS: &[&str] = &[
     "GET a",
     "GET b",
     "GET c",
@@ -39,8 +40,18 @@ const COMMANDS: [&str; 35] = [
     "INCRBY a -3",
     "SET a x",
     "DEL b",
+    "DEL a",
+    "UNLINK c",
+    "DEL a c",
     "PEXPIRE a 30",
+    "PEXPIRE b 0",
+    "EXPIRE b 1",
+    "EXPIRE c 1 NX",
+    "EXPIRE c 9223372036854775807",
     "PTTL a",
+    "TTL b",
+    "EXISTS a",
+    "EXISTS c",
     "EXISTS a b",
     "DBSIZE",
     "FLUSHALL",
@@ -103,24 +114,32 @@ fn a_session_is_told_what_a_batch_would_be_told() {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut world = World::chain_of(members, 2, members.len() as u8);
         let (mut told, mut numbered) = (0, 0);
-        for value in 0..60 {
+        for value in 0..90 {
             let key = keys.choose(&mut random).expect("some");
             let now = world.now_of(A);
             let mut other = world.clone();
             other.nodes.values_mut().for_each(|node| node.store.go_the_long_way());
             let store = &mut world.nodes.get_mut(&A).expect("a node").store;
             let way = store.way(key.as_bytes(), true).expect("its range is held");
-            let command = match random.gen_range(0..10) {
+            let command = match random.gen_range(0..16) {
                 0..5 => format!("GET {key}"),
                 5..8 => format!("SET {key} {value}"),
                 8 => format!("SET {key} {value} PX 40"),
+                9..11 => format!("DEL {key}"),
+                11 => format!("PEXPIRE {key} 40"),
+                12 => format!("EXISTS {key}"),
+                13 => format!("PTTL {key}"),
                 _ => format!("INCRBY {key} {value}"),
             };
             let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             let brief = brief(&words, now.wall_ms).expect("one of them");
-            if brief.ask == Ask::Get {
-                if let Some(entry) = store.get_at_once(now, way, key.as_bytes(), false) {
-                    let reply = entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data()));
+            if !brief.ask.writes() {
+                let value = |entry: Option<Entry<'_>>| entry.map_or(Reply::Null, |entry| Reply::Bulk(entry.to_data()));
+                let reply = match brief.ask {
+                    Ask::Look(fact) => store.look_at_once(now, way, brief.key, fact, false).map(Reply::Integer),
+                    _ => store.get_at_once(now, way, brief.key, false).map(value),
+                };
+                if let Some(reply) = reply {
                     let ticket = other.ask(A, &command);
                     assert_eq!(other.outcome(ticket), Some(&Outcome::Replied(reply)), "seed {seed}");
                     told += 1;
@@ -155,13 +174,19 @@ fn a_session_is_told_what_a_batch_would_be_told() {
 
 #[test]
 fn what_a_session_wrote_goes_in_its_time() {
-    for members in [&[A][..], &[A, B]] {
+    let key = keys().remove(0);
+    let commands = [format!("SET {key} v PX 40"), format!("PEXPIRE {key} 40")];
+    for (members, command) in
+        [&[A][..], &[A, B]].into_iter().flat_map(|members| commands.iter().map(move |it| (members, it)))
+    {
         let mut world = World::chain_of(members, 2, members.len() as u8);
-        let key = keys().remove(0);
+        world.ask(A, &format!("SET {key} lasting"));
+        world.deliver();
         let now = world.now_of(A);
         let store = &mut world.nodes.get_mut(&A).expect("a node").store;
         let way = store.way(key.as_bytes(), true).expect("its range is held");
-        let brief = brief(&[b"SET", key.as_bytes(), b"v", b"PX", b"40"], now.wall_ms).expect("one of them");
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let brief = brief(&words, now.wall_ms).expect("one of them");
         assert_ne!(store.write_at_once(now, way, &brief, (world.tickets, 0)), Written::No);
         assert!(store.is_unsettled(), "who asks has to see that somebody settles it");
         world.tell(A, Input::Timer);

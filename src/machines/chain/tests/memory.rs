@@ -341,6 +341,18 @@ fn a_key_that_is_read_is_not_idle_though_nothing_gives_way() {
 }
 
 #[test]
+fn a_key_that_is_only_looked_at_stays_idle() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.at_once(A, "SET k v");
+    world.advance(3_000);
+    world.lease(A);
+    for look in ["EXISTS k", "TTL k", "PTTL k"] {
+        world.at_once(A, look);
+        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{look}");
+    }
+}
+
+#[test]
 fn how_long_and_how_often_a_key_was_used_is_told_by_any_member() {
     for anywhere in [false, true] {
         let world = World::with_limits(2, 2, limits(Eviction::Rarest));

@@ -489,7 +489,7 @@ pub(super) fn read_anywhere(mut world: World) -> World {
 
 pub(super) fn request(words: &str) -> Request {
     let words: Vec<Bytes> = words.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-    let write = !matches!(&words[0][..], b"GET" | b"EXISTS" | b"OBJECT" | b"DBSIZE" | b"MESH");
+    let write = !matches!(&words[0][..], b"GET" | b"EXISTS" | b"TTL" | b"PTTL" | b"OBJECT" | b"DBSIZE" | b"MESH");
     Request { range: R, words: words.into(), write, session: 0 }
 }
 
