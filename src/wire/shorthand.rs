@@ -1,4 +1,4 @@
-//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`), and the chunks of a copy, read and written
+//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`), and the two of each chunk of a copy, read and written
 //! without the detour over every type that they consist of.
 //!
 //! The bytes are those of [`codec`](super::codec), which reads and writes all others, and these too where they have another form than
@@ -40,6 +40,7 @@ const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
 const FORWARD: u8 = 1;
 const ACK: u8 = 2;
 const CHUNK: u8 = 3;
+const RECEIVED: u8 = 6;
 
 /// What these bytes say, if it is one of these in its usual form.
 pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
@@ -66,6 +67,7 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
             ChainMessage::Ack { sequence, unkept: reader.number(0)? }
         }
         CHUNK => reader.chunk()?,
+        RECEIVED => reader.part(2).map(|(streaming, part)| ChainMessage::Received { streaming, part })?,
         _ => return None,
     };
     reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
@@ -104,17 +106,25 @@ fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut B
         }
         ChainMessage::Chunk { streaming, part, entries, complete } => {
             begin(buffer, CHUNK, 4);
-            put_number(buffer, 0, u64::from(*streaming));
-            buffer.put_u8(1);
-            put_number(buffer, 0, u64::from(*part));
+            put_part(buffer, *streaming, *part);
             buffer.put_u8(2);
             put_entries(buffer, entries);
             buffer.put_u8(3);
             put_option(buffer, *complete, put_stamp);
         }
+        ChainMessage::Received { streaming, part } => {
+            begin(buffer, RECEIVED, 2);
+            put_part(buffer, *streaming, *part);
+        }
         _ => return false,
     }
     true
+}
+
+fn put_part(buffer: &mut BytesMut, streaming: u32, part: u32) {
+    put_number(buffer, 0, u64::from(streaming));
+    buffer.put_u8(1);
+    put_number(buffer, 0, u64::from(part));
 }
 
 fn put_entries(buffer: &mut BytesMut, entries: &[(Bytes, Value)]) {
@@ -173,11 +183,16 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn chunk(&mut self) -> Option<ChainMessage> {
-        self.expect(&[FIELDS + 4, 0])?;
+    /// Which streaming, and which part of it: the first two of so many fields.
+    fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
+        self.expect(&[FIELDS + fields, 0])?;
         let streaming = u32::try_from(self.number(0)?).ok()?;
         self.expect(&[1])?;
-        let part = u32::try_from(self.number(0)?).ok()?;
+        Some((streaming, u32::try_from(self.number(0)?).ok()?))
+    }
+
+    fn chunk(&mut self) -> Option<ChainMessage> {
+        let (streaming, part) = self.part(4)?;
         self.expect(&[2])?;
         let entries = self.list(Self::entry)?;
         self.expect(&[3])?;
@@ -341,6 +356,7 @@ mod tests {
             (any::<u32>(), 0..300_u32, vec((bytes(), value), 0..30), option::of(stamp())).prop_map(
                 |(streaming, part, entries, complete)| ChainMessage::Chunk { streaming, part, entries, complete }
             ),
+            (any::<u32>(), 0..300_u32).prop_map(|(streaming, part)| ChainMessage::Received { streaming, part }),
             (stamp(), any_writes()).prop_map(|(previous, writes)| ChainMessage::Forward { previous, writes }),
             (any_number(), any_number())
                 .prop_map(|(sequence, unkept)| ChainMessage::Ack { sequence: Sequence(sequence), unkept }),
