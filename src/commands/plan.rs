@@ -17,6 +17,7 @@ use super::spec::{Join, Route, Spec, Work};
 use super::{errors, keys};
 use crate::keyspace::PLACE_BITS;
 use crate::messages::client::{Reply, Request, WordList, Words};
+use crate::resp::{Limits, ProtocolError};
 use crate::types::{RangeId, Slot};
 
 /// How many ranges one step of a scan looks into at most.
@@ -25,6 +26,7 @@ const WINDOW: usize = 64;
 /// So many keys a command names at most. They are sorted in one step, and those of one range are carried out in one: with a million the other
 /// clients of a worker would wait for longer than a node may be silent.
 const KEYS: usize = 100_000;
+const _: () = assert!(2 * KEYS < Limits::CLIENT.kept, "an MSET of that many is read");
 
 /// So many words a command for one key has at most. None needs a dozen, but options may be repeated, and all are passed on and read in one step.
 const WORDS: usize = 64;
@@ -86,7 +88,7 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
         Work::Data(route, _) | Work::Head(route) => route,
     };
     match route {
-        Route::Keys | Route::Slot if words.len() > WORDS => Err(errors::wrong_number(spec.name)),
+        Route::Keys | Route::Slot if words.len() > WORDS => Err(ProtocolError::Words(WORDS).reply()),
         Route::Keys => {
             let slot = shared_slot(spec, &words)?;
             Ok(one(spec, words, slot.range(ranges)))

@@ -163,7 +163,7 @@ fn no_range_is_told_options_without_end() {
     for (command, option) in [("SET k v", " NX"), ("EXPIRE k 1", " GT"), ("GETEX k", " PERSIST")] {
         let with = |times| planned(&format!("{command}{}", option.repeat(times)), Reach::Mesh);
         assert!(matches!(with(60), Ok(Plan::One(_))), "{command}");
-        assert!(matches!(with(65), Err(Reply::Error(why)) if why.contains("wrong number")), "{command}");
+        assert!(matches!(with(65), Err(Reply::Error(why)) if why.contains("more than 63")), "{command}");
     }
     let has_one_key = |spec: &&Spec| spec.keys.places(100).count() == 1;
     let all = TABLE.iter().flat_map(|spec| spec.subcommands.iter().chain([*spec]));

@@ -23,6 +23,8 @@ pub use glance::{Glance, glance, glance_along, glance_for};
 pub use parser::Parser;
 pub(crate) use parser::integer;
 
+use crate::messages::client::Reply;
+
 /// The version of the protocol in which a connection is answered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
@@ -48,6 +50,8 @@ impl Protocol {
 pub struct Limits {
     /// Words of one command.
     pub words: usize,
+    /// Of these so many are of use. A command with more is passed over: see [`ProtocolError::Words`].
+    pub kept: usize,
     /// Bytes of one word.
     pub word: usize,
     /// Bytes of one inline command.
@@ -58,13 +62,14 @@ pub struct Limits {
 
 impl Limits {
     /// Before the client has said who it is.
-    pub const STRANGER: Self = Self { words: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
+    pub const STRANGER: Self = Self { words: 10, kept: 10, word: 16 << 10, inline: 16 << 10, command: 1 << 20 };
     /// Afterwards. A command is no longer than what one node can pass on to another.
-    pub const CLIENT: Self = Self { words: 1 << 20, word: 512 << 20, inline: 64 << 10, command: 520 << 20 };
+    pub const CLIENT: Self =
+        Self { words: 1 << 20, kept: 200_001, word: 512 << 20, inline: 64 << 10, command: 520 << 20 };
 }
 
-/// Why a connection's input cannot be understood any further. Told to the client, then the connection is closed: after such
-/// an error nobody knows where the next command begins.
+/// Why a connection's input is no command. Told to the client; then the connection is closed, where nobody knows where the next
+/// command begins ([`ProtocolError::is_final`]).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// An inline command without an end.
@@ -82,6 +87,9 @@ pub enum ProtocolError {
     /// A count of words that is no number or too large.
     #[error("invalid multibulk length")]
     Count,
+    /// More words than so many, which is all that the command can have use for. The next one can be read.
+    #[error("too many arguments: more than {}; nothing was applied, send fewer at a time", .0 - 1)]
+    Words(usize),
     /// More words than a stranger may send.
     #[error("unauthenticated multibulk length")]
     StrangerCount,
@@ -112,8 +120,13 @@ pub enum ProtocolError {
 }
 
 impl ProtocolError {
-    /// What the client is told before the connection is closed.
-    pub fn reply(&self) -> crate::messages::client::Reply {
-        crate::messages::client::Reply::error(format!("ERR Protocol error: {self}"))
+    /// What the client is told.
+    pub fn reply(&self) -> Reply {
+        Reply::error(if self.is_final() { format!("ERR Protocol error: {self}") } else { format!("ERR {self}") })
+    }
+
+    /// Whether nothing behind it can be understood.
+    pub fn is_final(&self) -> bool {
+        !matches!(self, Self::Words(_))
     }
 }

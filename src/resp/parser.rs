@@ -28,6 +28,8 @@ pub struct Parser {
     searched: usize,
     /// Words that are still to come in the command that is being read.
     missing: usize,
+    /// It has more than are of use: none is kept.
+    passes_over: bool,
     /// Length of the word that is being read.
     length: Option<usize>,
     /// The first words of the command, if some were set aside.
@@ -45,6 +47,7 @@ impl Parser {
             at: 0,
             searched: 0,
             missing: 0,
+            passes_over: false,
             length: None,
             aside: Vec::new(),
             words: Vec::new(),
@@ -61,15 +64,13 @@ impl Parser {
     /// each command out before the next is taken: it may change the limits.
     ///
     /// # Errors
-    /// When the input breaks the protocol or a limit; then for ever.
+    /// When the input breaks the protocol or a limit; then for ever, if the error [is final](ProtocolError::is_final).
     pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<WordList>, ProtocolError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
         let result = self.read(input);
-        if let Err(error) = &result {
-            self.failed = Some(error.clone());
-        }
+        self.failed = result.as_ref().err().filter(|error| error.is_final()).cloned();
         result
     }
 
@@ -78,6 +79,11 @@ impl Parser {
     pub fn wanting(&self, input: &BytesMut) -> usize {
         let end = self.at + self.length.map_or(0, |length| length + 2);
         end.saturating_sub(input.len()).max(1)
+    }
+
+    /// Whether very many words are still to come in the command that is being read. Their bytes are far more work than those of one long word.
+    pub fn expects_many(&self) -> bool {
+        self.missing > MANY
     }
 
     /// About how many bytes it keeps of a command that is not complete, beside the input.
@@ -94,7 +100,7 @@ impl Parser {
                     Some(b'*') => match self.read_count(input)? {
                         None => return Ok(None),
                         Some(0) => continue,
-                        Some(count) => self.missing = count,
+                        Some(count) => (self.missing, self.passes_over) = (count, count > self.limits.kept),
                     },
                     Some(_) => match self.read_inline(input)? {
                         Some(words) if words.is_empty() => continue,
@@ -106,6 +112,11 @@ impl Parser {
                 if !self.read_word(input)? {
                     return Ok(None);
                 }
+            }
+            if self.passes_over {
+                input.advance(self.at);
+                self.reset();
+                return Err(ProtocolError::Words(self.limits.kept));
             }
             return Ok(Some(self.take(input)));
         }
@@ -170,7 +181,9 @@ impl Parser {
             (Some(b'\r') | None, None) => return Ok(false),
             _ => return Err(ProtocolError::End),
         }
-        self.words.push(self.at..end);
+        if !self.passes_over {
+            self.words.push(self.at..end);
+        }
         self.at = end + 2;
         self.searched = self.at;
         self.length = None;

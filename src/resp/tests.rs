@@ -132,7 +132,7 @@ fn strangers_may_send_little() {
 
 #[test]
 fn a_command_has_a_limit_of_its_own() {
-    let limits = Limits { words: 8, word: 8, inline: 8, command: 32 };
+    let limits = Limits { words: 8, kept: 8, word: 8, inline: 8, command: 32 };
     assert_eq!(parse_in(b"*3\r\n$8\r\naaaaaaaa\r\n$8\r\n", &[100], limits), (vec![], None));
     assert_eq!(
         parse_in(b"*3\r\n$8\r\naaaaaaaa\r\n$8\r\naaaaaaaa\r\n$1\r\n", &[100], limits),
@@ -239,7 +239,7 @@ proptest! {
         pieces in vec(1usize..20, 1..6),
         is_stranger in any::<bool>(),
     ) {
-        let limits = if is_stranger { Limits::STRANGER } else { Limits { words: 50, word: 100, inline: 15, command: 60 } };
+        let limits = if is_stranger { Limits::STRANGER } else { Limits { words: 50, kept: 50, word: 100, inline: 15, command: 60 } };
         let bytes = commands.concat();
         let whole = parse_in(&bytes, &[usize::MAX], limits);
         prop_assert_eq!(parse_in(&bytes, &pieces, limits), whole.clone());
@@ -343,4 +343,21 @@ proptest! {
             prop_assert_eq!(glance_for(input, b"set"), any);
         }
     }
+}
+
+#[test]
+fn more_words_than_are_of_use_take_no_memory_and_the_next_command_is_read() {
+    let command = |count: usize| format!("*{count}\r\n{}", "$1\r\na\r\n".repeat(count));
+    let most = Limits::CLIENT.kept;
+    let (mut parser, mut input) = (Parser::new(Limits::CLIENT), BytesMut::new());
+    let too_many = command(most + 1);
+    let (front, end) = too_many.split_at(too_many.len() - 1);
+    for piece in front.as_bytes().chunks(60_000) {
+        input.extend_from_slice(piece);
+        assert_eq!((parser.next(&mut input), parser.held()), (Ok(None), 0));
+    }
+    input.extend_from_slice((end.to_owned() + &command(most)).as_bytes());
+    assert_eq!(parser.next(&mut input), Err(ProtocolError::Words(most)));
+    assert_eq!(parser.next(&mut input).map(|words| words.map(|words| words.len())), Ok(Some(most)));
+    assert!(input.is_empty());
 }

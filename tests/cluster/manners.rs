@@ -203,9 +203,9 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
         // A million keys are refused, and the connection goes on.
         let mut client = known();
         let mget = |count: usize| format!("*{}\r\n$4\r\nMGET\r\n{}", count + 1, "$1\r\na\r\n".repeat(count));
-        for count in [1_000_000, 100_001] {
+        for (count, told) in [(1_000_000, "ERR too many arguments"), (100_001, "ERR too many keys")] {
             client.raw(mget(count).as_bytes()).expect("sent");
-            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with("ERR too many keys")));
+            assert!(matches!(client.reply(), Ok(Reply::Error(why)) if why.starts_with(told)));
         }
         // A hundred thousand are a command like any other, be they of one range or of all.
         client.raw(mget(100_000).as_bytes()).expect("sent");

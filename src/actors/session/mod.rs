@@ -215,7 +215,7 @@ impl Session {
         self.stuck && self.speaker.is_known() && self.ahead.held() < self.node.settings.client.query_limit
     }
 
-    /// Carries out what has come, as one batch. False: no command is complete yet.
+    /// Carries out what has come, as one batch. Says whether that was a turn's work: a whole command, or a part of one of very many words.
     fn digest(&mut self, context: &mut Context<Self>) -> bool {
         self.worker.approach_expected();
         let now = self.node.now();
@@ -272,7 +272,7 @@ impl Session {
         } else {
             self.settle(context);
         }
-        commands > 0
+        commands > 0 || self.parser.expects_many()
     }
 
     /// Takes commands out of the input, and sees to each. Gives how many.
@@ -293,7 +293,8 @@ impl Session {
                 Ok(None) => break,
                 Err(error) => {
                     self.batch.ready(self.speaker.protocol(), error.reply());
-                    self.closing = true;
+                    self.closing = error.is_final();
+                    commands += u64::from(!self.closing);
                 }
             }
         }

@@ -29,9 +29,9 @@ pub(super) struct Reading(pub Reader);
 
 /// What came of one read.
 enum Came {
-    /// At least one command is whole.
+    /// At least one command is whole, or very many words were read.
     Commands,
-    /// None is yet, or nobody listens any more.
+    /// Neither, or nobody listens any more.
     Bytes,
     /// The client has closed its side.
     End,
