@@ -66,9 +66,9 @@ fn shapes(quick: bool) -> Vec<(&'static str, Work, Shape)> {
     }
     for (name, work) in &Work::ALL[..2] {
         let pipelines: &[usize] = if quick { &[16] } else { &[1, 16] };
-        for (pipeline, value) in
-            pipelines.iter().flat_map(|pipeline| [16, 1_024, 16_384].map(|value| (*pipeline, value)))
-        {
+        // All keys are written anew for each size, which takes long with the largest.
+        let values: &[usize] = if quick { &[1_024] } else { &[16, 1_024, 16_384] };
+        for (pipeline, value) in pipelines.iter().flat_map(|pipeline| values.iter().map(|value| (*pipeline, *value))) {
             shapes.push((name, *work, (pipeline, CONNECTIONS, value)));
         }
         let more: &[usize] = if quick { &[1] } else { &[1, 16] };
