@@ -26,6 +26,9 @@ const AT_LEAST_A_SECOND: u64 = 16;
 /// once. So many moves at least are to be worth one.
 const WORTH: u32 = 6;
 
+/// The same where ranges hold more than a move costs beside that: clients wait behind their parts, too, so rounds are to be rarer.
+const WORTH_LADEN: u32 = 12;
+
 /// The same while somebody waits for a node to leave.
 const WORTH_LEAVING: u32 = 4;
 
@@ -92,7 +95,12 @@ impl Pace {
 
     /// The time from one round of steps that nobody waits for to the next. `leaving`: a node is to leave.
     pub fn round(&self, beat: Duration, leaving: bool) -> Duration {
-        self.step().map_or(beat / 2, |step| beat.max(step * if leaving { WORTH_LEAVING } else { WORTH }))
+        let worth = match self.held {
+            _ if leaving => WORTH_LEAVING,
+            ..COST => WORTH,
+            _ => WORTH_LADEN,
+        };
+        self.step().map_or(beat / 2, |step| beat.max(step * worth))
     }
 
     /// Whether anything is held back at all.
@@ -204,7 +212,7 @@ mod tests {
         let (beat, mut full) = (Duration::from_millis(100), Pace::of(Some(8 << 20)));
         assert_eq!((Pace::of(None).round(beat, false), full.round(beat, false)), (beat / 2, beat));
         (0..50).for_each(|_| full.learn(1 << 30));
-        assert_eq!(full.round(beat, false), Duration::from_millis(375));
+        assert_eq!(full.round(beat, false), Duration::from_millis(750));
         assert_eq!(full.round(beat, true), Duration::from_millis(250));
     }
 
