@@ -6,6 +6,7 @@
 //! Servers and client are held to different cores (`machine`), and every process that is started ends with this one (`peers`).
 
 mod archive;
+mod cluster;
 mod compare;
 mod contest;
 mod echo;

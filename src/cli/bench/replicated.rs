@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::cluster;
 use super::compare::{lengths, of_echo};
 use super::contest::{Entry, case, contest};
 use super::load::etcd::Etcd;
@@ -18,8 +19,6 @@ use super::peers::{self, Folder, Mesh, Peer};
 use super::results::Results;
 use super::stage::Stage;
 use crate::cli::chaos::route::{Manners, Route};
-use crate::cli::client::Client;
-use crate::messages::client::Reply;
 use crate::types::Slot;
 
 /// Written again and again.
@@ -32,9 +31,6 @@ const TO_ETCD: usize = 64;
 
 /// Pipeline and connections.
 const SHAPES: [(usize, usize); 4] = [(1, 50), (16, 50), (64, 50), (1, 1)];
-
-/// How long a cluster may take to be laid out.
-const CLUSTER: Duration = Duration::from_secs(60);
 
 /// Ranges are spread as fast as may be: they are empty, and there is no client to be spared yet.
 const HASTY: (&str, &str) = ("placement.budget", UNTHROTTLED);
@@ -67,7 +63,7 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
     let aims = aims(&mesh, Verb::Set)?;
     results.met(&mesh);
     stage.progress(format_args!("Redis Cluster starts, {} replicas each", copies - 1))?;
-    let cluster = cluster(copies - 1, folder, cores)?;
+    let cluster = cluster::of_three(copies - 1, folder, cores)?;
     let theirs = cluster.as_ref().map(|cluster| self::aims(cluster, Verb::Set)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
@@ -201,53 +197,4 @@ pub(super) fn aims(peer: &Peer, verb: Verb) -> Result<Vec<Aim>, String> {
         keys.entry(door.ok_or_else(|| format!("{}: nobody has key {key}", peer.name))?).or_default().push(key);
     }
     Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: Order::among(verb, &keys) }).collect())
-}
-
-/// Three nodes of Redis Cluster that hold keys, with so many replicas each; none where it is not installed.
-fn cluster(replicas: u8, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
-    let Some(tool) = machine::find("redis-cli") else { return Ok(None) };
-    let settings = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "15000"];
-    let start = |_| peers::redis("redis", folder, &settings, cores);
-    let Some(nodes) = (0..3 * (usize::from(replicas) + 1)).map(start).collect::<Result<Option<Vec<_>>, _>>()? else {
-        return Ok(None);
-    };
-    let nodes = peers::together("redis cluster", nodes);
-    let replicas = replicas.to_string();
-    let said = std::process::Command::new(tool)
-        .args(["--cluster", "create"])
-        .args(&nodes.doors)
-        .args(["--cluster-replicas", &replicas, "--cluster-yes"])
-        .output()
-        .map_err(|error| format!("redis-cli: {error}"))?;
-    if !said.status.success() {
-        return Err(format!("redis-cli --cluster create: {}", String::from_utf8_lossy(&said.stdout)));
-    }
-    peers::until(CLUSTER, || nodes.doors.iter().try_for_each(|door| is_settled(door, &replicas)))?;
-    Ok(Some(nodes))
-}
-
-/// Knows that all slots are served, and has its replicas, or is one that is up to date.
-fn is_settled(door: &str, replicas: &str) -> Result<(), String> {
-    let state = peers::field(&peers::text(peers::ask(door, &["CLUSTER", "INFO"])?), "cluster_state");
-    let info = peers::text(peers::ask(door, &["INFO", "replication"])?);
-    let is_well = match peers::field(&info, "role").as_str() {
-        "slave" => peers::field(&info, "master_link_status") == "up",
-        _ => peers::field(&info, "connected_slaves") == replicas && are_reached(door, replicas)?,
-    };
-    if state == "ok" && is_well {
-        Ok(())
-    } else {
-        Err(format!("Redis Cluster at {door} is not ready: {state}, {info}"))
-    }
-}
-
-/// Whether a write reaches so many replicas. One that is called online gets none until it has spoken, up to a second later.
-fn are_reached(door: &str, replicas: &str) -> Result<bool, String> {
-    let ask = || {
-        let mut client = Client::connect(door, None, CLUSTER)?;
-        client.call(&["FLUSHALL"])?;
-        client.call(&["WAIT", replicas, "1000"])
-    };
-    let reply = ask().map_err(|error| error.to_string())?;
-    Ok(matches!(reply, Reply::Integer(reached) if reached.to_string() == replicas))
 }

@@ -1,0 +1,69 @@
+//! Redis Cluster, laid out and changed as its users do it: by `redis-cli --cluster`.
+
+use std::process::Command;
+use std::time::Duration;
+
+use super::machine::{self, Cores};
+use super::peers::{self, Folder, Peer};
+use crate::cli::client::Client;
+use crate::messages::client::Reply;
+
+/// How long a cluster may take to be laid out.
+const READY: Duration = Duration::from_secs(60);
+
+/// Three nodes that hold keys, with so many replicas each; none where it is not installed.
+pub(super) fn of_three(replicas: u8, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+    let Some(nodes) = start(3 * (usize::from(replicas) + 1), folder, cores)? else { return Ok(None) };
+    let replicas = replicas.to_string();
+    let doors: Vec<&str> = nodes.doors.iter().map(String::as_str).collect();
+    manage("create", &[&doors[..], &["--cluster-replicas", &replicas]].concat())?;
+    peers::until(READY, || doors.iter().try_for_each(|door| is_settled(door, &replicas)))?;
+    Ok(Some(nodes))
+}
+
+/// So many nodes that know nothing of each other; none where Redis or its tool is not installed.
+fn start(count: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+    if machine::find("redis-cli").is_none() {
+        return Ok(None);
+    }
+    let settings = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "15000"];
+    let nodes: Result<Option<Vec<_>>, _> =
+        (0..count).map(|_| peers::redis("redis", folder, &settings, cores)).collect();
+    Ok(nodes?.map(|nodes| peers::together("redis cluster", nodes)))
+}
+
+fn manage(what: &str, arguments: &[&str]) -> Result<(), String> {
+    let said = Command::new("redis-cli").args(["--cluster", what]).args(arguments).arg("--cluster-yes").output();
+    let said = said.map_err(|error| format!("redis-cli: {error}"))?;
+    if said.status.success() {
+        Ok(())
+    } else {
+        Err(format!("redis-cli --cluster {what}: {}", String::from_utf8_lossy(&said.stdout)))
+    }
+}
+
+/// Knows that all slots are served, and has its replicas, or is one that is up to date.
+fn is_settled(door: &str, replicas: &str) -> Result<(), String> {
+    let state = peers::field(&peers::text(peers::ask(door, &["CLUSTER", "INFO"])?), "cluster_state");
+    let info = peers::text(peers::ask(door, &["INFO", "replication"])?);
+    let is_well = match peers::field(&info, "role").as_str() {
+        "slave" => peers::field(&info, "master_link_status") == "up",
+        _ => peers::field(&info, "connected_slaves") == replicas && are_reached(door, replicas)?,
+    };
+    if state == "ok" && is_well {
+        Ok(())
+    } else {
+        Err(format!("Redis Cluster at {door} is not ready: {state}, {info}"))
+    }
+}
+
+/// Whether a write reaches so many replicas. One that is called online gets none until it has spoken, up to a second later.
+fn are_reached(door: &str, replicas: &str) -> Result<bool, String> {
+    let ask = || {
+        let mut client = Client::connect(door, None, READY)?;
+        client.call(&["FLUSHALL"])?;
+        client.call(&["WAIT", replicas, "1000"])
+    };
+    let reply = ask().map_err(|error| error.to_string())?;
+    Ok(matches!(reply, Reply::Integer(reached) if reached.to_string() == replicas))
+}
