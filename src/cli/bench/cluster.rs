@@ -7,6 +7,7 @@ use super::machine::{self, Cores};
 use super::peers::{self, Folder, Peer};
 use crate::cli::client::Client;
 use crate::messages::client::Reply;
+use crate::types::SLOTS;
 
 /// How long a cluster may take to be laid out.
 const READY: Duration = Duration::from_secs(60);
@@ -19,6 +20,28 @@ pub(super) fn of_three(replicas: u8, folder: &Folder, cores: &Cores) -> Result<O
     manage("create", &[&doors[..], &["--cluster-replicas", &replicas]].concat())?;
     peers::until(READY, || doors.iter().try_for_each(|door| is_settled(door, &replicas)))?;
     Ok(Some(nodes))
+}
+
+/// Two nodes, of which the first has all slots; none where it is not installed.
+pub(super) fn with_a_new_node(folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+    let Some(nodes) = start(2, folder, cores)? else { return Ok(None) };
+    let (host, port) = nodes.doors[0].rsplit_once(':').expect("a door has a port");
+    peers::ask(&nodes.doors[0], &["CLUSTER", "ADDSLOTSRANGE", "0", &(SLOTS - 1).to_string()])?;
+    peers::ask(&nodes.doors[1], &["CLUSTER", "MEET", host, port])?;
+    peers::until(READY, || nodes.doors.iter().try_for_each(|door| is_settled(door, "0")))?;
+    Ok(Some(nodes))
+}
+
+/// Moves a third of all slots to the second of these. Gives how many keys that has then.
+pub(super) fn reshard(nodes: &Peer) -> Result<u64, String> {
+    let (to, slots) = (peers::text(peers::ask(&nodes.doors[1], &["CLUSTER", "MYID"])?), (SLOTS / 3).to_string());
+    let which = ["--cluster-from", "all", "--cluster-to", &to, "--cluster-slots", &slots];
+    // All keys of a slot at once: the ten that it takes by itself make it a third slower.
+    manage("reshard", &[&[nodes.doors[0].as_str(), "--cluster-pipeline", "1000"], &which[..]].concat())?;
+    match peers::ask(&nodes.doors[1], &["DBSIZE"])? {
+        Reply::Integer(keys @ 1..) => Ok(keys.unsigned_abs()),
+        other => Err(format!("after redis-cli --cluster reshard DBSIZE of the new node is {other:?}")),
+    }
 }
 
 /// So many nodes that know nothing of each other; none where Redis or its tool is not installed.

@@ -193,7 +193,14 @@ fn recurring(results: &Results) -> Option<Measured> {
 }
 
 fn moved(results: &Results) -> Option<Measured> {
-    of_moves(results, |moved| moved.budget == UNTHROTTLED, |moved| moved.rate_mb_s)
+    let beside = |name: &str, rate: fn(&Move) -> Option<f64>| {
+        let ratios: Vec<f64> = results.moves.iter().filter_map(|moved| Some(moved.rate_mb_s / rate(moved)?)).collect();
+        (!ratios.is_empty()).then(|| format!("{:.2} times {name}", Spread::of(ratios).median))
+    };
+    let others = [beside("a bare copy", |it| it.bare_mb_s), beside("Redis Cluster", |it| it.redis_mb_s)];
+    let remark = others.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    let measured = of_moves(results, |moved| moved.budget == UNTHROTTLED, |moved| moved.rate_mb_s)?;
+    Some(Measured { remark, ..measured })
 }
 
 fn noticed(results: &Results) -> Option<Measured> {

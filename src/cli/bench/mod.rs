@@ -23,6 +23,7 @@ mod relay;
 mod replicated;
 mod report;
 mod results;
+mod sink;
 mod stage;
 
 use std::os::unix::process::CommandExt;
@@ -63,6 +64,9 @@ enum What {
     /// The same for two copies.
     #[command(hide = true)]
     Relay(relay::Arguments),
+    /// The same for a join.
+    #[command(hide = true)]
+    Sink(sink::Arguments),
     /// Another program, which ends with the process that started it.
     #[command(hide = true)]
     Tied(Tied),
@@ -103,7 +107,7 @@ enum Part {
     Archive,
     /// Bytes for each key, and waits while the table grows.
     Memory,
-    /// A drone joins.
+    /// A drone joins, beside Redis Cluster and a bare copy.
     Moves,
     /// A node is killed.
     Failover,
@@ -123,6 +127,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         What::Report(arguments) => report::run(arguments),
         What::Echo(arguments) => echo::run(arguments),
         What::Relay(arguments) => relay::run(arguments),
+        What::Sink(arguments) => sink::run(arguments),
         What::Tied(tied) => tie(tied),
     };
     match done {

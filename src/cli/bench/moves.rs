@@ -1,15 +1,19 @@
 //! A drone joins a mesh that holds much: how fast its share reaches it, and what clients notice.
+//!
+//! The rate depends on what new memory costs on this machine at this moment. So in each round as much is also sent to a bare `sink`, and moved by Redis Cluster.
 
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::load::order::Order;
-use super::load::words::{Dialect, Verb};
+use super::load::words::{Dialect, Verb, key_name};
 use super::load::{Aim, Load, Probe, Seen, Span};
 use super::machine::{self, Cores};
-use super::peers::{self, Folder, Mesh};
+use super::peers::{self, Cpu, Folder, Mesh};
 use super::results::{Move, Results};
 use super::stage::Stage;
+use super::{cluster, sink};
 use crate::cli::local::nodes::{self, Running};
 use crate::messages::status::Nodes;
 
@@ -36,7 +40,11 @@ pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
     for (budget, thousands) in kinds.into_iter().cycle().take(kinds.len() * rounds) {
         if stage.wants(&format!("moves budget={budget}")) {
             let folder = Folder::new()?;
-            let moved = join(stage, budget, thousands * 1_000, &folder, &cores)?;
+            let mut moved = join(stage, budget, thousands * 1_000, &folder, &cores)?;
+            if budget == UNTHROTTLED && stage.has_time_for("moves budget=0B beside redis") {
+                moved.redis_mb_s = reshard(stage, thousands * 1_000, &folder, &cores, results)?;
+            }
+            stage.say(&moved);
             results.moves.push(moved);
         }
     }
@@ -49,8 +57,7 @@ fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) 
     let settings = [("node.workers", "1"), ("placement.budget", budget)];
     let mut mesh = Mesh::start(folder, (3, 2), 1, &settings, cores)?;
     let doors: Vec<String> = mesh.described.iter().map(|node| node.client.clone()).collect();
-    let fill = Order::Each { verb: Verb::Set, first: 0, count: keys, step: 1 };
-    load(&doors[..1], fill, (2, 16), keys).run_through(&mesh.cpu(), cores)?;
+    fill(&doors[..1], keys, &mesh.cpu(), cores)?;
     let asking =
         Probe { door: doors[0].clone(), dialect: Dialect::resp(VALUE, keys), order: Order::even(Verb::Get, keys) };
     let asking = Load { probe: Some(asking), ..load(&doors, Order::even(Verb::Get, keys), (0, 1), keys) };
@@ -68,20 +75,68 @@ fn join(stage: &Stage, budget: &str, keys: u32, folder: &Folder, cores: &Cores) 
     });
     let (seen, sent) = (seen?, sent?);
     let (bytes, span) = sent.span;
-    let moved = Move {
+    // While the nodes keep their memory: what has just been given back is cheaper to have.
+    let bare_mb_s = (budget == UNTHROTTLED).then(|| to_a_sink(sent.bytes, folder, cores)).transpose()?;
+    Ok(Move {
         budget: budget.to_owned(),
         held_mb: f64::from(keys) * VALUE as f64 / 1e6,
         moved_mb: sent.bytes as f64 / 1e6,
         seconds: span.as_secs_f64(),
-        rate_mb_s: bytes as f64 / 1e6 / span.as_secs_f64(),
+        rate_mb_s: mb_s(bytes, span),
+        bare_mb_s,
+        redis_mb_s: None,
         p99_us: p99_us(&seen),
         p99_before_us: p99_us(&before),
+    })
+}
+
+/// The rate at which so many bytes go to a sink, with both ends on the servers' cores.
+fn to_a_sink(bytes: u64, folder: &Folder, cores: &Cores) -> Result<f64, String> {
+    let sink = peers::sink(bytes as usize, folder, cores)?;
+    Ok(mb_s(bytes, peers::on(&cores.server, || sink::fill(&sink.doors[0], bytes as usize))?))
+}
+
+/// The rate at which Redis Cluster gives a new node a third of so many keys; none where it is not installed.
+fn reshard(
+    stage: &Stage,
+    keys: u32,
+    folder: &Folder,
+    cores: &Cores,
+    results: &mut Results,
+) -> Result<Option<f64>, String> {
+    stage.progress(format_args!("Redis Cluster is given {keys} keys of 1 KiB, and moves a third"))?;
+    let Some(nodes) = cluster::with_a_new_node(folder, cores)? else {
+        results.lacks("redis-server");
+        return Ok(None);
     };
-    stage.say(format_args!(
-        "budget {budget}: of {:.0} MB {:.0} MB were sent in {:.2} s, {:.0} MB/s; p99 of clients {:.0} us, {:.0} us before",
-        moved.held_mb, moved.moved_mb, moved.seconds, moved.rate_mb_s, moved.p99_us, moved.p99_before_us
-    ));
-    Ok(moved)
+    results.met(&nodes);
+    fill(&nodes.doors[..1], keys, &nodes.cpu, cores)?;
+    let began = Instant::now();
+    let moved = peers::on(&cores.client, || cluster::reshard(&nodes))?;
+    Ok(Some(mb_s(moved * (key_name(0).len() + VALUE) as u64, began.elapsed())))
+}
+
+fn fill(doors: &[String], keys: u32, servers: &Cpu, cores: &Cores) -> Result<(), String> {
+    let each = Order::Each { verb: Verb::Set, first: 0, count: keys, step: 1 };
+    load(doors, each, (2, 16), keys).run_through(servers, cores).map(drop)
+}
+
+fn mb_s(bytes: u64, span: Duration) -> f64 {
+    bytes as f64 / 1e6 / span.as_secs_f64()
+}
+
+impl fmt::Display for Move {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { budget, held_mb, moved_mb, seconds, rate_mb_s, p99_us, p99_before_us, .. } = self;
+        write!(
+            out,
+            "budget {budget}: of {held_mb:.0} MB {moved_mb:.0} MB were sent in {seconds:.2} s, {rate_mb_s:.0} MB/s"
+        )?;
+        for (name, rate) in [("a bare copy", self.bare_mb_s), ("Redis Cluster", self.redis_mb_s)] {
+            rate.map_or(Ok(()), |rate| write!(out, ", {name} {rate:.0}"))?;
+        }
+        write!(out, "; p99 of clients {p99_us:.0} us, {p99_before_us:.0} us before")
+    }
 }
 
 /// What was sent for the third node.

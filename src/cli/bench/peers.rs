@@ -223,7 +223,7 @@ pub(super) fn redis(name: &str, folder: &Folder, more: &[&str], cores: &Cores) -
 
 /// The bare echo: answers requests of one length with replies of another.
 pub(super) fn echo(request: usize, reply: usize, folder: &Folder, cores: &Cores) -> Result<Peer, String> {
-    bare("echo", (request, reply), &[], folder, cores)
+    bare("echo", &told((request, reply)), folder, cores)
 }
 
 /// So many relays: echoes that answer when another of them has had the request.
@@ -231,26 +231,30 @@ pub(super) fn relays(count: usize, lengths: (usize, usize), folder: &Folder, cor
     let (mut all, mut before) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let at = format!("127.0.0.1:{}", free_port()?);
-        let more: Vec<&str> = ["--peer-at", &at].into_iter().chain(before.iter().map(String::as_str)).collect();
-        all.push(bare("relay", lengths, &more, folder, cores)?);
+        let more = [&told(lengths)[..], &[format!("--peer-at={at}")], &before].concat();
+        all.push(bare("relay", &more, folder, cores)?);
         before.push(format!("--peer={at}"));
     }
     Ok(together("relay", all))
 }
 
+/// The sink: takes so many bytes into new memory, once.
+pub(super) fn sink(bytes: usize, folder: &Folder, cores: &Cores) -> Result<Peer, String> {
+    bare("sink", &[format!("--bytes={bytes}")], folder, cores)
+}
+
+/// How echoes and relays are told the lengths of requests and replies.
+fn told((request, reply): (usize, usize)) -> [String; 2] {
+    [format!("--request={request}"), format!("--reply={reply}")]
+}
+
 /// One of our own servers that do nothing.
-fn bare(
-    name: &str,
-    (request, reply): (usize, usize),
-    more: &[&str],
-    folder: &Folder,
-    cores: &Cores,
-) -> Result<Peer, String> {
+fn bare(name: &str, more: &[String], folder: &Folder, cores: &Cores) -> Result<Peer, String> {
     let me = std::env::current_exe().map_err(|error| format!("this program cannot be found: {error}"))?;
     let door = format!("127.0.0.1:{}", free_port()?);
-    let (request, reply) = (request.to_string(), reply.to_string());
-    let arguments = ["bench", name, "--at", &door, "--request", &request, "--reply", &reply];
-    let child = start(&me, &[&arguments, more].concat(), folder, cores)?;
+    let arguments: Vec<&str> =
+        ["bench", name, "--at", &door].into_iter().chain(more.iter().map(String::as_str)).collect();
+    let child = start(&me, &arguments, folder, cores)?;
     until(READY, || std::net::TcpStream::connect(&door).map(drop).map_err(|error| error.to_string()))?;
     let cpu = Cpu(vec![child.0.id()]);
     Ok(Peer {

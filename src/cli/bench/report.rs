@@ -277,9 +277,11 @@ fn of_moves(results: &Results) -> String {
         let figures = [it.held_mb, it.moved_mb, it.seconds, it.rate_mb_s, it.p99_us, it.p99_before_us];
         let mut row = vec![it.budget.clone()];
         row.extend(figures.map(short));
+        row.extend([it.bare_mb_s, it.redis_mb_s].map(|rate| rate.map(short).unwrap_or_default()));
         row
     };
-    let head = ["`placement.budget`", "held, MB", "sent, MB", "seconds", "MB/s", "p99 of GET, µs", "before, µs"];
+    let ours = ["`placement.budget`", "held, MB", "sent, MB", "seconds", "MB/s", "p99 of GET, µs", "before, µs"];
+    let head = [&ours[..], &["a bare copy, MB/s", "Redis Cluster, MB/s"]].concat();
     table("A drone joins", &head, results.moves.iter().map(row).collect())
 }
 

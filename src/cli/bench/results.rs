@@ -169,6 +169,9 @@ pub(super) struct Move {
     pub(super) moved_mb: f64,
     pub(super) seconds: f64,
     pub(super) rate_mb_s: f64,
+    /// In the same round, where there is no budget: of as many bytes that are merely sent and kept, and of Redis Cluster.
+    pub(super) bare_mb_s: Option<f64>,
+    pub(super) redis_mb_s: Option<f64>,
     /// Of clients that GET meanwhile, and before.
     pub(super) p99_us: f64,
     pub(super) p99_before_us: f64,
