@@ -7,7 +7,7 @@
 //! on in the middle. A configuration manager in the manner of PacificA (Microsoft, 2008); where that trusts a primary's
 //! lease to report failures, here only the commander's own verdict counts.
 //!
-//! `reign` is the commander's loop; `steps` decides about one range, `quiet` knows which need no look, `roster` decides about nodes; `watch` and `evidence` keep what
+//! `reign` is the commander's loop, `lane` has its proposals, `pace` says how soon ranges move; `steps` decides about one range, `quiet` knows which need no look, `roster` decides about nodes; `watch` and `evidence` keep what
 //! was observed; `wishes` keeps what operators want of nodes, `drain` lets them leave, `rest` go and come back; `errands` brings
 //! orders to the commander, `orders` takes them there; `verify` compares copies, whoever commands. Not here: who is heard (`heartbeat`), where things should lie
 //! (`placement`), what a command does (`dictionary`), how data travels (`chain`).
@@ -17,6 +17,7 @@ mod drain;
 mod errands;
 mod evidence;
 mod homes;
+mod lane;
 mod orders;
 mod pace;
 mod plan;

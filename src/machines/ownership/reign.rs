@@ -12,11 +12,12 @@ use crate::machines::dictionary::Dictionary;
 use crate::machines::election::{Proposed, Published};
 use crate::machines::placement::Drone;
 use crate::messages::events::{Event, EventKind};
-use crate::messages::ownership::{Applied, Cause, Command, OwnershipMessage, SetChain};
-use crate::types::{Epoch, Instant, NodeId, RangeId, Term, Version};
+use crate::messages::ownership::{Cause, Command, OwnershipMessage, SetChain};
+use crate::types::{Epoch, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
 use super::evidence::{Evidence, Life};
+use super::lane::Lane;
 use super::pace::{Pace, Rounds};
 use super::plan::Target;
 use super::quiet::Quiet;
@@ -88,15 +89,6 @@ impl Moving {
             self.done = 0;
         }
     }
-}
-
-/// Proposals of one kind: one under way at a time.
-#[derive(Debug, Default)]
-struct Lane {
-    under_way: Option<(u64, Instant)>,
-    /// What the last one made must be adopted before the next is derived.
-    wait_for: Version,
-    not_before: Instant,
 }
 
 /// What all ranges need, gathered.
@@ -188,9 +180,7 @@ impl Reign {
     /// What became of a proposal of this node.
     pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
         for lane in [&mut self.nodes, &mut self.chains] {
-            if lane.under_way.is_some_and(|(number, _)| number == request) {
-                lane.end(now, outcome, pause);
-            }
+            lane.on_proposed(now, request, outcome, pause);
         }
     }
 
@@ -510,39 +500,6 @@ impl Needs {
             && self.ask.is_empty()
             && self.park.is_empty()
             && self.waiting.is_empty()
-    }
-}
-
-impl Lane {
-    fn is_idle(&self) -> bool {
-        self.under_way.is_none()
-    }
-
-    fn is_free(&self, now: Instant, adopted: Version) -> bool {
-        self.is_idle() && adopted >= self.wait_for && now >= self.not_before
-    }
-
-    fn propose(&mut self, now: Instant, numbers: &mut u64, command: Command, effects: &mut Vec<Effect>) {
-        *numbers += 1;
-        self.under_way = Some((*numbers, now));
-        effects.push(Effect::Propose { request: *numbers, command });
-    }
-
-    /// Whatever was not to be, or is unknown, is derived anew after a pause, so that nothing spins.
-    fn end(&mut self, now: Instant, outcome: &Proposed, pause: Duration) {
-        self.under_way = None;
-        match outcome {
-            Proposed::Applied(Applied::Changed(version)) => self.wait_for = *version,
-            Proposed::Applied(Applied::Nothing(_)) | Proposed::Unknown | Proposed::NotCommander => {
-                self.not_before = now + pause;
-            }
-        }
-    }
-
-    fn give_up_late(&mut self, now: Instant, patience: Duration, pause: Duration) {
-        if self.under_way.is_some_and(|(_, since)| now.since(since) >= patience) {
-            self.end(now, &Proposed::Unknown, pause);
-        }
     }
 }
 
