@@ -22,12 +22,12 @@ use crate::planted::{self, Bug};
 use crate::resp;
 use crate::types::near;
 
-/// What the client of a write that is done is told.
+/// What the client of a write that is done is told, or one that asked for a [`Fact`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Told {
     /// `OK`.
     Ok,
-    /// A number: what the key holds now, or how many keys were changed.
+    /// A number: what the key holds now, how many keys were changed, or the fact.
     Number(i64),
 }
 

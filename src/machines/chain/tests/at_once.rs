@@ -3,7 +3,7 @@
 use super::*;
 use crate::commands::{Ask, brief};
 use crate::keyspace::Entry;
-use crate::machines::store::Written;
+use crate::machines::store::{Told, Written};
 use crate::messages::ownership::Pause;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
@@ -194,5 +194,20 @@ fn what_a_session_wrote_goes_in_its_time() {
         assert_eq!(world.nodes[&A].store.keys(R), 1);
         world.advance(45);
         assert_eq!(world.nodes[&A].store.keys(R), 0);
+    }
+}
+
+#[test]
+fn a_session_that_finds_no_key_to_change_leaves_nothing_to_be_settled() {
+    let key = keys().remove(0);
+    for command in [format!("PEXPIRE {key} 40"), format!("DEL {key}")] {
+        let mut world = World::chain_of(&[A, B], 2, 2);
+        let now = world.now_of(A);
+        let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+        let way = store.way(key.as_bytes(), true).expect("its range is held");
+        let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let brief = brief(&words, now.wall_ms).expect("one of them");
+        assert_eq!(store.write_at_once(now, way, &brief, (world.tickets, 0)), Written::Clean(Told::Number(0)));
+        assert!(!store.is_unsettled(), "{command}");
     }
 }
