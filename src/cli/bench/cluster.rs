@@ -1,5 +1,6 @@
 //! Redis Cluster, laid out and changed as its users do it: by `redis-cli --cluster`.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -56,13 +57,12 @@ fn start(count: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, S
 }
 
 fn manage(what: &str, arguments: &[&str]) -> Result<(), String> {
-    let said = Command::new("redis-cli").args(["--cluster", what]).args(arguments).arg("--cluster-yes").output();
-    let said = said.map_err(|error| format!("redis-cli: {error}"))?;
+    let run = |mut tool: Command| tool.args(["--cluster", what]).args(arguments).arg("--cluster-yes").output();
+    let said = peers::tied(Path::new("redis-cli")).and_then(run).map_err(|error| format!("redis-cli: {error}"))?;
     if said.status.success() {
-        Ok(())
-    } else {
-        Err(format!("redis-cli --cluster {what}: {}", String::from_utf8_lossy(&said.stdout)))
+        return Ok(());
     }
+    Err(format!("redis-cli --cluster {what}: {}", String::from_utf8_lossy(&[said.stdout, said.stderr].concat())))
 }
 
 /// Knows that all slots are served, and has its replicas, or is one that is up to date.

@@ -322,15 +322,20 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     all
 }
 
-/// Starts a program by way of ourselves, so that it ends with us however we end.
+/// A program that is started by way of ourselves, so that it ends with us however we end.
+pub(super) fn tied(program: &Path) -> std::io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program);
+    Ok(command)
+}
+
+/// Starts such on the servers' cores.
 fn start(program: &Path, arguments: &[&str], folder: &Folder, cores: &Cores) -> Result<Others, String> {
     let failed = |error: std::io::Error| format!("{} cannot be started: {error}", program.display());
     let log = OpenOptions::new().create(true).append(true).open(folder.path().join("log")).map_err(failed)?;
-    let me = std::env::current_exe().map_err(failed)?;
     on(&cores.server, || {
-        Command::new(&me)
-            .args(["bench", "tied", &std::process::id().to_string(), "--"])
-            .arg(program)
+        tied(program)
+            .map_err(failed)?
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(failed)?)
