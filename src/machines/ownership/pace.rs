@@ -103,6 +103,12 @@ impl Pace {
         self.step().map_or(beat / 2, |step| beat.max(step * worth))
     }
 
+    /// Whether joiners have enough to do without another round, where nothing holds moves back: while so many ranges are `streamed` to
+    /// them, and so many have `caught_up`. A version of the dictionary takes from all nodes what would go into copies.
+    pub fn is_busy(&self, streamed: usize, caught_up: usize) -> bool {
+        !self.is_limited() && streamed >= FREELY_EACH / 2 && streamed > caught_up
+    }
+
     /// Whether anything is held back at all.
     pub fn is_limited(&self) -> bool {
         self.budget.is_some()

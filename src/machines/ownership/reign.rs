@@ -12,7 +12,7 @@ use crate::machines::dictionary::Dictionary;
 use crate::machines::election::{Proposed, Published};
 use crate::machines::placement::Drone;
 use crate::messages::events::{Event, EventKind};
-use crate::messages::ownership::{Cause, Command, OwnershipMessage, SetChain};
+use crate::messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
 use crate::types::{Epoch, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
@@ -36,6 +36,9 @@ const LOADING_ALL: usize = 256;
 /// The most heads that are parked at a time: their clients wait.
 const PARKED: usize = 160;
 
+/// For so many beats at most a round is put off while joiners are busy: one that is slow is not to hold up others.
+const PUT_OFF: u32 = 3;
+
 /// What a node knows and does as commander of one term.
 #[derive(Debug)]
 pub(super) struct Reign {
@@ -53,6 +56,7 @@ pub(super) struct Reign {
     hand_overs: Rounds,
     /// Steps that nobody waits for are taken together, from here on.
     next_round: Instant,
+    last_round: Instant,
     /// Since when there has always been something urgent.
     urgent_since: Option<Instant>,
     next_beat: Instant,
@@ -129,6 +133,21 @@ struct Join {
     change: SetChain,
 }
 
+/// So many ranges a drone loads.
+#[derive(Default)]
+struct Loading {
+    all: usize,
+    /// Of these, those that are never held back.
+    exempt: usize,
+}
+
+impl Loading {
+    fn add(&mut self, is_exempt: bool) {
+        self.all += 1;
+        self.exempt += usize::from(is_exempt);
+    }
+}
+
 impl Reign {
     pub fn new(me: Life, term: Term, pace: Pace, now: Instant) -> Self {
         Self {
@@ -145,6 +164,7 @@ impl Reign {
             pace,
             hand_overs: Rounds::default(),
             next_round: now,
+            last_round: Instant(0),
             urgent_since: None,
             next_beat: now,
             last_review: Instant(0),
@@ -239,6 +259,8 @@ impl Reign {
         let beat = timing.beat();
         self.ask_members(now, &needs, beat, numbers, effects);
         let is_free = self.chains.is_free(now, dictionary.version);
+        let leaving = dictionary.leavers().next().is_some() || !self.resting.is_empty();
+        let is_busy = !leaving && self.put_off_round(now, &needs, beat);
         let is_round = is_free && now >= self.next_round;
         // What can wait is put off until all who are lost are dropped, which takes several steps where they held much: or clients of
         // their ranges would wait for it, and those of heads that were parked now for the loss. One that cannot be mended holds up
@@ -256,7 +278,7 @@ impl Reign {
         }
         let is_moving = !needs.urgent && !needs.short && self.evidence.parking_count() == 0 && self.nodes.is_idle();
         // Where nothing holds moves back they are to be quick.
-        self.is_calm = is_moving && self.pace.is_limited();
+        self.is_calm = is_moving && (self.pace.is_limited() || is_busy);
         if proposes {
             let changes = self.choose(now, dictionary, needs);
             if !changes.is_empty() {
@@ -265,9 +287,18 @@ impl Reign {
             }
         }
         if is_round && goes_on && !is_urgent {
-            let leaving = dictionary.leavers().next().is_some() || !self.resting.is_empty();
-            self.next_round = now + self.pace.round(beat, leaving);
+            (self.last_round, self.next_round) = (now, now + self.pace.round(beat, leaving));
         }
+    }
+
+    /// A round that is due, and for which nobody waits, is put off while joiners are busy. Says whether they are.
+    fn put_off_round(&mut self, now: Instant, needs: &Needs, beat: Duration) -> bool {
+        let streamed = needs.waiting.get(&Why::Loading).copied().unwrap_or(0);
+        let is_busy = self.pace.is_busy(streamed, needs.changes.iter().filter(|(_, change)| promotes(change)).count());
+        if is_busy && (self.next_round..self.last_round + beat * PUT_OFF).contains(&now) {
+            self.next_round = now + beat / 2;
+        }
+        is_busy
     }
 
     fn gather(&mut self, now: Instant, dictionary: &Dictionary) -> Needs {
@@ -333,28 +364,43 @@ impl Reign {
         changes.sort_by_key(|(urgency, change)| (*urgency, change.range));
         let mut chosen: Vec<SetChain> = changes.into_iter().map(|(_, change)| change).take(BATCH).collect();
         joins.sort_by_key(|join| (!join.lacks, join.copies, join.change.range));
-        let mut loading: BTreeMap<NodeId, usize> = BTreeMap::new();
-        dictionary.roster.keys().for_each(|node| {
-            loading.insert(*node, dictionary.tally(*node).loading);
-        });
-        let mut all: usize = loading.values().sum();
-        for Join { lacks, copies, change } in joins {
+        let mut loading = self.loading(dictionary, &chosen);
+        let mut all: usize = loading.values().map(|its| its.all).sum();
+        for Join { lacks, change, .. } in joins {
             let joiner = change.holders.last().expect("somebody joins").node;
             let its = loading.entry(joiner).or_default();
             if chosen.len() >= BATCH || all >= LOADING_ALL {
                 break;
             }
-            let chain = dictionary.chain(change.range);
-            // Nobody stays who serves it: what is not copied before they end is lost with them.
-            let is_leaving = copies == 0 && chain.serving().count() > 1;
-            let is_exempt = is_leaving || dictionary.is_short(chain);
-            if *its < self.pace.at_a_time(is_exempt) && (is_exempt || self.pace.may_begin(now, lacks)) {
-                *its += 1;
+            let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
+            // What merely moves takes no room from what is never held back.
+            let has_room = if is_exempt { its.exempt } else { its.all } < self.pace.at_a_time(is_exempt);
+            if has_room && (is_exempt || self.pace.may_begin(now, lacks)) {
+                its.add(is_exempt);
                 all += 1;
                 chosen.push(change);
             }
         }
         chosen
+    }
+
+    /// What each drone loads. What serves by these changes makes room in the same command.
+    fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
+        let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
+        let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
+        for (range, chain) in dictionary.ranges() {
+            if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&range)) {
+                loading.entry(joiner.node).or_default().add(self.is_exempt(dictionary, chain));
+            }
+        }
+        loading
+    }
+
+    /// Whether a copy of a range is never held back: it has too few, or nobody stays who serves it, so that what is not copied before they end
+    /// is lost with them.
+    fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
+        let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
+        is_leaving || dictionary.is_short(chain)
     }
 
     /// Each member is asked at once about all ranges in question, and again each beat.
@@ -501,6 +547,11 @@ impl Needs {
             && self.park.is_empty()
             && self.waiting.is_empty()
     }
+}
+
+/// Whether a change lets a joiner serve.
+fn promotes(change: &SetChain) -> bool {
+    matches!(change.cause, Cause::CaughtUp(_))
 }
 
 /// What is waited for, in words; none for what ends by itself.

@@ -1,5 +1,6 @@
 //! What a lost drone costs a large mesh: bytes of the log, which every node receives, and the time in which a plan is made.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::machines::dictionary::Dictionary;
@@ -100,7 +101,7 @@ fn a_loss_waits_for_nothing_and_a_head_that_has_parked_waits_for_no_loss() {
 fn what_leavers_alone_hold_is_not_held_back() {
     let mut world = World::of(spread(5, 1024));
     world.settle();
-    world.slow_down(long(1));
+    world.set_budget(long(1), Some(1));
     world.elect(long(1));
     world.run(Duration::from_millis(300));
     let leavers = [NodeId(long(4)), NodeId(long(5))];
@@ -115,6 +116,74 @@ fn what_leavers_alone_hold_is_not_held_back() {
     assert_eq!(theirs(&world), 0);
     let left: usize = leavers.iter().map(|node| world.held(node.0)).sum();
     assert!(left > 512, "the others are held back: {left} copies are left");
+}
+
+/// What each of three drones holds of 1,024 ranges with two copies, at least.
+const SHARE: usize = 682;
+
+const JOINER: u64 = 99;
+
+/// So many drones without a budget, and one more that has just joined. All take in so many ranges a beat.
+fn joining(drones: u64, copies_a_beat: usize) -> World {
+    let mut world = World::of(spread(drones, 1024));
+    world.set_budget(long(1), None);
+    world.elect(long(1));
+    world.settle();
+    world.copies_a_beat = copies_a_beat;
+    world.join(JOINER);
+    world
+}
+
+/// Beats and commands until a third drone serves its share.
+fn joined(copies_a_beat: usize) -> (usize, usize) {
+    let mut world = joining(2, copies_a_beat);
+    let (before, mut beats) = (world.applied, 0);
+    let serves = |(_, chain): &(RangeId, &Arc<Chain>)| chain.serving().any(|holder| holder.node == NodeId(JOINER));
+    while world.dictionary.ranges().filter(serves).count() < SHARE {
+        world.beat();
+        beats += 1;
+        assert!(beats < 1_000 && world.dictionary.tally(NodeId(JOINER)).loading <= 64);
+    }
+    (beats, world.applied - before)
+}
+
+#[test]
+fn without_a_budget_a_joiner_is_never_idle_and_rounds_are_no_more_than_that_takes() {
+    for (copies_a_beat, most) in [(4, 80), (16, 32), (64, 16)] {
+        let (beats, commands) = joined(copies_a_beat);
+        assert!(beats <= SHARE.div_ceil(copies_a_beat) + 1, "{beats} beats, with {copies_a_beat} copies in each");
+        assert!(commands <= most, "{commands} commands in {beats} beats");
+    }
+}
+
+/// One more that loads all that it may, and gets on with none of it.
+fn with_a_slow_joiner(drones: u64) -> World {
+    let mut world = joining(drones, 0);
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.dictionary.tally(NodeId(JOINER)).loading, 64);
+    world
+}
+
+#[test]
+fn what_merely_moves_takes_no_room_from_ranges_that_lack_a_copy() {
+    let mut world = with_a_slow_joiner(12);
+    world.kill(long(3));
+    world.run(Duration::from_secs(1));
+    let dictionary = &world.dictionary;
+    let loads = |chain: &Chain| chain.holders.last().is_some_and(|holder| holder.node == NodeId(JOINER));
+    let repairs = dictionary.ranges().filter(|(_, chain)| loads(chain) && dictionary.is_short(chain)).count();
+    assert_eq!(repairs, 16, "of {} that it loads", dictionary.tally(NodeId(JOINER)).loading);
+}
+
+#[test]
+fn no_round_is_put_off_while_a_node_is_to_leave() {
+    let mut world = with_a_slow_joiner(3);
+    world.copies_a_beat = 4;
+    world.order(long(1), Order::Drain { node: NodeId(long(3)) });
+    world.run(Duration::from_millis(300));
+    let before = world.applied;
+    world.run(Duration::from_secs(3));
+    assert!(world.applied - before >= 30, "{} commands in 30 beats", world.applied - before);
 }
 
 /// `KEYVAL_DRONES=1000 KEYVAL_RANGES=4096` asks for more.

@@ -82,6 +82,8 @@ pub struct World {
     pub unknown: usize,
     pub deaf_stores: bool,
     pub never_park: bool,
+    /// For so many ranges at most a joiner catches up in one beat.
+    pub copies_a_beat: usize,
     /// How often a command about chains left a head parked that was so before it.
     pub passed_over: usize,
     /// Two nodes that do not reach each other, lower id first.
@@ -118,6 +120,7 @@ impl World {
             unknown: 0,
             deaf_stores: false,
             never_park: false,
+            copies_a_beat: usize::MAX,
             passed_over: 0,
             cut: BTreeSet::new(),
             orders: 0,
@@ -146,10 +149,10 @@ impl World {
         self.nodes.get_mut(&NodeId(id)).expect("a node")
     }
 
-    /// From when it is elected next, this node lets hardly anything begin to move.
-    pub fn slow_down(&mut self, id: u64) {
+    /// From when it is elected next, this node has this `placement.budget`.
+    pub fn set_budget(&mut self, id: u64, budget: Option<u64>) {
         let mut fake = self.nodes.remove(&NodeId(id)).expect("a node");
-        fake.machine = fake.machine.within(Some(1));
+        fake.machine = fake.machine.within(budget);
         self.nodes.insert(NodeId(id), fake);
     }
 
@@ -336,13 +339,14 @@ impl World {
             let parked = fake.parked.iter().filter(|(range, epoch)| self.dictionary.chain(**range).epoch == **epoch);
             self.queue.extend(parked.map(|(range, epoch)| (*node, Input::Parked { range: *range, epoch: *epoch })));
         }
+        let mut copies = self.copies_a_beat;
         for (range, chain) in self.dictionary.clone().ranges() {
-            self.catch_up(range, chain);
+            self.catch_up(range, chain, &mut copies);
         }
     }
 
-    /// The last member that serves sends all it has to the joiner, and says so.
-    fn catch_up(&mut self, range: RangeId, chain: &Chain) {
+    /// The last member that serves sends all it has to the joiner, and says so; it makes one of so many `copies` for that.
+    fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
         let Some(joiner) = chain.holders.last().filter(|holder| holder.state == HolderState::Loading) else { return };
         let Some(source) = chain.serving().last() else { return };
         let node = source.node;
@@ -353,7 +357,12 @@ impl World {
             return;
         }
         assert_eq!(fake.data.get(&range), Some(&chain.generation), "a source without data");
-        self.nodes.get_mut(&joiner.node).expect("just seen").data.insert(range, chain.generation);
+        let data = &mut self.nodes.get_mut(&joiner.node).expect("just seen").data;
+        if data.get(&range) != Some(&chain.generation) {
+            let Some(left) = copies.checked_sub(1) else { return };
+            *copies = left;
+            data.insert(range, chain.generation);
+        }
         let epoch = chain.epoch;
         let (joiner, incarnation) = (joiner.node, joiner.incarnation);
         self.queue.push_back((node, Input::CaughtUp { range, epoch, joiner, incarnation, bytes: 0 }));
