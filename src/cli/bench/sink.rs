@@ -23,13 +23,17 @@ pub(super) struct Arguments {
     bytes: usize,
 }
 
-/// Until one has sent all.
+/// Until it is killed. Were it ending by itself then, it would leave half a lesson for `make dist`.
 pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
     crate::io::allocator::take_small_pages();
-    let served = TcpListener::bind(&arguments.at).and_then(|listener| serve(&listener, arguments.bytes));
-    served.map_err(|error| format!("{}: {error}", arguments.at))
+    let failed = |error| format!("{}: {error}", arguments.at);
+    let listener = TcpListener::bind(&arguments.at).map_err(failed)?;
+    loop {
+        serve(&listener, arguments.bytes).map_err(failed)?;
+    }
 }
 
+/// Until one has sent all.
 fn serve(listener: &TcpListener, bytes: usize) -> io::Result<()> {
     let mut kept = Vec::with_capacity(bytes);
     loop {
