@@ -25,7 +25,9 @@ use fixedbitset::FixedBitSet;
 
 use crate::keyspace::Keyspace;
 use crate::machines::Machine;
-use crate::machines::chain::{Around, Asked, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, place_in};
+use crate::machines::chain::{
+    Around, Asked, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, Window, place_in,
+};
 use crate::machines::heartbeat::{Adoption, Leases};
 use crate::messages::archive::Record;
 use crate::messages::chain::Change;
@@ -168,8 +170,7 @@ impl Store {
                 version: Version(0),
                 leases: Arc::default(),
                 round: 0,
-                parts: 0,
-                starved: BTreeSet::new(),
+                window: Window::default(),
                 budget: Budget::default(),
                 expiry: Expiry::default(),
                 waiting: (0, 0),
@@ -548,8 +549,8 @@ impl Store {
     fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.settle_touched(now, effects);
         // Parts that were received make room for ranges that had to wait for it.
-        while !self.around.starved.is_empty() && self.around.parts < self.around.limits.parts_a_store {
-            self.touched.extend(std::mem::take(&mut self.around.starved));
+        while let Some(range) = self.around.window.call(&self.around.limits) {
+            self.touched.push(range);
             self.settle_touched(now, effects);
         }
         while let Some(range) = self.around.budget.call(now.instant) {

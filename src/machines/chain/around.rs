@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory};
+use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, Window};
 use crate::machines::dictionary::Dictionary;
 use crate::machines::heartbeat::Leases;
 use crate::machines::store::{Effect, Outcomes};
@@ -27,7 +27,9 @@ pub struct Limits {
     pub streaming_bytes: usize,
     /// Bytes of a chunk, and of the writes in a forward. A single value may be larger.
     pub chunk_bytes: usize,
-    /// Parts on their way to one joiner.
+    /// Parts of one range that are on their way to its joiner.
+    pub parts_a_range: u32,
+    /// Parts of all ranges that move to one node; and as many again of those that lack a copy.
     pub parts_a_joiner: u32,
     /// Parts on their way to all joiners of a store.
     pub parts_a_store: u32,
@@ -67,7 +69,8 @@ impl Default for Limits {
             dirty_bytes: 8 << 20,
             streaming_bytes: 64 << 20,
             chunk_bytes: 64 << 10,
-            parts_a_joiner: 4,
+            parts_a_range: 4,
+            parts_a_joiner: 16,
             parts_a_store: 64,
             moving: Some(8 << 20),
             waiting_a_range: 8_192,
@@ -131,10 +134,7 @@ pub struct Around {
     pub leases: Arc<Leases>,
     /// Rises whenever what was known of leases may not hold any more.
     pub round: u64,
-    /// Parts on their way to joiners.
-    pub parts: u32,
-    /// Ranges that have parts to send when there is room again.
-    pub starved: BTreeSet<RangeId>,
+    pub window: Window,
     pub budget: Budget,
     pub expiry: Expiry,
     /// Commands and answers that wait, and the bytes of the commands.

@@ -13,7 +13,7 @@
 //! and forwards and says what is clean, `at_once` is its short way for what most clients ask, `reconcile` compares stamps and
 //! sends what is missing, `transfer` streams a copy to a joiner and binds the source to it, `large` cuts values that are larger
 //! than a chunk into pieces, `lease` says who may answer, `anywhere` has members read that are no heads, `queue` holds commands and answers that have to wait, `budget` says
-//! how fast copies move that nobody waits for, `memory` says who has no room for more and what gives way, `garbage` frees what
+//! how fast copies move that nobody waits for, `window` how much of them is on its way, `memory` says who has no room for more and what gives way, `garbage` frees what
 //! was given up, `backlog` remembers recent writes, `recipe` sends a command in place of the values it made, `verify` tells
 //! what members hold at one stamp, `follow` tells a range to somebody outside of its chain.
 //!
@@ -42,6 +42,7 @@ mod recipe;
 mod reconcile;
 mod transfer;
 mod verify;
+mod window;
 mod write;
 
 #[cfg(test)]
@@ -76,6 +77,7 @@ pub(super) use queue::Asked;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use transfer::Gate;
+pub(super) use window::Window;
 
 /// Whether a head answers and numbers (G20, G21).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

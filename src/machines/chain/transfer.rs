@@ -5,7 +5,7 @@
 //! When all is read, the source sends nothing until the joiner has received every part; what was written in between stays
 //! in the backlog and follows as an ordinary forward, on the data lane. So the two lanes never overtake each other.
 //!
-//! Flow is bounded by what the joiner has received: a few parts for each joiner, and so many for a whole store. Where clients
+//! Flow is bounded by what the joiner has received: a few parts for each range, and so many for many ranges (`window`). Where clients
 //! write faster than that, their writes wait now and then, at a head by not being numbered, elsewhere by not being
 //! acknowledged.
 
@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use crate::keyspace::{Keyspace, Portion};
 use crate::machines::chain::large::Large;
+use crate::machines::chain::window::Share;
 use crate::machines::chain::{Context, Holding, Limits, Transfers};
 use crate::machines::store::Effect;
 use crate::messages::chain::{ChainMessage, ChangeRef, DataRef, Value};
@@ -40,6 +41,7 @@ const TURNS_A_SECOND: u64 = 512;
 pub(super) struct Stream {
     /// Which of this epoch.
     number: u32,
+    share: Share,
     next_part: u32,
     received: u32,
     /// The last key read.
@@ -78,6 +80,13 @@ pub(super) fn stall(timing: &Timing) -> Duration {
 }
 
 impl Stream {
+    /// The share in which the next part needs room. What has begun goes on whatever others take, or its joiner would take it for lost; so do writes
+    /// and the keys behind them, or clients would wait.
+    fn share_needed(&self, writes: bool) -> Option<Share> {
+        let stands_still = self.next_part > 0 && self.received == self.next_part;
+        (!stands_still && !writes && self.writes == 0).then_some(self.share)
+    }
+
     /// The next keys, or the next piece of one whose value is larger than a chunk.
     fn next_keys(&mut self, keyspace: &Keyspace, part: u32, limit: usize, transfers: &mut Transfers) -> ChainMessage {
         let streaming = self.number;
@@ -124,6 +133,7 @@ impl Holding {
 
     pub(super) fn restart_stream(&mut self, ctx: &mut Context) {
         self.drop_stream(ctx);
+        let share = if self.lacks(ctx) { Share::Repairs } else { Share::Moves };
         let Some(successor) = &mut self.successor else { return };
         successor.in_step = false;
         // What it acknowledged belongs to the copy that it drops now.
@@ -134,6 +144,7 @@ impl Holding {
         successor.streamings += 1;
         successor.stream = Some(Box::new(Stream {
             number: successor.streamings,
+            share: share(successor.node),
             next_part: 0,
             received: 0,
             after: None,
@@ -148,7 +159,7 @@ impl Holding {
 
     pub(super) fn drop_stream(&mut self, ctx: &mut Context) {
         let Some(stream) = self.successor.as_mut().and_then(|successor| successor.stream.take()) else { return };
-        ctx.around.parts -= stream.next_part - stream.received;
+        ctx.around.window.give_back(stream.share, stream.next_part - stream.received);
     }
 
     /// What a whole copy costs, about.
@@ -186,14 +197,12 @@ impl Holding {
             }
             let writes =
                 behind > if stream.read { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
-            if open >= limits.parts_a_joiner || stream.read && !writes {
+            if open >= limits.parts_a_range || stream.read && !writes {
                 return;
             }
-            if ctx.around.parts >= limits.parts_a_store {
-                ctx.around.starved.insert(self.range);
-                return;
-            }
-            if !writes && !self.has_turn(ctx) {
+            // Behind a gate clients wait for all of it.
+            let share = stream.share_needed(writes).filter(|_| self.gate.is_none());
+            if !ctx.around.window.may_send(share, self.range, &limits) || !writes && !self.has_turn(ctx) {
                 return;
             }
             self.send_part(writes, ctx);
@@ -257,7 +266,7 @@ impl Holding {
         let Some(stream) = &mut successor.stream else { return };
         let (streaming, part) = (stream.number, stream.next_part);
         stream.next_part += 1;
-        ctx.around.parts += 1;
+        ctx.around.window.take(stream.share);
         let mut spent = 0;
         let message = if writes {
             let run = if planted::is(Bug::RecipesToJoiner) {
@@ -309,7 +318,7 @@ impl Holding {
         if stream.number != streaming || part >= stream.next_part || part < stream.received {
             return;
         }
-        ctx.around.parts -= part + 1 - stream.received;
+        ctx.around.window.give_back(stream.share, part + 1 - stream.received);
         stream.received = part + 1;
         stream.heard = ctx.instant();
     }

@@ -90,7 +90,7 @@ pub(super) fn start_mesh(
         None => Limits::default(),
         // Each byte of a copy travels by itself, and the next when it has arrived. One recent write is kept, so that who
         // has missed more, or comes anew, is streamed.
-        Some("small") => Limits { chunk_bytes: 1, parts_a_joiner: 1, backlog_writes: 1, ..Limits::default() },
+        Some("small") => Limits { chunk_bytes: 1, parts_a_range: 1, backlog_writes: 1, ..Limits::default() },
         Some(other) => return Err(format!("parts={other}: small").into()),
     };
     let archiving = match arguments.key("archive").as_deref() {

@@ -223,7 +223,7 @@ fn limits(random: &mut ChaCha8Rng) -> Limits {
         // More than the longest value: a joiner to which that much is new is streamed anew, and would never be through.
         streaming_bytes: *pick(random, &[8 << 10, 32 << 10]),
         chunk_bytes: *pick(random, &[16, 64, 512]),
-        parts_a_joiner: *pick(random, &[1, 2, 4]),
+        parts_a_range: *pick(random, &[1, 2, 4]),
         parts_a_store: *pick(random, &[2, 8]),
         moving: *pick(random, &[Some(32 << 10), Some(256 << 10), None]),
         waiting_a_range: *pick(random, &[2, 16]),
@@ -234,6 +234,7 @@ fn limits(random: &mut ChaCha8Rng) -> Limits {
         freed_a_step: *pick(random, &[1, 16]),
         ..wide
     };
+    let narrow = Limits { parts_a_joiner: narrow.parts_a_store / 2, ..narrow };
     if random.gen_ratio(1, 2) { narrow } else { wide }
 }
 

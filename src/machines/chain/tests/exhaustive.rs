@@ -370,8 +370,7 @@ impl State {
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{parking:?}{applied:?}{clean:?}{whole}");
         let _ = write!(print, "{keyspace:?}{queue:?}{dirty:?}{backlog:?}{successor:?}{predecessor:?}{:?}", chain.epoch);
         let _ = write!(print, "{gate:?}{head_released}{awaited:?}{is_recalled}{kept_in:?}{followed_until:?}");
-        let _ =
-            write!(print, "{:?}{:?}{:?}", around.parts, around.starved, around.recall_until.map(|it| self.ahead(it)));
+        let _ = write!(print, "{:?}{:?}", around.window, around.recall_until.map(|it| self.ahead(it)));
         let _ = write!(print, "{:?}", alarm.filter(|_| self.budget.passes > 0));
     }
 }

@@ -326,7 +326,7 @@ fn an_old_copy_of_ones_own_is_not_taken_for_what_all_who_are_gone_had() {
 /// Of A, which is gone, the archive has what it held before its last writes. B had received a part of its copy, and the rest is on its way.
 fn half_loaded() -> (World, Archived, Keyspace) {
     let (archiving, shared) = (Archiving::Through, true);
-    let limits = Limits { archiving, shared, chunk_bytes: 1, parts_a_joiner: 1, ..unhurried() };
+    let limits = Limits { archiving, shared, chunk_bytes: 1, parts_a_range: 1, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
     world.advance(600);

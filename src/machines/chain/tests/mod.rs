@@ -12,6 +12,7 @@ mod moving;
 mod random;
 mod recipes;
 mod waiting;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use crate::messages::chain::{ChainMessage, Value};
 
 #[test]
 fn a_large_range_is_streamed_with_a_bounded_number_of_parts_under_way() {
-    let limits = Limits { chunk_bytes: 1000, parts_a_joiner: 3, ..unhurried() };
+    let limits = Limits { chunk_bytes: 1000, parts_a_range: 3, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
     world.advance(600);
@@ -34,7 +34,7 @@ fn a_large_range_is_streamed_with_a_bounded_number_of_parts_under_way() {
 #[test]
 fn what_was_held_and_comes_at_once_is_kept_for_no_joiner_beyond_the_bound() {
     let limits =
-        Limits { backlog_bytes: 200, streaming_bytes: 2000, chunk_bytes: 500, parts_a_joiner: 1, ..unhurried() };
+        Limits { backlog_bytes: 200, streaming_bytes: 2000, chunk_bytes: 500, parts_a_range: 1, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
     world.advance(600);
@@ -58,41 +58,6 @@ fn what_was_held_and_comes_at_once_is_kept_for_no_joiner_beyond_the_bound() {
     assert!(kept <= 2700, "{kept} bytes are kept");
     world.deliver();
     world.equal(&[A, B]);
-}
-
-#[test]
-fn streamings_of_many_ranges_share_what_a_store_may_send() {
-    let limits = Limits { chunk_bytes: 10, parts_a_joiner: 4, parts_a_store: 5, ..unhurried() };
-    let mut world = World::with_limits(2, 2, limits);
-    world.adopt_all();
-    world.advance(600);
-    world.lease(A);
-    let mut changes = Vec::new();
-    for range in 0..16 {
-        for n in 0..10 {
-            let request = Request { range: RangeId(range), ..request(&format!("SET key-{n} value")) };
-            world.tickets += 1;
-            let ticket = world.tickets;
-            world.tell(A, Input::Batch { ticket: ticket + 1_000_000, from: A, requests: vec![request] });
-        }
-        let holders = [(A, HolderState::Serving), (B, HolderState::Loading)];
-        let holders = holders.map(|(node, state)| Holder { node, incarnation: Incarnation(1), state }).to_vec();
-        let expected = Epoch(1);
-        changes.push(SetChain { range: RangeId(range), expected, holders, anew: false, cause: Cause::Placement });
-    }
-    world.apply(&Command::SetChains(changes));
-    world.adopt(A);
-    world.adopt(B);
-    let mut most = 0;
-    while world.deliver_one(B, A, false) || world.deliver_one(A, B, false) || world.deliver_one(A, B, true) {
-        most = most.max(world.links.get(&(A, B, true)).map_or(0, VecDeque::len));
-    }
-    assert!(most <= 5, "{most} parts were under way");
-    for range in 0..16 {
-        let digest = |node: NodeId| world.nodes[&node].store.digest(RangeId(range));
-        assert_eq!(digest(A), digest(B));
-        assert_eq!(world.nodes[&B].store.keys(RangeId(range)), 10);
-    }
 }
 
 #[test]

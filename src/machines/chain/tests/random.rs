@@ -53,7 +53,7 @@ impl Story {
             chunk_bytes: *[10, 40, 1 << 20].choose(&mut random).expect("some"),
             dirty_bytes: *[300, 1 << 20].choose(&mut random).expect("some"),
             streaming_bytes: *[500, 1 << 20].choose(&mut random).expect("some"),
-            parts_a_joiner: random.gen_range(1..4),
+            parts_a_range: random.gen_range(1..4),
             ..unhurried()
         };
         let factor = random.gen_range(1..4);
