@@ -5,6 +5,9 @@ use super::page::Page;
 use super::{Keyspace, Spot, place};
 use crate::types::near;
 
+/// So many bytes of a long value are asked for. Who reads on from there is foreseen by the processor.
+const FIRST: usize = 256;
+
 /// Where to look for a key first. It may stand elsewhere by now: whoever looks there compares the key.
 #[derive(Clone, Copy, Debug)]
 pub struct Hint {
@@ -58,7 +61,19 @@ impl<'a> Approach<'a> {
         group.iter_mut().flatten().for_each(Self::reach_pages);
         group.iter_mut().flatten().for_each(Self::reach_page);
         group.iter_mut().flatten().for_each(Self::reach_slots);
-        group.iter_mut().flatten().for_each(Self::reach_record);
+        let mut has_outside = false;
+        group.iter_mut().flatten().for_each(|key| has_outside |= key.reach_record());
+        if has_outside {
+            Self::go_outside(group);
+        }
+    }
+
+    /// Goes on to long values, as far as their first bytes.
+    #[inline(never)]
+    fn go_outside(group: &[Option<Self>]) {
+        let values = group.iter().flatten().filter_map(|key| key.page?.long_value(key.hint.slot.into()));
+        values.clone().for_each(near::all);
+        values.for_each(|value| near::front(&**value, FIRST));
     }
 
     /// Reads nothing of the keyspace yet.
@@ -99,13 +114,15 @@ impl<'a> Approach<'a> {
         self.page.into_iter().for_each(Page::approach);
     }
 
+    /// Says whether the way may go on outside of the page.
     #[inline(always)]
-    fn reach_record(&mut self) {
-        let Some(page) = self.page else { return };
+    fn reach_record(&mut self) -> bool {
+        let Some(page) = self.page else { return false };
         let slot = page.near(self.hint.hash);
         self.hint.slot = slot as u16;
         if slot < page.count() {
             near::all(page.bytes(slot));
         }
+        page.approach_outside()
     }
 }

@@ -16,7 +16,6 @@
 
 use std::fmt;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
 
@@ -28,6 +27,7 @@ mod approach;
 mod branch;
 mod due;
 mod entry;
+mod outside;
 mod page;
 mod place;
 mod record;
@@ -43,7 +43,6 @@ use branch::Branch;
 pub use entry::Entry;
 use page::Page;
 use place::Hash;
-use record::LONG;
 pub use remains::{Amount, Remains};
 pub use scan::{Portion, Sample, Scanned};
 
@@ -188,11 +187,39 @@ impl Keyspace {
     ///
     /// What fits into a page is copied there; the rest has memory of its own, which may be shared.
     pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, end: Option<u64>) {
-        if key.len() > LONG || data.slice().len() > LONG {
-            let (key, data) = (Bytes::copy_from_slice(key), data.to_bytes());
-            return self.put(hint, DataRef::of(&key), DataRef::of(&data), end);
+        let (clock, used) = (self.clock, self.using());
+        let found = self.look_at(hint, key);
+        if let Ok(Spot { branch, page, slot }) = found
+            && self.branches[branch].pages[page].overwrite(slot, data.slice(), end, &used)
+        {
+            return;
         }
-        self.put(hint, DataRef::Among(key), DataRef::Among(data.slice()), end);
+        if self.branches.is_empty() {
+            self.insert_branch(0, 0, Branch::new(Page::default()));
+            self.lists = self.list_bytes();
+        }
+        let (spot, old) = match found {
+            Ok(spot) => (spot, Some(self.page(spot).entry(spot.slot))),
+            Err(spot) => (spot, None),
+        };
+        let old = old.map(|entry| (entry.data().len(), entry.expires_ms));
+        let page = &mut self.branches[spot.branch].pages[spot.page];
+        let before = page.memory();
+        match old {
+            Some(_) => {
+                let access = used(page.access(spot.slot));
+                page.replace(spot.slot, key, data, (access, end));
+            }
+            None => page.insert(spot.slot, hint.hash, key, data, (Access::new(clock), end)),
+        }
+        self.memory = self.memory + page.memory() - before;
+        match old {
+            Some((length, _)) => self.data -= length,
+            None => (self.data, self.count) = (self.data + key.len(), self.count + 1),
+        }
+        self.data += data.slice().len();
+        self.end_changed(spot, old.and_then(|(_, end)| end), end);
+        self.rearrange(spot);
     }
 
     /// Forgets all.
@@ -236,42 +263,6 @@ impl Keyspace {
         let chance = XxHash3_64::oneshot_with_seed(self.uses, &[]);
         let clock = self.clock;
         move |access| access.used(clock, chance)
-    }
-
-    fn put(&mut self, hint: Hint, key: DataRef<'_>, data: DataRef<'_>, end: Option<u64>) {
-        let (clock, used) = (self.clock, self.using());
-        let found = self.look_at(hint, key.slice());
-        if let Ok(Spot { branch, page, slot }) = found
-            && self.branches[branch].pages[page].overwrite(slot, data.slice(), end, &used)
-        {
-            return;
-        }
-        if self.branches.is_empty() {
-            self.insert_branch(0, 0, Branch::new(Page::default()));
-            self.lists = self.list_bytes();
-        }
-        let (spot, old) = match found {
-            Ok(spot) => (spot, Some(self.page(spot).entry(spot.slot))),
-            Err(spot) => (spot, None),
-        };
-        let old = old.map(|entry| (entry.data().len(), entry.expires_ms));
-        let page = &mut self.branches[spot.branch].pages[spot.page];
-        let before = page.memory();
-        match old {
-            Some(_) => {
-                let access = used(page.access(spot.slot));
-                page.replace(spot.slot, key, data, (access, end));
-            }
-            None => page.insert(spot.slot, hint.hash, key, data, (Access::new(clock), end)),
-        }
-        self.memory = self.memory + page.memory() - before;
-        match old {
-            Some((length, _)) => self.data -= length,
-            None => (self.data, self.count) = (self.data + key.slice().len(), self.count + 1),
-        }
-        self.data += data.slice().len();
-        self.end_changed(spot, old.and_then(|(_, end)| end), end);
-        self.rearrange(spot);
     }
 
     fn delete(&mut self, key: &[u8]) {

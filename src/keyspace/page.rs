@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use super::access::Access;
 use super::entry::Entry;
+use super::outside::Outside;
 use super::place::{Hash, partition_point};
-use super::record::{self, Part, Record};
+use super::record::{self, LONG, Part, Record};
 use crate::messages::chain::{DataRef, Value};
 use crate::types::near;
 
@@ -21,30 +22,23 @@ const MOST: usize = 64;
 const MOST_BYTES: usize = 4_096;
 /// Bytes of a slot.
 const SLOT: usize = 6;
-/// What an allocator and [`Bytes`] need beside the bytes that lie outside.
-const OUTSIDE: usize = 2 * size_of::<Bytes>();
-/// Bytes that an operating system gives at a time, on most machines.
-const SYSTEM_PAGE: usize = 4 << 10;
 
 /// Some tens of entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
     buffer: Box<[u8]>,
-    /// Long keys and values; empty where there is none any more.
+    /// Long keys and values, if it has any.
     outside: Option<Box<Outside>>,
     count: u16,
     used: u16,
 }
-
-#[derive(Clone, Debug, Default)]
-struct Outside(Vec<Bytes>);
 
 impl Page {
     /// A page of the first of these, which stand in this order, each with its hash; and how many they are. It has the memory that it needs.
     pub fn of(entries: &[(u64, &Bytes, &Value)], access: Access) -> (Self, usize) {
         let (mut page, mut records, mut used) = (Self::default(), Vec::new(), 0);
         for (_, key, Value { data, expires_ms }) in entries {
-            let (key, value) = (page.keep(DataRef::of(key)), page.keep(DataRef::of(data)));
+            let (key, value) = (page.keep(DataRef::Alone(key)), page.keep(DataRef::Alone(data)));
             let record = Record { access, key, value, expires_ms: *expires_ms };
             let more = SLOT + record.len();
             if !records.is_empty() && (records.len() == MOST || used + more > MOST_BYTES) {
@@ -73,11 +67,7 @@ impl Page {
 
     /// What it has allocated.
     pub fn memory(&self) -> usize {
-        let outside = self.outside.as_ref().map_or(0, |outside| {
-            let long: usize = outside.0.iter().filter(|bytes| !bytes.is_empty()).map(taken_outside).sum();
-            long + size_of::<Outside>() + outside.0.len() * size_of::<Bytes>()
-        });
-        self.buffer.len() + outside
+        self.buffer.len() + self.outside.as_deref().map_or(0, Outside::memory)
     }
 
     /// Whether it is to be split.
@@ -126,6 +116,18 @@ impl Page {
     /// The same with all records.
     pub fn approach_all(&self) {
         near::front(&*self.buffer, self.used.into());
+    }
+
+    /// The same with what leads to long keys and values. Says whether it has any.
+    #[inline]
+    pub fn approach_outside(&self) -> bool {
+        self.outside.as_deref().map(near::all).is_some()
+    }
+
+    /// The value in a slot, if there is that slot and it lies outside. It is not looked at.
+    pub fn long_value(&self, slot: usize) -> Option<&Bytes> {
+        let all = self.outside.as_ref().filter(|_| slot < self.count())?;
+        Some(all.get(outside(self.record(slot).value)?))
     }
 
     /// Where a key with this hash would stand, or one beside it.
@@ -212,34 +214,35 @@ impl Page {
         let Record { key, value, .. } = self.record(slot);
         let outside = |part| match part {
             Part::Inside(_) => 0,
-            Part::Outside(number) => taken_outside(self.long(number)) + size_of::<Bytes>(),
+            Part::Outside(number) => self.outside().memory_of(number),
         };
         let inside = SLOT + self.bytes(slot).len();
         inside * self.buffer.len() / usize::from(self.used) + outside(key) + outside(value)
     }
 
     /// Writes a new entry before a slot.
-    pub fn insert(
-        &mut self,
-        slot: usize,
-        hash: u64,
-        key: DataRef<'_>,
-        value: DataRef<'_>,
-        rest: (Access, Option<u64>),
-    ) {
-        let (key, value) = (self.keep(key), self.keep(value));
+    pub fn insert(&mut self, slot: usize, hash: u64, key: &[u8], value: DataRef<'_>, rest: (Access, Option<u64>)) {
+        let (key, value) = (self.keep(DataRef::Among(key)), self.keep(value));
         let record = Record { access: rest.0, key, value, expires_ms: rest.1 };
         let gap = self.open(slot, upper(hash), record.len());
         record.write(gap);
     }
 
     /// Writes another value for the key in a slot.
-    pub fn replace(&mut self, slot: usize, key: DataRef<'_>, value: DataRef<'_>, rest: (Access, Option<u64>)) {
+    pub fn replace(&mut self, slot: usize, key: &[u8], value: DataRef<'_>, rest: (Access, Option<u64>)) {
         let old = self.record(slot);
         let (old_key, old_value, old_len) = (outside(old.key), outside(old.value), old.len());
-        self.drop_outside(old_value);
-        let value = self.keep(value);
-        let key = old_key.map_or(Part::Inside(key.slice()), Part::Outside);
+        let value = match (old_value, &mut self.outside) {
+            (Some(number), Some(outside)) if value.slice().len() > LONG => {
+                outside.exchange(number, value.to_bytes());
+                Part::Outside(number)
+            }
+            _ => {
+                self.drop_outside(old_value);
+                self.keep(value)
+            }
+        };
+        let key = old_key.map_or(Part::Inside(key), Part::Outside);
         let record = Record { access: rest.0, key, value, expires_ms: rest.1 };
         let gap = self.resize(slot, old_len, record.len());
         record.write(gap);
@@ -345,7 +348,7 @@ impl Page {
         let bytes = self.bytes(slot).to_vec();
         let record = Record::read(&bytes);
         let mut taken = |part| match part {
-            Part::Outside(number) => Part::Outside(self.keep_outside(from.long(number).clone())),
+            Part::Outside(number) => Part::Outside(self.keep_outside(from.outside().get(number).clone())),
             inside => inside,
         };
         let record = Record { key: taken(record.key), value: taken(record.value), ..record };
@@ -357,41 +360,31 @@ impl Page {
     fn held<'a>(&'a self, part: Part<'a>) -> DataRef<'a> {
         match part {
             Part::Inside(bytes) => DataRef::Among(bytes),
-            Part::Outside(number) => DataRef::Alone(self.long(number)),
+            Part::Outside(number) => DataRef::Alone(self.outside().get(number)),
         }
     }
 
-    fn long(&self, number: u16) -> &Bytes {
-        &self.outside.as_ref().expect("a record with a number has something outside").0[usize::from(number)]
+    fn outside(&self) -> &Outside {
+        self.outside.as_ref().expect("a record with a number has something outside")
     }
 
-    /// Keeps what is long outside.
+    /// Keeps what is long outside: shared, if it has memory of its own.
+    #[inline]
     fn keep<'a>(&mut self, held: DataRef<'a>) -> Part<'a> {
-        match held {
-            DataRef::Among(bytes) => Part::Inside(bytes),
-            DataRef::Alone(bytes) => Part::Outside(self.keep_outside(bytes.clone())),
+        match held.slice() {
+            short if short.len() <= LONG => Part::Inside(short),
+            _ => Part::Outside(self.keep_outside(held.to_bytes())),
         }
     }
 
     fn keep_outside(&mut self, bytes: Bytes) -> u16 {
-        let all = &mut self.outside.get_or_insert_default().0;
-        let free = all.iter().position(Bytes::is_empty).unwrap_or(all.len());
-        if free == all.len() {
-            all.reserve_exact(1);
-            all.push(bytes);
-        } else {
-            all[free] = bytes;
-        }
-        free as u16
+        self.outside.get_or_insert_default().keep(bytes)
     }
 
     fn drop_outside(&mut self, number: Option<u16>) {
         let (Some(number), Some(outside)) = (number, &mut self.outside) else { return };
-        outside.0[usize::from(number)] = Bytes::new();
-        while outside.0.pop_if(|last| last.is_empty()).is_some() {}
-        if outside.0.is_empty() {
-            self.outside = None;
-        }
+        outside.forget(number);
+        self.outside.take_if(|outside| outside.is_empty());
     }
 
     #[inline]
@@ -491,14 +484,9 @@ impl Page {
 }
 
 /// Four steps from each power of two to the next, as allocators have them.
-fn capacity(bytes: usize) -> usize {
+pub(super) fn capacity(bytes: usize) -> usize {
     let step = (bytes.next_power_of_two() / 8).max(16);
     bytes.next_multiple_of(step)
-}
-
-/// What a long key or value takes. Of the room that an allocator gives beyond it, whole pages of the system are never touched.
-fn taken_outside(bytes: &Bytes) -> usize {
-    capacity(bytes.len()).min(bytes.len().next_multiple_of(SYSTEM_PAGE)) + OUTSIDE
 }
 
 fn upper(hash: u64) -> u32 {
