@@ -45,6 +45,11 @@ pub(super) fn reshard(nodes: &Peer) -> Result<u64, String> {
     }
 }
 
+/// What is not installed, where there is no cluster.
+pub(super) fn missing() -> &'static str {
+    if machine::find("redis-server").is_some() { "redis-cli" } else { "redis-server" }
+}
+
 /// So many nodes that know nothing of each other; none where Redis or its tool is not installed.
 fn start(count: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
     if machine::find("redis-cli").is_none() {

@@ -106,7 +106,7 @@ fn reshard(
 ) -> Result<Option<f64>, String> {
     stage.progress(format_args!("Redis Cluster is given {keys} keys of 1 KiB, and moves a third"))?;
     let Some(nodes) = cluster::with_a_new_node(folder, cores)? else {
-        results.lacks("redis-server");
+        results.lacks(cluster::missing());
         return Ok(None);
     };
     results.met(&nodes);

@@ -67,8 +67,9 @@ fn with_copies(stage: &Stage, copies: u8, folder: &Folder, cores: &Cores, result
     let theirs = cluster.as_ref().map(|cluster| self::aims(cluster, Verb::Set)).transpose()?;
     match &cluster {
         Some(cluster) => results.met(cluster),
-        None => results.lacks("redis-server"),
+        None => results.lacks(cluster::missing()),
     }
+    [Some(&mesh), cluster.as_ref()].into_iter().flatten().try_for_each(|peer| fill(peer, cores))?;
     // The limits: three processes on the same cores, which answer at once; and three that tell one other first.
     let (request, reply) = lengths(Verb::Set);
     let echoes = (0..3).map(|_| peers::echo(request, reply, folder, cores)).collect::<Result<_, _>>()?;
@@ -124,18 +125,12 @@ fn at_plain_doors(stage: &Stage, folder: &Folder, cores: &Cores, results: &mut R
     let nodes = start(2, &[], folder, cores)?;
     let plain: Vec<String> = nodes.described.iter().map(|node| node.client.clone()).collect();
     let mesh = by_cluster_doors(nodes);
-    let load = |aims, pipeline, connections| Load {
-        aims,
-        dialect: Dialect::resp(VALUE, KEYS),
-        connections,
-        pipeline,
-        probe: None,
-    };
-    let each = Order::Each { verb: Verb::Set, first: 0, count: KEYS, step: 1 };
-    load(vec![Aim { door: plain[0].clone(), order: each }], 64, 2).run_through(&mesh.cpu, cores)?;
+    fill(&mesh, cores)?;
     for (verb, case) in cases {
         let any = plain.iter().map(|door| Aim { door: door.clone(), order: Order::even(verb, KEYS) }).collect();
-        let entry = |name, aims| Entry { name, peer: &mesh, load: load(aims, case.pipeline, case.connections) };
+        let (pipeline, connections) = (case.pipeline, case.connections);
+        let load = |aims| Load { aims, dialect: Dialect::resp(VALUE, KEYS), connections, pipeline, probe: None };
+        let entry = |name, aims| Entry { name, peer: &mesh, load: load(aims) };
         let entries = [entry("keyval", any), entry("keyval, cluster door", aims(&mesh, verb)?)];
         results.cases.push(contest(stage, &entries, case, cores)?);
     }
@@ -189,6 +184,22 @@ fn by_cluster_doors(mesh: Mesh) -> Peer {
 
 /// Which node is to be told which keys.
 pub(super) fn aims(peer: &Peer, verb: Verb) -> Result<Vec<Aim>, String> {
+    aims_by(peer, |keys| Order::among(verb, keys))
+}
+
+/// Writes each key once. So rounds find all keys there, and no range of a young mesh is still in its quiet time.
+fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
+    let aims = aims_by(peer, |keys| Order::once(Verb::Set, keys))?;
+    let load = Load { connections: aims.len(), aims, dialect: Dialect::resp(VALUE, KEYS), pipeline: 64, probe: None };
+    // Threads share out each order, and here each door has one connection.
+    let alone = Cores { client: cores.client[..1].to_vec(), server: cores.server.clone() };
+    match load.run_through(&peer.cpu, &alone)?.commands {
+        written if written == u64::from(KEYS) => Ok(()),
+        written => Err(format!("{}: {written} of {KEYS} keys were written", peer.name)),
+    }
+}
+
+fn aims_by(peer: &Peer, order: impl Fn(&[u32]) -> Order) -> Result<Vec<Aim>, String> {
     let route = Route::new(peer.doors.clone(), Manners { password: None, patience: Duration::from_secs(5) });
     route.refresh(0, None);
     let mut keys: BTreeMap<String, Vec<u32>> = BTreeMap::new();
@@ -196,5 +207,5 @@ pub(super) fn aims(peer: &Peer, verb: Verb) -> Result<Vec<Aim>, String> {
         let door = route.door(Slot::of_key(&key_name(key)).0).1;
         keys.entry(door.ok_or_else(|| format!("{}: nobody has key {key}", peer.name))?).or_default().push(key);
     }
-    Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: Order::among(verb, &keys) }).collect())
+    Ok(keys.into_iter().map(|(door, keys)| Aim { door, order: order(&keys) }).collect())
 }

@@ -13,6 +13,8 @@ const DRAWN: usize = 1 << 18;
 pub(in crate::cli::bench) enum Order {
     /// Drawn ones, for ever.
     Drawn(Vec<Op>),
+    /// These, once.
+    Listed(Vec<Op>),
     /// One verb on each of these keys, once: from the first, so many, so far apart.
     Each {
         /// What is done.
@@ -44,6 +46,11 @@ impl Order {
         Self::Drawn((0..DRAWN).map(|_| Op { verb, key: keys[random.gen_range(0..keys.len())] }).collect())
     }
 
+    /// One verb on each key of this list, once.
+    pub(in crate::cli::bench) fn once(verb: Verb, keys: &[u32]) -> Self {
+        Self::Listed(keys.iter().map(|key| Op { verb, key: *key }).collect())
+    }
+
     /// Nine reads for each write, on keys of which the nth is read in proportion to 1/n (Zipf, exponent 0.99, as YCSB has it).
     pub(in crate::cli::bench) fn mixed(keys: u32) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(1);
@@ -68,6 +75,7 @@ impl Order {
     pub(super) fn at(&self, place: usize) -> Option<Op> {
         match self {
             Self::Drawn(ops) => Some(ops[place % ops.len()]),
+            Self::Listed(ops) => ops.get(place).copied(),
             Self::Each { verb, first, count, step } => {
                 (place < *count as usize).then(|| Op { verb: *verb, key: first + place as u32 * step })
             }
