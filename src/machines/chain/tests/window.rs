@@ -72,19 +72,13 @@ impl World {
 }
 
 #[test]
-fn streamings_of_many_ranges_share_what_a_store_may_send() {
-    let mut world = filled(2, narrow(16, 5));
-    world.load(0..16, &[A], B);
-    assert_eq!(world.take_in(B), 5);
-    assert!(world.has_all(B, 0..16));
-}
-
-#[test]
-fn and_what_one_joiner_may_be_sent() {
-    let mut world = filled(1, narrow(6, 64));
-    world.load(0..16, &[A], B);
-    assert_eq!(world.take_in(B), 6);
-    assert!(world.has_all(B, 0..16));
+fn streamings_of_many_ranges_share_what_a_store_may_send_and_a_joiner_be_sent() {
+    for (factor, limits, most) in [(2, narrow(16, 5), 5), (1, narrow(6, 64), 6)] {
+        let mut world = filled(factor, limits);
+        world.load(0..16, &[A], B);
+        assert_eq!(world.take_in(B), most);
+        assert!(world.has_all(B, 0..16));
+    }
 }
 
 #[test]
