@@ -53,7 +53,7 @@ impl Outside {
         gap as u16
     }
 
-    /// Others have this number from now on.
+    /// These bytes take the place of those that had this number.
     pub fn exchange(&mut self, number: u16, bytes: Bytes) {
         self.taken = self.taken + taken(&bytes) - taken(self.get(number));
         self.all[usize::from(number)] = bytes;

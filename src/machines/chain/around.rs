@@ -29,7 +29,8 @@ pub struct Limits {
     pub chunk_bytes: usize,
     /// Parts of one range that are on their way to its joiner.
     pub parts_a_range: u32,
-    /// Parts of all ranges that move to one node; and as many again of those that lack a copy.
+    /// Parts of all ranges that move to one node; and as many again of those that lack a copy. Parts for which clients may wait go beyond
+    /// that, and so does one of each streaming that has begun.
     pub parts_a_joiner: u32,
     /// Parts on their way to all joiners of a store.
     pub parts_a_store: u32,
