@@ -5,39 +5,37 @@
 
 use bytes::Bytes;
 
-use super::Keyspace;
 use super::access::Access;
 use super::branch::Branch;
 use super::page::Page;
-use crate::messages::chain::Value;
+use super::{Hint, Keyspace};
+use crate::messages::chain::{DataRef, Value};
 
 impl Keyspace {
-    /// Puts these, from the first on, for as long as each stands behind all others. Says how many; with those that are left nothing has
-    /// happened.
-    pub fn append(&mut self, entries: &[(Bytes, Value)]) -> usize {
-        let last = self.last().map(|key| ((self.hash)(key), Bytes::copy_from_slice(key)));
-        let mut before = last.as_ref().map(|(hash, key)| (*hash, key));
-        let mut row = Vec::with_capacity(entries.len());
-        for (key, value) in entries {
-            let here = ((self.hash)(key), key);
-            if before.is_some_and(|before| here <= before) {
-                break;
-            }
-            before = Some(here);
-            row.push((here.0, key, value));
+    /// Puts these, one after the other. That is quick for as long as each stands behind all others. Long keys and values are kept in the memory that they have.
+    pub fn put_all(&mut self, entries: Vec<(Bytes, Value)>) {
+        let mut entries: Vec<_> = entries.into_iter().map(|(key, value)| ((self.hash)(&key), key, value)).collect();
+        let places = entries.iter().map(|(hash, key, _)| (*hash, &key[..]));
+        let mut before = self.last().map(|key| ((self.hash)(key), key));
+        let behind = places.take_while(|here| before.replace(*here) < Some(*here)).count();
+        let (row, others) = entries.split_at_mut(behind);
+        self.append(row);
+        for (hash, key, Value { data, expires_ms }) in others {
+            self.set(Hint::anywhere(*hash), key, DataRef::of(data), *expires_ms);
         }
-        let mut rest = &row[..];
-        while let Some((low, ..)) = rest.first() {
-            let (page, count) = Page::of(rest, Access::new(self.clock));
-            self.push(*low, page);
-            rest = &rest[count..];
-        }
-        let size = |(_, key, value): &(u64, &Bytes, &Value)| key.len() + value.data.len();
+    }
+
+    /// Each stands behind all others.
+    fn append(&mut self, mut row: &mut [(u64, Bytes, Value)]) {
         self.count += row.len();
-        self.data += row.iter().map(size).sum::<usize>();
+        self.data += row.iter().map(|(_, key, value)| key.len() + value.data.len()).sum::<usize>();
         self.expiring += row.iter().filter(|(.., value)| value.expires_ms.is_some()).count();
+        while let Some(&(low, ..)) = row.first() {
+            let (page, count) = Page::of(row, Access::new(self.clock));
+            self.push(low, page);
+            row = &mut row[count..];
+        }
         self.lists = self.list_bytes();
-        row.len()
     }
 
     /// The key that stands behind all others.

@@ -1,12 +1,19 @@
 //! The ways to several keys, gone for nothing but that what lies on them is near when the keys are asked for (`machines::store::approach`).
 
+use bytes::Bytes;
+
 use super::branch::{Branch, last_by};
 use super::page::Page;
 use super::{Keyspace, Spot, place};
 use crate::types::near;
 
 /// So many bytes of a long value are asked for. Who reads on from there is foreseen by the processor.
-const FIRST: usize = 256;
+const FIRST: usize = 1_024;
+
+/// Brings near the beginning of a long value.
+pub(super) fn first_bytes(value: &Bytes) {
+    near::front(&**value, FIRST.min(value.len()));
+}
 
 /// Where to look for a key first. It may stand elsewhere by now: whoever looks there compares the key.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +80,7 @@ impl<'a> Approach<'a> {
     fn go_outside(group: &[Option<Self>]) {
         let values = group.iter().flatten().filter_map(|key| key.page?.long_value(key.hint.slot.into()));
         values.clone().for_each(near::all);
-        values.for_each(|value| near::front(&**value, FIRST));
+        values.for_each(first_bytes);
     }
 
     /// Reads nothing of the keyspace yet.

@@ -21,6 +21,10 @@ pub(super) struct Outside {
 }
 
 impl Outside {
+    pub fn with_room(count: usize) -> Self {
+        Self { all: Vec::with_capacity(count), ..Self::default() }
+    }
+
     pub fn get(&self, number: u16) -> &Bytes {
         &self.all[usize::from(number)]
     }

@@ -35,28 +35,40 @@ pub(super) struct Page {
 
 impl Page {
     /// A page of the first of these, which stand in this order, each with its hash; and how many they are. It has the memory that it needs.
-    pub fn of(entries: &[(u64, &Bytes, &Value)], access: Access) -> (Self, usize) {
-        let (mut page, mut records, mut used) = (Self::default(), Vec::new(), 0);
-        for (_, key, Value { data, expires_ms }) in entries {
-            let (key, value) = (page.keep(DataRef::Alone(key)), page.keep(DataRef::Alone(data)));
-            let record = Record { access, key, value, expires_ms: *expires_ms };
-            let more = SLOT + record.len();
-            if !records.is_empty() && (records.len() == MOST || used + more > MOST_BYTES) {
-                [key, value].into_iter().for_each(|part| page.drop_outside(outside(part)));
+    ///
+    /// What is long is taken out of them. To share it would take a count in memory of its own, which stays when the other share has gone.
+    pub fn of(entries: &mut [(u64, Bytes, Value)], access: Access) -> (Self, usize) {
+        let (mut count, mut used, mut long) = (0, 0, 0);
+        for (_, key, Value { data, expires_ms }) in entries.iter().take(MOST) {
+            let mut numbers = long..;
+            let [key, value] = [key, data].map(|bytes| match bytes.len() {
+                ..=LONG => Part::Inside(bytes),
+                _ => Part::Outside(numbers.next().expect("they have no end")),
+            });
+            let more = SLOT + Record { access, key, value, expires_ms: *expires_ms }.len();
+            if count > 0 && used + more > MOST_BYTES {
                 break;
             }
-            used += more;
-            records.push(record);
+            (count, used, long) = (count + 1, used + more, numbers.start);
         }
-        page.buffer = vec![0; capacity(used)].into_boxed_slice();
-        (page.count, page.used) = (records.len() as u16, used as u16);
+        let mut page = Self {
+            buffer: vec![0; capacity(used)].into_boxed_slice(),
+            outside: (long > 0).then(|| Box::new(Outside::with_room(long.into()))),
+            count: count as u16,
+            used: used as u16,
+        };
         let (base, mut offset) = (page.records(), 0);
-        for (slot, (record, (hash, ..))) in records.iter().zip(entries).enumerate() {
+        for (slot, (hash, key, Value { data, expires_ms })) in entries[..count].iter_mut().enumerate() {
+            let [key, value] = [key, data].map(|bytes| match bytes.len() {
+                ..=LONG => Part::Inside(bytes),
+                _ => Part::Outside(page.keep_outside(std::mem::take(bytes))),
+            });
+            let record = Record { access, key, value, expires_ms: *expires_ms };
             page.set_slot(slot, upper(*hash), offset);
             record.write(&mut page.buffer[base + offset..][..record.len()]);
             offset += record.len();
         }
-        (page, records.len())
+        (page, count)
     }
 
     /// How many entries.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, digest_of, place};
+use super::{Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, approach, digest_of, place};
 use crate::messages::chain::{ChangeRef, Contents, DataRef, Value};
 
 /// A step of a scan.
@@ -97,6 +97,10 @@ impl Keyspace {
                 break;
             }
             size += entry.key().len() + entry.data().len();
+            // It is sent in a moment, and lies anywhere.
+            if let DataRef::Alone(value) = entry.value {
+                approach::first_bytes(value);
+            }
             taken.push(entry);
         }
         Portion { entries: together(&taken), last }

@@ -108,14 +108,9 @@ proptest! {
     ) {
         let (mut keyspace, mut model) = built(HASHES[hash], &first);
         let (copied, told) = built(HASHES[hash], &copied);
-        let whole = first.is_empty();
         for entries in all(&copied).chunks(a_time) {
-            let count = keyspace.append(entries);
+            keyspace.put_all(entries.to_vec());
             keyspace.check();
-            prop_assert!(count == entries.len() || !whole);
-            for (key, value) in &entries[count..] {
-                keyspace.apply(&Change::Put(key.clone(), value.clone()));
-            }
         }
         model.extend(told);
         keyspace.check();

@@ -338,11 +338,10 @@ impl Holding {
         }
         self.forget_pieces();
         self.keyspace.tick(ctx.instant().seconds());
-        let appended = self.keyspace.append(&entries);
-        for (at, (key, value)) in entries.iter().enumerate() {
-            let change = ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms);
-            if at < appended { self.keep(change, ctx) } else { self.apply(change, ctx) }
+        for (key, value) in &entries {
+            self.keep(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
         }
+        self.keyspace.put_all(entries);
         if let Some(stamp) = complete {
             self.applied = stamp;
             self.copy_untold();
