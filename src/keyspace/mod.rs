@@ -190,7 +190,7 @@ impl Keyspace {
         let (clock, used) = (self.clock, self.using());
         let found = self.look_at(hint, key);
         if let Ok(Spot { branch, page, slot }) = found
-            && self.branches[branch].pages[page].overwrite(slot, data.slice(), end, &used)
+            && self.branches[branch].pages[page].overwrite(slot, data, end, &used)
         {
             return;
         }

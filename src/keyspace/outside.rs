@@ -1,6 +1,6 @@
 //! The long keys and values of one page, each in memory of its own and under a number that its record has.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::page::capacity;
 
@@ -61,6 +61,18 @@ impl Outside {
     pub fn exchange(&mut self, number: u16, bytes: Bytes) {
         self.taken = self.taken + taken(&bytes) - taken(self.get(number));
         self.all[usize::from(number)] = bytes;
+    }
+
+    /// Writes over those that have this number, if they are as many and nobody else has a share in them. Says whether it did.
+    pub fn overwrite(&mut self, number: u16, new: &[u8]) -> bool {
+        let bytes = &mut self.all[usize::from(number)];
+        if bytes.len() != new.len() || !bytes.is_unique() {
+            return false;
+        }
+        let mut own = BytesMut::from(std::mem::take(bytes));
+        own.copy_from_slice(new);
+        *bytes = own.freeze();
+        true
     }
 
     pub fn forget(&mut self, number: u16) {

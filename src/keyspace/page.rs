@@ -22,6 +22,8 @@ const MOST: usize = 64;
 const MOST_BYTES: usize = 4_096;
 /// Bytes of a slot.
 const SLOT: usize = 6;
+// Four of the longest values fit, with keys of 32 bytes and ends. Three would leave an eighth of their memory unused, or more.
+const _: () = assert!(4 * (SLOT + record::AROUND + 32 + LONG) <= MOST_BYTES);
 
 /// Some tens of entries.
 #[derive(Clone, Debug, Default)]
@@ -265,21 +267,25 @@ impl Page {
     pub fn overwrite(
         &mut self,
         slot: usize,
-        value: &[u8],
+        value: DataRef<'_>,
         end: Option<u64>,
         used: impl FnOnce(Access) -> Access,
     ) -> bool {
         let span = self.span(slot);
         let bytes = &mut self.buffer[span];
-        let Record { access, value: Part::Inside(old), expires_ms, .. } = Record::read(bytes) else {
-            return false;
-        };
-        if old.len() != value.len() || expires_ms != end {
-            return false;
+        let Record { access, value: old, expires_ms, .. } = Record::read(bytes);
+        match (old, value) {
+            _ if expires_ms != end => return false,
+            (Part::Inside(old), _) if old.len() == value.slice().len() => {
+                let from = bytes.len() - old.len();
+                bytes[from..].copy_from_slice(value.slice());
+            }
+            // One that has memory of its own is cheaper to share.
+            (Part::Outside(number), DataRef::Among(value))
+                if self.outside.as_mut().is_some_and(|outside| outside.overwrite(number, value)) => {}
+            _ => return false,
         }
         record::set_access(bytes, used(access));
-        let from = bytes.len() - value.len();
-        bytes[from..].copy_from_slice(value);
         true
     }
 

@@ -9,6 +9,9 @@ use crate::messages::chain::COPIED;
 /// What is longer lies outside of a page.
 pub(super) const LONG: usize = COPIED;
 
+/// What a record takes beside key and value, at most.
+pub(super) const AROUND: usize = ACCESS.end + 2 + 2 + 8;
+
 const ENDS: u8 = 1;
 const ENDS_LATE: u8 = 2;
 const KEY_OUTSIDE: u8 = 4;

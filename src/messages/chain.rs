@@ -10,8 +10,8 @@ use crate::messages::writes::Writes;
 use crate::types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
 /// Keys and values up to so many bytes are copied by the keyspace that takes them, so they may lie among others until then. Longer ones are
-/// kept where they are, and need memory of their own.
-pub const COPIED: usize = 1_024;
+/// kept where they are, and need memory of their own: from about here on that takes less than a place among others does.
+pub const COPIED: usize = 960;
 
 /// One message about one range.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

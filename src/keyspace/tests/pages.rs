@@ -38,8 +38,11 @@ impl Keyspace {
 
 fn key(number: u16) -> Bytes {
     // Some are long.
-    let length =
-        if number.is_multiple_of(97) { 1_020 + usize::from(number % 10) } else { 2 + usize::from(number % 40) };
+    let length = if number.is_multiple_of(97) {
+        record::LONG - 4 + usize::from(number % 10)
+    } else {
+        2 + usize::from(number % 40)
+    };
     let mut key = number.to_le_bytes().to_vec();
     key.resize(length, b'k');
     key.into()
@@ -236,7 +239,7 @@ fn it_grows_and_shrinks_a_page_at_a_time() {
 #[test]
 fn a_long_value_is_shared_and_a_short_one_copied() {
     let mut keyspace = Keyspace::new();
-    let (long, short) = (Bytes::from(vec![b'x'; 5_000]), Bytes::from(vec![b'x'; 1_000]));
+    let (long, short) = (Bytes::from(vec![b'x'; 5_000]), Bytes::from(vec![b'x'; record::LONG]));
     for (key, data) in [("long", &long), ("short", &short)] {
         keyspace.apply(&Change::Put(Bytes::from(key), Value { data: data.clone(), expires_ms: None }));
     }
@@ -247,6 +250,53 @@ fn a_long_value_is_shared_and_a_short_one_copied() {
     assert!(still("long", &long) && still("short", &held("short")) && !still("short", &long));
     assert!(!still("long", &Bytes::from(vec![b'x'; 5_000])), "the same bytes, written again");
     assert!(keyspace.bytes() > 6_000 && keyspace.bytes() < 6_800, "{}", keyspace.bytes());
+}
+
+#[test]
+fn a_long_value_is_written_over_unless_somebody_has_a_share_in_it() {
+    let mut keyspace = Keyspace::new();
+    let mut put = |byte, length, end| {
+        keyspace.apply(ChangeRef::Put(b"k", DataRef::Among(&vec![byte; length]), end));
+        keyspace.check();
+        let entry = keyspace.peek(b"k").expect("it was put");
+        assert_eq!((entry.data(), entry.expires_ms), (&vec![byte; length][..], end));
+        entry.to_data()
+    };
+    let first = put(1, 2_000, None).as_ptr();
+    let reply = put(2, 2_000, None);
+    assert_eq!(reply.as_ptr(), first);
+    assert_ne!(put(3, 2_000, None).as_ptr(), first);
+    assert_eq!(reply, vec![2; 2_000]);
+    put(4, 2_000, Some(7));
+    put(5, 1_999, Some(7));
+    put(6, 9, Some(7));
+}
+
+#[test]
+fn values_of_a_kilobyte_take_little_over_their_bytes() {
+    for length in [1_000, 1_024] {
+        let (mut keyspace, data) = (Keyspace::new(), vec![7; length]);
+        (0..2_000)
+            .for_each(|n| keyspace.apply(ChangeRef::Put(format!("{n:016}").as_bytes(), DataRef::Among(&data), None)));
+        let over = (keyspace.bytes() - keyspace.data_bytes()) / 2_000;
+        assert!(over < 150, "{over} B a key over {length}");
+    }
+}
+
+#[test]
+fn a_copy_has_full_pages_and_the_very_memory_of_its_long_values() {
+    let (mut source, mut copy) = (Keyspace::new(), Keyspace::new());
+    let length = |number: u16| if number.is_multiple_of(50) { 2_000 } else { 9 };
+    (0..640)
+        .for_each(|n: u16| source.apply(ChangeRef::Put(&n.to_be_bytes(), DataRef::Among(&vec![7; length(n)]), None)));
+    let mut entries = all(&source);
+    entries.iter_mut().for_each(|(_, value)| value.data = Bytes::copy_from_slice(&value.data));
+    let long = |data: &[u8]| (data.len() > record::LONG).then_some(data.as_ptr());
+    let places: Vec<_> = entries.iter().map(|(_, value)| long(&value.data)).collect();
+    let later = entries.split_off(320);
+    [entries, later].into_iter().for_each(|chunk| copy.put_all(chunk));
+    assert_eq!(copy.branches[0].pages.iter().map(Page::count).collect::<Vec<_>>(), [64; 10]);
+    assert_eq!(copy.entries().map(|entry| long(entry.data())).collect::<Vec<_>>(), places);
 }
 
 #[test]
@@ -279,7 +329,7 @@ fn keys_that_come_and_go_leave_those_that_stay_about_the_memory_that_they_had() 
     let mut keyspace = Keyspace::new();
     let key = |name: &str, number: usize| Bytes::from(format!("{name}{number}"));
     let put = |key, length| Change::Put(key, Value { data: vec![7; length].into(), expires_ms: None });
-    (0..1_000).for_each(|number| keyspace.apply(&put(key("k", number), 1_000)));
+    (0..1_000).for_each(|number| keyspace.apply(&put(key("k", number), record::LONG)));
     let before = keyspace.bytes();
     for number in 0..10_100 {
         if number < 10_000 {
