@@ -3,7 +3,7 @@
 //! Who has nothing to do waits for the next word, is woken by it, answers, and waits again. To be woken costs about half as much as to answer
 //! a command, and costs the client who does it as much. So where many speak, a thread that has nothing to do looks away for a moment,
 //! and then hears all that came meanwhile, as network cards do with their interrupts. Where few speak, or one that sends much, nobody waits
-//! for that.
+//! for that. Nor does anybody after a long turn: while it lasted, enough has come for the next.
 
 use std::cell::Cell;
 use std::thread;
@@ -26,6 +26,9 @@ const SEVERAL: u32 = 6;
 /// How long a thread looks away. The system adds its timer slack, 50 us where nobody has changed that.
 const MOMENT: Duration = Duration::from_micros(20);
 
+/// In a turn of this length more comes than while a thread looks away.
+const LONG: Duration = Duration::from_micros(100);
+
 /// Those who speak to one thread.
 #[derive(Debug, Default)]
 struct Turns {
@@ -41,6 +44,8 @@ struct Turns {
     several: Cell<bool>,
     /// Until then the thread does not look away.
     attentive: Cell<Instant>,
+    /// When this turn began, where many speak.
+    woken: Cell<Instant>,
 }
 
 thread_local! {
@@ -76,12 +81,16 @@ pub fn attend(now: Instant) {
 /// What a worker's actors run on.
 pub fn runtime() -> Runtime {
     let look_away = || {
-        let now = clock::now().instant;
-        if TURNS.with(|turns| turns.are_many(now) && now >= turns.attentive.get()) {
+        if TURNS.with(|turns| turns.looks_away(clock::now().instant)) {
             thread::sleep(MOMENT); // not a guess: whoever speaks now is heard after it
         }
     };
-    let built = Builder::new_current_thread().enable_all().on_thread_park(look_away).build();
+    let woken = || {
+        if are_many() {
+            TURNS.with(|turns| turns.woken.set(clock::now().instant));
+        }
+    };
+    let built = Builder::new_current_thread().enable_all().on_thread_park(look_away).on_thread_unpark(woken).build();
     built.expect("a runtime can be had when the process starts")
 }
 
@@ -92,6 +101,11 @@ impl Turns {
         if std::mem::replace(&mut who.0, span) != span {
             self.spoke.update(|spoke| spoke + 1);
         }
+    }
+
+    /// Whether a thread does that has ended a turn now. It has not yet looked whether more has come.
+    fn looks_away(&self, now: Instant) -> bool {
+        self.are_many(now) && now >= self.attentive.get() && now.since(self.woken.get()) < LONG
     }
 
     /// Whether many speak these days.
@@ -132,5 +146,15 @@ mod tests {
         assert!(after(50, 1, SPAN));
         assert!(after(0, 0, SPAN / 2), "that is not over yet");
         assert!(!after(0, 0, SPAN));
+    }
+
+    #[test]
+    fn after_a_long_turn_nobody_waits() {
+        let (turns, now) = (Turns::default(), Instant(1_000_000_000));
+        turns.begun.set(now);
+        turns.many.set(true);
+        turns.woken.set(now);
+        assert!(turns.looks_away(now + LONG / 2));
+        assert!(!turns.looks_away(now + LONG));
     }
 }
