@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::*;
+use crate::messages::chain::ChainMessage;
 
 /// Keys of each range, of which each is a part.
 const KEYS: usize = 10;
@@ -141,4 +142,25 @@ fn writes_do_not_crowd_out_the_keys_of_their_range() {
     let before = streamed(&world);
     world.write(RangeId(0), 0);
     assert_eq!((world.under_way(B).len(), streamed(&world)), (3, before + 1));
+}
+
+#[test]
+fn a_streaming_that_clients_wait_for_needs_no_room_in_a_share() {
+    let mut world = filled(1, narrow(2, 64));
+    world.load(0..1, &[A], B);
+    while world.deliver_one(A, B, true) {
+        world.deliver_one(B, A, false);
+    }
+    // The source binds itself by the first acknowledgement, while the joiner lacks one write.
+    world.lease(A);
+    world.write(R, 0);
+    while !world.see(A).gate {
+        assert!(world.deliver_one(B, A, false) || world.deliver_one(A, B, false));
+    }
+    world.links.remove(&(A, B, false));
+    world.load(1..2, &[A], B);
+    assert_eq!(world.under_way(B), [1, 1]);
+    let epoch = world.chain().epoch;
+    guards::forge(&mut world, B, A, epoch, ChainMessage::Hello { applied: stamp(epoch.0, 99), refused: 1 });
+    assert_eq!(world.under_way(B), [1, 1, 0, 0, 0, 0]);
 }
