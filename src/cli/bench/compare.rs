@@ -156,11 +156,7 @@ pub(super) fn load(peer: &Peer, order: Order, (pipeline, connections, value): Sh
 pub(super) fn fill(stage: &Stage, peer: &Peer, value: usize, cores: &Cores) -> Result<(), String> {
     stage.progress(format_args!("{} is given {KEYS} keys with {value} bytes", peer.name))?;
     let order = Order::Each { verb: Verb::Set, first: 0, count: KEYS, step: 1 };
-    let seen = load(peer, order, (16, 8, value)).run_through(&peer.cpu, cores)?;
-    match seen.commands == u64::from(KEYS) {
-        true => Ok(()),
-        false => Err(format!("{}: {} of {KEYS} keys were written", peer.name, seen.commands)),
-    }
+    load(peer, order, (16, 8, value)).run_through(&peer.cpu, cores).map(drop)
 }
 
 /// What connections cost that say nothing. A twin of the peer has none, so that rounds with and without them alternate.

@@ -108,8 +108,7 @@ impl Filling<'_> {
         let order = Order::Each { verb, first, count, step };
         let aims = vec![Aim { door: self.peer.doors[0].clone(), order }];
         let load = Load { aims, dialect: Dialect::resp(value, u32::MAX), connections: 8, pipeline: 64, probe: None };
-        let seen = load.run_through(&self.peer.cpu, &self.cores)?;
-        if seen.commands == u64::from(count) { Ok(()) } else { Err(format!("{} of {count} commands", seen.commands)) }
+        load.run_through(&self.peer.cpu, &self.cores).map(drop)
     }
 
     fn look(&self, moment: &str, keys: u32, value: usize) -> Result<Memory, String> {

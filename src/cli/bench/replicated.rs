@@ -193,10 +193,7 @@ fn fill(peer: &Peer, cores: &Cores) -> Result<(), String> {
     let load = Load { connections: aims.len(), aims, dialect: Dialect::resp(VALUE, KEYS), pipeline: 64, probe: None };
     // Threads share out each order, and here each door has one connection.
     let alone = Cores { client: cores.client[..1].to_vec(), server: cores.server.clone() };
-    match load.run_through(&peer.cpu, &alone)?.commands {
-        written if written == u64::from(KEYS) => Ok(()),
-        written => Err(format!("{}: {written} of {KEYS} keys were written", peer.name)),
-    }
+    load.run_through(&peer.cpu, &alone).map(drop)
 }
 
 fn aims_by(peer: &Peer, order: impl Fn(&[u32]) -> Order) -> Result<Vec<Aim>, String> {

@@ -112,9 +112,14 @@ impl Load {
         self.play(Until::Stopped(going), servers, cores)
     }
 
-    /// Runs until all commands of all orders were answered.
+    /// Runs until all commands of all orders were answered; fails where it ends with fewer.
     pub(super) fn run_through(&self, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
-        self.play(Until::Answered, servers, cores)
+        let all: usize = self.aims.iter().map(|aim| aim.order.len()).sum();
+        let seen = self.play(Until::Answered, servers, cores)?;
+        if seen.commands != all as u64 {
+            return Err(format!("{}: {} of {all} commands were answered", self.aims[0].door, seen.commands));
+        }
+        Ok(seen)
     }
 
     fn play(&self, until: Until<'_>, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {

@@ -71,6 +71,14 @@ impl Order {
         Self::Drawn((0..DRAWN).map(op).collect())
     }
 
+    /// How many commands it has before it ends, or begins again.
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Drawn(ops) | Self::Listed(ops) => ops.len(),
+            Self::Each { count, .. } => *count as usize,
+        }
+    }
+
     /// The command at a place; none after the last.
     pub(super) fn at(&self, place: usize) -> Option<Op> {
         match self {
