@@ -1,7 +1,5 @@
 //! Redis Cluster, laid out and changed as its users do it: by `redis-cli --cluster`.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use super::machine::{self, Cores};
@@ -13,12 +11,15 @@ use crate::types::SLOTS;
 /// How long a cluster may take to be laid out.
 const READY: Duration = Duration::from_secs(60);
 
+/// How long its tool may take: it waits for ever for nodes that do not agree. A reshard takes some tens of seconds.
+const MANAGED: Duration = Duration::from_secs(300);
+
 /// Three nodes that hold keys, with so many replicas each; none where it is not installed.
 pub(super) fn of_three(replicas: u8, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
     let Some(nodes) = start(3 * (usize::from(replicas) + 1), folder, cores)? else { return Ok(None) };
     let replicas = replicas.to_string();
     let doors: Vec<&str> = nodes.doors.iter().map(String::as_str).collect();
-    manage("create", &[&doors[..], &["--cluster-replicas", &replicas]].concat())?;
+    manage("create", &[&doors[..], &["--cluster-replicas", &replicas]].concat(), folder)?;
     peers::until(READY, || doors.iter().try_for_each(|door| is_settled(door, &replicas)))?;
     Ok(Some(nodes))
 }
@@ -34,11 +35,11 @@ pub(super) fn with_a_new_node(folder: &Folder, cores: &Cores) -> Result<Option<P
 }
 
 /// Moves a third of all slots to the second of these. Gives how many keys that has then.
-pub(super) fn reshard(nodes: &Peer) -> Result<u64, String> {
+pub(super) fn reshard(nodes: &Peer, folder: &Folder) -> Result<u64, String> {
     let (to, slots) = (peers::text(peers::ask(&nodes.doors[1], &["CLUSTER", "MYID"])?), (SLOTS / 3).to_string());
     let which = ["--cluster-from", "all", "--cluster-to", &to, "--cluster-slots", &slots];
     // All keys of a slot at once: the ten that it takes by itself make it a third slower.
-    manage("reshard", &[&[nodes.doors[0].as_str(), "--cluster-pipeline", "1000"], &which[..]].concat())?;
+    manage("reshard", &[&[nodes.doors[0].as_str(), "--cluster-pipeline", "1000"], &which[..]].concat(), folder)?;
     match peers::ask(&nodes.doors[1], &["DBSIZE"])? {
         Reply::Integer(keys @ 1..) => Ok(keys.unsigned_abs()),
         other => Err(format!("after redis-cli --cluster reshard DBSIZE of the new node is {other:?}")),
@@ -61,13 +62,8 @@ fn start(count: usize, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, S
     Ok(nodes?.map(|nodes| peers::together("redis cluster", nodes)))
 }
 
-fn manage(what: &str, arguments: &[&str]) -> Result<(), String> {
-    let run = |mut tool: Command| tool.args(["--cluster", what]).args(arguments).arg("--cluster-yes").output();
-    let said = peers::tied(Path::new("redis-cli")).and_then(run).map_err(|error| format!("redis-cli: {error}"))?;
-    if said.status.success() {
-        return Ok(());
-    }
-    Err(format!("redis-cli --cluster {what}: {}", String::from_utf8_lossy(&[said.stdout, said.stderr].concat())))
+fn manage(what: &str, arguments: &[&str], folder: &Folder) -> Result<(), String> {
+    peers::run("redis-cli", &[&["--cluster", what], arguments, &["--cluster-yes"]].concat(), folder, MANAGED)
 }
 
 /// Knows that all slots are served, and has its replicas, or is one that is up to date.

@@ -112,7 +112,7 @@ fn reshard(
     results.met(&nodes);
     fill(&nodes.doors[..1], keys, &nodes.cpu, cores)?;
     let began = Instant::now();
-    let moved = peers::on(&cores.client, || cluster::reshard(&nodes))?;
+    let moved = peers::on(&cores.client, || cluster::reshard(&nodes, folder))?;
     Ok(Some(mb_s(moved * (key_name(0).len() + VALUE) as u64, began.elapsed())))
 }
 

@@ -1,6 +1,6 @@
 //! The processes that are measured: started on the servers' cores, in a folder that goes away, and ended with this process.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -323,10 +323,29 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
 }
 
 /// A program that is started by way of ourselves, so that it ends with us however we end.
-pub(super) fn tied(program: &Path) -> std::io::Result<Command> {
+fn tied(program: &Path) -> std::io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program);
     Ok(command)
+}
+
+/// Runs such to its end. One that fails, or takes longer than the limit, is an error with all that it has said.
+pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Duration) -> Result<(), String> {
+    let failed = |error: std::io::Error| format!("{program}: {error}");
+    let log = folder.path().join(program);
+    let said = File::create(&log).map_err(failed)?;
+    let mut command = tied(Path::new(program)).map_err(failed)?;
+    command.args(arguments).stdin(Stdio::null()).stdout(said.try_clone().map_err(failed)?).stderr(said);
+    let (mut running, mut is_well) = (Others(command.spawn().map_err(failed)?), false);
+    let ended = until(limit, || {
+        let status = running.0.try_wait().map_err(failed)?;
+        is_well = status.ok_or_else(|| format!("has not ended after {} s", limit.as_secs()))?.success();
+        Ok(())
+    });
+    let ended = ended.and_then(|()| if is_well { Ok(()) } else { Err("has failed".to_owned()) });
+    ended.map_err(|why| {
+        format!("{program} {} {why}: {}", arguments.join(" "), fs::read_to_string(&log).unwrap_or_default())
+    })
 }
 
 /// Starts such on the servers' cores.
