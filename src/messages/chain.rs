@@ -10,7 +10,7 @@ use crate::messages::writes::Writes;
 use crate::types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
 /// Keys and values up to so many bytes are copied by the keyspace that takes them, so they may lie among others until then. Longer ones are
-/// kept where they are, and need memory of their own: which of a kilobyte takes less than a place among others does.
+/// kept where they are, and need memory of their own. For a kilobyte that is less than a place among others takes.
 pub const COPIED: usize = 960;
 
 /// One message about one range.
