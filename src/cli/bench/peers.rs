@@ -1,6 +1,6 @@
 //! The processes that are measured: started on the servers' cores, in a folder that goes away, and ended with this process.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -322,47 +322,35 @@ pub(super) fn together(name: &str, peers: Vec<Peer>) -> Peer {
     all
 }
 
-/// A program that is started by way of ourselves, so that it ends with us however we end.
-fn tied(program: &Path) -> std::io::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program);
-    Ok(command)
+/// Starts a program by way of ourselves, so that it ends with us however we end. What it says is appended to the log.
+fn tied(program: &Path, arguments: &[&str], log: &Path) -> Result<Others, String> {
+    let spawn = || {
+        let log = OpenOptions::new().create(true).append(true).open(log)?;
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["bench", "tied", &std::process::id().to_string(), "--"]).arg(program).args(arguments);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
+    };
+    spawn().map(Others).map_err(|error| format!("{} cannot be started: {error}", program.display()))
 }
 
 /// Runs such to its end. One that fails, or takes longer than the limit, is an error with all that it has said.
 pub(super) fn run(program: &str, arguments: &[&str], folder: &Folder, limit: Duration) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{program}: {error}");
-    let log = folder.path().join(program);
-    let said = File::create(&log).map_err(failed)?;
-    let mut command = tied(Path::new(program)).map_err(failed)?;
-    command.args(arguments).stdin(Stdio::null()).stdout(said.try_clone().map_err(failed)?).stderr(said);
-    let (mut running, mut is_well) = (Others(command.spawn().map_err(failed)?), false);
-    let ended = until(limit, || {
-        let status = running.0.try_wait().map_err(failed)?;
-        is_well = status.ok_or_else(|| format!("has not ended after {} s", limit.as_secs()))?.success();
-        Ok(())
+    let log = folder.path().join(fresh_name());
+    let (mut running, mut ended) = (tied(Path::new(program), arguments, &log)?, None);
+    let waited = until(limit, || {
+        ended = running.0.try_wait().map_err(|error| error.to_string())?;
+        ended.map(drop).ok_or_else(|| format!("has not ended after {} s", limit.as_secs()))
     });
-    let ended = ended.and_then(|()| if is_well { Ok(()) } else { Err("has failed".to_owned()) });
-    ended.map_err(|why| {
-        format!("{program} {} {why}: {}", arguments.join(" "), fs::read_to_string(&log).unwrap_or_default())
-    })
+    if ended.is_some_and(|status| status.success()) {
+        return Ok(());
+    }
+    let (why, said) = (waited.err().unwrap_or("has failed".into()), fs::read_to_string(&log).unwrap_or_default());
+    Err(format!("{program} {} {why}: {said}", arguments.join(" ")))
 }
 
 /// Starts such on the servers' cores.
 fn start(program: &Path, arguments: &[&str], folder: &Folder, cores: &Cores) -> Result<Others, String> {
-    let failed = |error: std::io::Error| format!("{} cannot be started: {error}", program.display());
-    let log = OpenOptions::new().create(true).append(true).open(folder.path().join("log")).map_err(failed)?;
-    on(&cores.server, || {
-        tied(program)
-            .map_err(failed)?
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed)?)
-            .stderr(log.try_clone().map_err(failed)?)
-            .spawn()
-            .map_err(failed)
-            .map(Others)
-    })
+    on(&cores.server, || tied(program, arguments, &folder.path().join("log")))
 }
 
 /// Does something on these cores; what is started there stays there.
