@@ -262,7 +262,7 @@ impl Page {
         record.write(gap);
     }
 
-    /// Writes a value over one that is as long and ends when this does, if this slot has such: then nothing else changes.
+    /// Writes a value over one that is as long and ends when this does, if this slot has such and nobody has a share in it: then nothing else changes.
     #[inline]
     pub fn overwrite(
         &mut self,
@@ -281,8 +281,11 @@ impl Page {
                 bytes[from..].copy_from_slice(value.slice());
             }
             // One that has memory of its own is cheaper to share.
-            (Part::Outside(number), DataRef::Among(value))
-                if self.outside.as_mut().is_some_and(|outside| outside.overwrite(number, value)) => {}
+            (Part::Outside(number), DataRef::Among(value)) => {
+                if !self.outside.as_mut().is_some_and(|outside| outside.overwrite(number, value)) {
+                    return false;
+                }
+            }
             _ => return false,
         }
         record::set_access(bytes, used(access));
