@@ -2,24 +2,18 @@
 //!
 //! The layers, lowest first; each knows those above it alone (tests/tidy.rs checks).
 
-pub mod planted;
-pub mod sites;
-
-pub mod types;
-
-pub mod messages;
-
-pub mod commands;
-pub mod keyspace;
-pub mod machines;
-pub mod resp;
-pub mod wire;
+pub use keyval_engine::{keyspace, resp};
+pub use keyval_faults::{planted, sites};
+pub use keyval_machines as machines;
+pub use keyval_machines::commands;
+pub use keyval_messages as messages;
+pub use keyval_sim as sim;
+pub use keyval_types as types;
+pub use keyval_wire as wire;
 
 pub mod io;
 
 pub mod archive;
-
-pub mod sim;
 
 // Hostile bytes are tried on what is above: that is built in half the time without the rest.
 #[cfg(not(fuzzing))]

@@ -23,10 +23,6 @@ use crate::messages::heartbeat::Silence;
 use crate::messages::peer::PeerMessage;
 use crate::types::{NodeId, Now, Version};
 
-impl Message for Input {
-    type Result = ();
-}
-
 /// A session has commands.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]

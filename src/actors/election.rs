@@ -20,10 +20,6 @@ use crate::messages::election::Save;
 use crate::messages::peer::PeerMessage;
 use crate::types::Now;
 
-impl actix::Message for Input {
-    type Result = ();
-}
-
 /// Between two tries of a disk that is full.
 const AGAIN: Duration = Duration::from_millis(500);
 

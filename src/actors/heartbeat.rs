@@ -16,10 +16,6 @@ use crate::machines::{door, election, ownership, store};
 use crate::messages::peer::PeerMessage;
 use crate::types::{Instant, Now};
 
-impl Message for Input {
-    type Result = ();
-}
-
 /// Begin: all actors know each other now.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]

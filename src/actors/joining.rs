@@ -24,10 +24,6 @@ use crate::wire::frame::{self, Frames};
 /// How long an answer may take; the commander commits an admission before it answers.
 const PATIENCE: Duration = Duration::from_secs(6);
 
-impl actix::Message for Input {
-    type Result = ();
-}
-
 /// The actor around the joining machine. It ends when this node belongs to a mesh.
 pub struct Joining {
     node: Arc<Node>,

@@ -22,10 +22,6 @@ use crate::messages::peer::PeerMessage;
 use crate::messages::status::Verification;
 use crate::types::{Now, RangeId};
 
-impl Message for Input {
-    type Result = ();
-}
-
 /// A stranger asks to join, in a connection that waits for the answer.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]

@@ -20,10 +20,6 @@ use crate::messages::chain::ChainFrame;
 use crate::messages::client::Request;
 use crate::types::{Incarnation, NodeId, Now};
 
-impl Message for Input {
-    type Result = ();
-}
-
 /// Carry these out.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]

@@ -5,8 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::messages::changes::Changes;
-use crate::types::{Epoch, Generation, RangeId, Stamp};
+use crate::changes::Changes;
+use keyval_types::{Epoch, Generation, RangeId, Stamp};
 
 /// What is known of an archived copy without reading it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

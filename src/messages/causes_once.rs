@@ -6,8 +6,8 @@
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::messages::ownership::{Cause, Holder, SetChain};
-use crate::types::{Epoch, RangeId};
+use crate::ownership::{Cause, Holder, SetChain};
+use keyval_types::{Epoch, RangeId};
 
 /// A change with the place of its cause among the causes.
 type Line<H> = (RangeId, Epoch, H, bool, usize);

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::messages::writes::Writes;
-use crate::types::{Epoch, NodeId, RangeId, Sequence, Stamp};
+use crate::writes::Writes;
+use keyval_types::{Epoch, NodeId, RangeId, Sequence, Stamp};
 
 /// Keys and values up to so many bytes are copied by the keyspace that takes them, so they may lie among others until then. Longer ones are
 /// kept where they are, and need memory of their own. For a kilobyte that is less than a place among others takes.

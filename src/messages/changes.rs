@@ -10,8 +10,8 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::messages::chain::{Change, ChangeRef, DataRef, Value};
-use crate::messages::pool::Pool;
+use crate::chain::{Change, ChangeRef, DataRef, Value};
+use crate::pool::Pool;
 
 /// From here on a value is shared rather than copied.
 pub const LARGE: usize = 4 << 10;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
-use crate::types::{Epoch, RangeId};
+use keyval_types::{Epoch, RangeId};
 
 /// One command for one range: the words as the client sent them, name first. Keyless commands that concern a range
 /// (`FLUSHALL`, `DBSIZE`, `SCAN`) are sent once a range.

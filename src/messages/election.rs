@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{NodeId, Term};
+use keyval_types::{NodeId, Term};
 
 /// One message of the consensus, from one node of the roster to another. What is as usual does not travel: most are
 /// signs of life, and say little.

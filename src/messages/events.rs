@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{NodeId, RangeId, Term, Version};
+use keyval_types::{NodeId, RangeId, Term, Version};
 
 /// One thing that happened, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

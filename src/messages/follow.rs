@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::messages::chain::Change;
-use crate::types::{Sequence, Slot, Stamp};
+use crate::chain::Change;
+use keyval_types::{Sequence, Slot, Stamp};
 
 /// How far a copy has come.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

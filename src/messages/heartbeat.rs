@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Incarnation, NodeId, RangeId, Term, Version};
+use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 /// Names one asking for leases. Never used again, not even by a later life of the asker (G13).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

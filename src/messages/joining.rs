@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::messages::ownership::{Candidate, MeshSettings};
-use crate::types::{MeshId, NodeId, Term};
+use crate::ownership::{Candidate, MeshSettings};
+use keyval_types::{MeshId, NodeId, Term};
 
 /// Asked by a node that belongs to no mesh yet, at an address, in a connection of its own after the handshake.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Incarnation, NodeId, Version};
+use keyval_types::{Incarnation, NodeId, Version};
 
 /// What operators can order. Each is acknowledged, and doing it twice does no harm.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

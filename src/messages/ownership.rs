@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::messages::chain::Counted;
-pub use crate::messages::orders::Order;
-use crate::types::{Epoch, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
+use crate::chain::Counted;
+pub use crate::orders::Order;
+use keyval_types::{Epoch, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
 /// What all nodes of a mesh must agree on. Set by the founder's settings, travels in the dictionary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,16 +28,16 @@ pub struct MeshSettings {
     /// means "by the number of copies": 4 T with one, never with more.
     pub give_up: GiveUp,
     /// For how long the place of a holder that is merely silent is kept for it.
-    #[serde(with = "crate::types::span")]
+    #[serde(with = "keyval_types::span")]
     pub repair_after: Duration,
     /// How many nodes vote at most.
     pub voters: u8,
     /// After how long an absence a node leaves the roster.
-    #[serde(with = "crate::types::span")]
+    #[serde(with = "keyval_types::span")]
     pub node_expiry: Duration,
     /// How long a range that all its holders have lost from memory waits for the archive of each of them, where that of another
     /// has it too.
-    #[serde(with = "crate::types::span", default = "one_minute")]
+    #[serde(with = "keyval_types::span", default = "one_minute")]
     pub wait_for_members: Duration,
     /// Since which version any member that serves answers reads; none: heads alone do.
     #[serde(default)]
@@ -59,7 +59,7 @@ pub enum GiveUp {
     /// Silence is no death.
     Never,
     /// After this long.
-    After(#[serde(with = "crate::types::span")] Duration),
+    After(#[serde(with = "keyval_types::span")] Duration),
 }
 
 /// What the head sends down the chain.
@@ -194,6 +194,16 @@ impl Member {
     /// A node as it comes on the roster.
     pub fn new(index: u16, node: Candidate, standing: Standing) -> Self {
         Self { index, node, standing, dead: None, drains: false, franchise: Franchise::Any, part: Part::default() }
+    }
+
+    /// Whether the commander can reach this incarnation of the node, so that the ranges it heads are served.
+    pub fn serves(&self) -> bool {
+        self.standing != Standing::Suspect && !self.is_over()
+    }
+
+    /// Whether this incarnation is known to be dead, so that the node must rejoin with a new one.
+    pub fn is_over(&self) -> bool {
+        self.dead.is_some_and(|dead| self.node.incarnation <= dead)
     }
 
     /// Its share of the data, relative to others' weights.
@@ -421,7 +431,7 @@ pub enum Command {
         cause: Cause,
     },
     /// Change chains, each by one step, each only if its epoch is still the one the change was computed from.
-    SetChains(#[serde(with = "crate::messages::causes_once")] Vec<SetChain>),
+    SetChains(#[serde(with = "crate::causes_once")] Vec<SetChain>),
     /// Change a mesh-wide setting.
     Configure {
         /// Its key, as in config/default.toml.

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::messages::chain::ChainFrame;
-use crate::messages::client::RelayMessage;
-use crate::messages::election::ElectionMessage;
-use crate::messages::heartbeat::HeartbeatMessage;
-use crate::messages::ownership::OwnershipMessage;
-use crate::types::{Incarnation, MeshId, NodeId, Version};
+use crate::chain::ChainFrame;
+use crate::client::RelayMessage;
+use crate::election::ElectionMessage;
+use crate::heartbeat::HeartbeatMessage;
+use crate::ownership::OwnershipMessage;
+use keyval_types::{Incarnation, MeshId, NodeId, Version};
 
 /// The first bytes of every peer connection.
 pub const MAGIC: [u8; 4] = *b"KVL1";

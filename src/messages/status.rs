@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::messages::heartbeat::Progress;
+use crate::heartbeat::Progress;
 
 /// A node as people know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -12,9 +12,9 @@ use std::slice::Iter;
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::messages::chain::{Change, ChangeRef, Recipe, Write};
-use crate::messages::changes::{LARGE, Reader, most_bytes, put_change, put_number};
-use crate::types::{Epoch, Sequence, Stamp};
+use crate::chain::{Change, ChangeRef, Recipe, Write};
+use crate::changes::{LARGE, Reader, most_bytes, put_change, put_number};
+use keyval_types::{Epoch, Sequence, Stamp};
 
 /// Writes in a row. Behind which write the first stands is said beside them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -202,7 +202,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::messages::chain::Value;
+    use crate::chain::Value;
 
     /// As another node hears them.
     fn heard(writes: &Writes) -> Result<Writes, serde_json::Error> {

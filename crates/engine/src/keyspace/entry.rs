@@ -1,0 +1,55 @@
+//! What is seen of a key: its bytes where they lie, for as long as the keyspace does not change.
+
+use bytes::Bytes;
+
+use keyval_messages::chain::{DataRef, Value};
+
+/// A key, and what it holds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Entry<'a> {
+    pub(super) key: DataRef<'a>,
+    pub(super) value: DataRef<'a>,
+    /// Milliseconds since 1970 at which it ends, if it does.
+    pub expires_ms: Option<u64>,
+}
+
+impl<'a> Entry<'a> {
+    /// The key.
+    pub fn key(&self) -> &'a [u8] {
+        self.key.slice()
+    }
+
+    /// The bytes of what it holds.
+    pub fn data(&self) -> &'a [u8] {
+        self.value.slice()
+    }
+
+    /// The key to keep: a copy of a short one, a share in a long one.
+    pub fn to_key(&self) -> Bytes {
+        self.key.to_bytes()
+    }
+
+    /// The bytes of what it holds, to keep: a copy of few, a share in many.
+    pub fn to_data(&self) -> Bytes {
+        self.value.to_bytes()
+    }
+
+    /// What it holds, to keep.
+    pub fn to_value(&self) -> Value {
+        Value { data: self.to_data(), expires_ms: self.expires_ms }
+    }
+
+    /// Whether its time has come.
+    pub fn is_over(&self, wall_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|end| end <= wall_ms)
+    }
+
+    /// Whether it still holds what [`Entry::to_data`] gave. Long values are told by where they lie, which cannot have been used
+    /// again while somebody has a share in them.
+    pub fn still_holds(&self, data: &Bytes) -> bool {
+        match self.value {
+            DataRef::Among(slice) => slice == data,
+            DataRef::Alone(bytes) => (bytes.as_ptr(), bytes.len()) == (data.as_ptr(), data.len()),
+        }
+    }
+}

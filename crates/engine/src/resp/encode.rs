@@ -1,0 +1,148 @@
+//! Replies to bytes.
+
+use bytes::{BufMut, BytesMut};
+
+use super::Protocol;
+use keyval_messages::client::Reply;
+
+/// So much of a value is copied at a time. For more glibc takes `rep movsb`, which is several times slower on AMD's processors where the target
+/// lies a few bytes further into its page than the source: as a large value does behind the length that begins its reply.
+const PIECE: usize = 2 << 10;
+
+/// Appends a reply as the client's protocol writes it.
+pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
+    match (reply, protocol) {
+        (Reply::Simple(text), _) => line(b'+', text, out),
+        (Reply::Error(text), _) => line(b'-', text, out),
+        (Reply::Integer(number), _) => head(b':', *number, out),
+        (Reply::Bulk(bytes), _) => bulk(b'$', bytes, out),
+        (Reply::Null, Protocol::Resp2) => out.put_slice(b"$-1\r\n"),
+        (Reply::Null, Protocol::Resp3) => out.put_slice(b"_\r\n"),
+        (Reply::Array(items), _) | (Reply::Set(items), Protocol::Resp2) => all(b'*', items, protocol, out),
+        (Reply::Set(items), Protocol::Resp3) => all(b'~', items, protocol, out),
+        (Reply::Map(pairs), _) => map(pairs, protocol, out),
+        (Reply::Double(number), Protocol::Resp2) => bulk(b'$', double(*number).as_bytes(), out),
+        (Reply::Double(number), Protocol::Resp3) => line(b',', &double(*number), out),
+        (Reply::Boolean(truth), Protocol::Resp2) => head(b':', i64::from(*truth), out),
+        (Reply::Boolean(truth), Protocol::Resp3) => out.put_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
+        (Reply::Verbatim(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
+        (Reply::Verbatim(text), Protocol::Resp3) => {
+            head(b'=', text.len() as i64 + 4, out);
+            out.put_slice(b"txt:");
+            out.put_slice(text.as_bytes());
+            out.put_slice(b"\r\n");
+        }
+    }
+}
+
+/// Appends bytes, or nothing, as [`Reply::Bulk`] and [`Reply::Null`] are written, from where they lie.
+#[inline]
+pub fn encode_bytes(bytes: Option<&[u8]>, protocol: Protocol, out: &mut BytesMut) {
+    match bytes {
+        Some(bytes) => bulk(b'$', bytes, out),
+        None => encode(&Reply::Null, protocol, out),
+    }
+}
+
+/// Appends the beginning of a [`Reply::Array`]: so many replies follow.
+pub fn encode_array(count: usize, out: &mut BytesMut) {
+    head(b'*', count as i64, out);
+}
+
+/// Appends the beginning of a [`Reply::Bulk`]: so many bytes follow, by [`encode_piece`].
+pub fn encode_length(length: usize, out: &mut BytesMut) {
+    head(b'$', length as i64, out);
+}
+
+/// Appends some of these bytes.
+pub fn encode_piece(bytes: &[u8], is_last: bool, out: &mut BytesMut) {
+    out.reserve(bytes.len() + 2);
+    bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    if is_last {
+        out.extend_from_slice(b"\r\n");
+    }
+}
+
+/// The bytes of one reply, for those that are kept encoded.
+pub fn encode_flat(reply: &Reply, protocol: Protocol) -> bytes::Bytes {
+    let mut out = BytesMut::new();
+    encode(reply, protocol, &mut out);
+    out.freeze()
+}
+
+fn map(pairs: &[(Reply, Reply)], protocol: Protocol, out: &mut BytesMut) {
+    match protocol {
+        Protocol::Resp2 => head(b'*', pairs.len() as i64 * 2, out),
+        Protocol::Resp3 => head(b'%', pairs.len() as i64, out),
+    }
+    for (key, value) in pairs {
+        encode(key, protocol, out);
+        encode(value, protocol, out);
+    }
+}
+
+fn all(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut) {
+    head(kind, items.len() as i64, out);
+    for item in items {
+        encode(item, protocol, out);
+    }
+}
+
+#[inline(always)]
+fn bulk(kind: u8, bytes: &[u8], out: &mut BytesMut) {
+    out.reserve(bytes.len() + 16);
+    match bytes.len() {
+        length @ 10..100 => {
+            out.extend_from_slice(&[kind, b'0' + length as u8 / 10, b'0' + length as u8 % 10, b'\r', b'\n'])
+        }
+        length => head(kind, length as i64, out),
+    }
+    if bytes.len() <= PIECE {
+        out.extend_from_slice(bytes);
+    } else {
+        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+/// One line of text. A line break in it would be taken for its end, so it becomes a blank.
+fn line(kind: u8, text: &str, out: &mut BytesMut) {
+    out.reserve(text.len() + 3);
+    out.put_u8(kind);
+    if text.bytes().any(|byte| byte == b'\r' || byte == b'\n') {
+        out.extend(text.bytes().map(|byte| if byte == b'\r' || byte == b'\n' { b' ' } else { byte }));
+    } else {
+        out.put_slice(text.as_bytes());
+    }
+    out.put_slice(b"\r\n");
+}
+
+fn head(kind: u8, number: i64, out: &mut BytesMut) {
+    let mut digits = [0u8; 20];
+    let mut start = digits.len();
+    let mut rest = number.unsigned_abs();
+    loop {
+        start -= 1;
+        digits[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+        if rest == 0 {
+            break;
+        }
+    }
+    out.reserve(digits.len() + 4);
+    out.put_u8(kind);
+    if number < 0 {
+        out.put_u8(b'-');
+    }
+    out.put_slice(&digits[start..]);
+    out.put_slice(b"\r\n");
+}
+
+fn double(number: f64) -> String {
+    match number {
+        number if number.is_nan() => "nan".into(),
+        f64::INFINITY => "inf".into(),
+        f64::NEG_INFINITY => "-inf".into(),
+        number => number.to_string(),
+    }
+}

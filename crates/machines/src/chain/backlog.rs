@@ -1,0 +1,505 @@
+//! Recent writes with their stamps: what can be sent again to who missed them, and which keys are dirty.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+
+use twox_hash::XxHash3_64;
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::{ChangeRef, Write};
+use keyval_messages::pool::Pool;
+use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
+use keyval_types::{Epoch, Sequence, Stamp, near};
+
+/// What a write costs over its bytes.
+const WRITE_BYTES: usize = size_of::<u32>();
+
+/// A piece has at least so much room, and at most, unless one write needs more.
+const ROOM: RangeInclusive<usize> = 512..=16 << 10;
+
+/// The list of more dirty keys than this is not kept for the next.
+const MANY: usize = 1_024;
+
+/// So few dirty keys are looked through one by one.
+const FEW: usize = 16;
+
+/// The newest writes of a range, in order and without a gap, from just after `base` on. They lie as they are sent: one behind the
+/// other as bytes, but for those that lie apart. Pieces of memory are filled and freed, never moved.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Backlog {
+    base: Stamp,
+    /// What all writes up to `base` have cost.
+    gone: u64,
+    /// The newest, and what all up to it have cost: known here, for each look into a piece would wait for memory.
+    last: Stamp,
+    total: u64,
+    pieces: VecDeque<Piece>,
+}
+
+/// Some writes of one epoch, at least one.
+#[derive(Clone, Debug)]
+struct Piece {
+    epoch: Epoch,
+    first: Sequence,
+    /// What all writes before have cost.
+    before: u64,
+    text: Vec<u8>,
+    /// Where each ends there.
+    ends: Vec<u32>,
+    /// The last, if it lies apart, behind what it costs there.
+    apart: Option<Box<(usize, Write)>>,
+}
+
+/// Writes that are sent together.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub writes: Writes,
+    /// The stamp of the last of them.
+    pub last: Stamp,
+    /// What they cost here.
+    pub bytes: usize,
+}
+
+impl Piece {
+    /// The stamp of the last of its first writes, so many.
+    fn stamp(&self, count: usize) -> Stamp {
+        Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
+    }
+
+    /// What all writes have cost up to that one.
+    fn cost(&self, count: usize) -> u64 {
+        let apart = self.apart.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        self.before + (self.end(count) + count * WRITE_BYTES + apart) as u64
+    }
+
+    /// Where that one ends.
+    fn end(&self, count: usize) -> usize {
+        count.checked_sub(1).map_or(0, |place| self.ends[place] as usize)
+    }
+
+    /// How many writes it has up to this one.
+    fn count_until(&self, sequence: Sequence) -> usize {
+        (sequence.0 + 1 - self.first.0) as usize
+    }
+}
+
+impl Backlog {
+    /// Forgets all; the next write follows `base`.
+    pub fn begin_after(&mut self, base: Stamp) {
+        *self = Self { base, last: base, ..Self::default() };
+    }
+
+    /// The stamp that the first write kept here follows.
+    pub fn base(&self) -> Stamp {
+        self.base
+    }
+
+    /// The stamp of the newest write.
+    pub fn last(&self) -> Stamp {
+        self.last
+    }
+
+    /// Keeps a write that follows the newest.
+    pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
+        let needed = write.most_bytes();
+        let has_room = |piece: &Piece| {
+            piece.epoch == stamp.epoch && piece.apart.is_none() && piece.text.capacity() - piece.text.len() >= needed
+        };
+        if !self.pieces.back().is_some_and(has_room) {
+            let room = (self.bytes() / 4).clamp(*ROOM.start(), *ROOM.end()).max(needed);
+            self.pieces.push_back(Piece {
+                epoch: stamp.epoch,
+                first: stamp.sequence,
+                before: self.total,
+                text: Vec::with_capacity(room),
+                ends: Vec::with_capacity(room / needed),
+                apart: None,
+            });
+        }
+        let piece = self.pieces.back_mut().expect("there is one with room");
+        put_write(&mut piece.text, stamp.epoch.0 - self.last.epoch.0, write);
+        piece.ends.push(piece.text.len() as u32);
+        if write.is_apart() {
+            let write = write.to_write();
+            piece.apart = Some(Box::new((size(&write), write)));
+        }
+        (self.last, self.total) = (stamp, piece.cost(piece.ends.len()));
+        // Nothing more goes there: room that is not used would be kept, and not be counted.
+        if piece.apart.is_some() || needed > *ROOM.end() {
+            piece.text.shrink_to_fit();
+            piece.ends.shrink_to_fit();
+        }
+    }
+
+    /// Whether this stamp is a place in this history: the base or one of the writes, epoch and sequence both (G6).
+    pub fn knows(&self, stamp: Stamp) -> bool {
+        let found = match self.piece(stamp.sequence) {
+            Some(piece) => Some(piece.stamp(piece.count_until(stamp.sequence))),
+            None => Some(self.base).filter(|base| base.sequence == stamp.sequence),
+        };
+        found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
+    }
+
+    /// The writes behind one of them, or behind the base, until they cost `limit` or more; at least one, unless there is none. As values.
+    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> Run {
+        self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
+    }
+
+    /// The same for a member that serves: behind `values_until`, where there is a recipe, that alone.
+    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> Run {
+        self.run(previous, limit, pool, |sequence, write| match &write.recipe {
+            Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
+            _ => Write { recipe: None, ..write.clone() },
+        })
+    }
+
+    /// `told`: what becomes of one that lies apart.
+    fn run(&self, previous: Stamp, limit: usize, pool: &mut Pool, told: impl Fn(Sequence, &Write) -> Write) -> Run {
+        // Who hears them counts from there: others would be taken for those that follow it.
+        assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
+        let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
+        let (mut apart, mut until) = (Vec::new(), from);
+        let text = pool.text(|text| {
+            while until - from < limit as u64
+                && let Some(piece) = self.piece(last.next())
+            {
+                let first = piece.count_until(last);
+                let mut count = first + 1;
+                while count < piece.ends.len() && piece.cost(count) - from < limit as u64 {
+                    count += 1;
+                }
+                text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
+                (last, until) = (piece.stamp(count).sequence, piece.cost(count));
+                apart.extend(
+                    piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
+                );
+            }
+        });
+        let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
+        let last = Stamp { epoch, sequence: last };
+        Run { writes: Writes::new(text.freeze(), apart), last, bytes: (until - from) as usize }
+    }
+
+    /// The changes of each write behind a place, as their bytes. None of these writes lies apart.
+    pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
+        assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
+        while let Some(piece) = self.piece(sequence.next()) {
+            assert!(piece.apart.is_none(), "the write at {} lies apart", piece.stamp(piece.ends.len()));
+            for count in piece.count_until(sequence)..piece.ends.len() {
+                each(changes_of(&piece.text[piece.end(count)..piece.end(count + 1)]));
+            }
+            sequence = piece.stamp(piece.ends.len()).sequence;
+        }
+    }
+
+    /// What the writes behind a place cost.
+    pub fn bytes_after(&self, sequence: Sequence) -> usize {
+        (self.total - self.cost(sequence)) as usize
+    }
+
+    /// Whether the writes behind a place cost less than that.
+    pub fn is_less_after(&self, sequence: Sequence, bytes: usize) -> bool {
+        self.bytes() < bytes || self.bytes_after(sequence) < bytes
+    }
+
+    /// Whether no more than so many bytes and writes are kept.
+    pub fn is_within(&self, bytes: usize, count: usize) -> bool {
+        self.bytes() <= bytes && self.count() <= count
+    }
+
+    fn count(&self) -> usize {
+        (self.last.sequence.0 - self.base.sequence.0) as usize
+    }
+
+    /// Brings near the newest piece.
+    #[inline]
+    pub fn approach(&self) {
+        self.pieces.back().into_iter().for_each(near::all);
+    }
+
+    /// After that: where the next write will lie.
+    #[inline]
+    pub fn approach_end(&self) {
+        let Some(piece) = self.pieces.back() else { return };
+        near::behind(&piece.text);
+        piece.ends.last().into_iter().for_each(near::all);
+    }
+
+    /// Brings near the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
+    pub fn approach_after(&self, sequence: Sequence) {
+        let mut left = (self.last.sequence.0 - sequence.0) as usize;
+        for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
+            let before = ends.len().saturating_sub(left);
+            near::all(&ends[before..]);
+            near::all(&text[text.len() * before / ends.len()..]);
+            left = left.saturating_sub(ends.len());
+        }
+    }
+
+    /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
+    pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
+        while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {
+            if self.count() <= last || self.is_within(bytes, count) {
+                return;
+            }
+            let gone = piece.count_until(self.base.sequence) + 1;
+            (self.base, self.gone) = (piece.stamp(gone), piece.cost(gone));
+            if gone == piece.ends.len() {
+                self.pieces.pop_front();
+            }
+        }
+    }
+
+    /// About how much memory the writes take.
+    pub fn bytes(&self) -> usize {
+        (self.total - self.gone) as usize
+    }
+
+    /// What all writes have cost up to a place.
+    fn cost(&self, sequence: Sequence) -> u64 {
+        if sequence >= self.last.sequence {
+            return self.total;
+        }
+        self.piece(sequence).map_or(self.gone, |piece| piece.cost(piece.count_until(sequence)))
+    }
+
+    /// Where a write lies that is kept.
+    fn piece(&self, sequence: Sequence) -> Option<&Piece> {
+        if sequence <= self.base.sequence || sequence > self.last.sequence {
+            return None;
+        }
+        // Most ask for the newest.
+        let newest = self.pieces.back().filter(|piece| piece.first <= sequence);
+        newest.or_else(|| self.pieces.get(self.pieces.partition_point(|piece| piece.first <= sequence) - 1))
+    }
+}
+
+/// Which keys were written above clean, deleted ones too. Every member keeps it, for each may have to lead.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Dirty {
+    /// Their hashes in the order in which they were written. Two keys that share one are dirty together, for a moment.
+    written: VecDeque<(Sequence, u64)>,
+    /// The last write of each, if they have come to be more than a few, until all are clean.
+    keys: BTreeMap<u64, Sequence>,
+    /// All keys were written here: by a Clear, or since the copy was taken from another and what is clean is not known yet.
+    all: Sequence,
+}
+
+impl Dirty {
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    /// All keys are dirty up to here.
+    pub fn note_all(&mut self, sequence: Sequence) {
+        self.all = self.all.max(sequence);
+    }
+
+    pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
+        for key in write.changes().map(ChangeRef::key) {
+            let Some(key) = key else {
+                self.all = sequence;
+                continue;
+            };
+            let hash = XxHash3_64::oneshot(key);
+            self.written.push_back((sequence, hash));
+            if !self.keys.is_empty() {
+                self.keys.insert(hash, sequence);
+            } else if self.written.len() > FEW {
+                self.keys = self.written.iter().map(|(sequence, hash)| (*hash, *sequence)).collect();
+            }
+        }
+    }
+
+    /// All writes up to here are clean now.
+    pub fn settle(&mut self, clean: Sequence) {
+        while let Some((_, hash)) = self.written.pop_front_if(|(sequence, _)| *sequence <= clean) {
+            if !self.keys.is_empty() && self.keys.get(&hash).is_some_and(|last| *last <= clean) {
+                self.keys.remove(&hash);
+            }
+        }
+        near::rewind(&mut self.written);
+        if self.written.is_empty() && self.written.capacity() > MANY {
+            self.written = VecDeque::new();
+        }
+    }
+
+    /// Whether a key was written above clean.
+    pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
+        if self.all > clean || self.written.is_empty() {
+            return self.all > clean;
+        }
+        let hash = XxHash3_64::oneshot(key);
+        match self.keys.is_empty() {
+            true => self.written.iter().any(|(sequence, written)| *written == hash && *sequence > clean),
+            false => self.keys.get(&hash).is_some_and(|last| *last > clean),
+        }
+    }
+
+    /// Brings near what becomes clean next, or where it will lie.
+    #[inline]
+    pub fn approach(&self) {
+        near::first(&self.written);
+    }
+}
+
+/// What a write takes that lies apart, about.
+fn size(write: &Write) -> usize {
+    let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
+    size_of::<Write>() + write.recipe.as_ref().map_or(0, super::recipe::size_of_recipe) + changes.sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use keyval_messages::chain::{Change, DataRef, Recipe, Value};
+    use keyval_messages::changes::LARGE;
+
+    fn stamp(epoch: u64, sequence: u64) -> Stamp {
+        Stamp { epoch: Epoch(epoch), sequence: Sequence(sequence) }
+    }
+
+    fn pool() -> Pool {
+        Pool::new(1 << 10)
+    }
+
+    fn backlog() -> Backlog {
+        let mut backlog = Backlog::default();
+        backlog.begin_after(stamp(1, 3));
+        for sequence in 4..=8 {
+            backlog.push(stamp(2, sequence), WriteRef::One(ChangeRef::Delete(format!("k{sequence}").as_bytes())));
+        }
+        backlog
+    }
+
+    /// The stamps and keys of what is sent together.
+    fn told(run: &Run, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
+        let key =
+            |write: WriteRef<'_>| write.changes().next().and_then(ChangeRef::key).expect("it is about one").to_vec();
+        run.writes.behind(previous).map(|(stamp, write)| (stamp, key(write))).collect()
+    }
+
+    #[test]
+    fn a_place_is_known_by_epoch_and_sequence_both() {
+        let backlog = backlog();
+        assert!(backlog.knows(stamp(1, 3)) && backlog.knows(stamp(2, 4)) && backlog.knows(stamp(2, 8)));
+        assert!(!backlog.knows(stamp(1, 4)) && !backlog.knows(stamp(1, 2)) && !backlog.knows(stamp(2, 9)));
+        assert_eq!(backlog.last(), stamp(2, 8));
+    }
+
+    #[test]
+    fn what_is_behind_a_place_is_told_with_its_stamps() {
+        let backlog = backlog();
+        let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
+        let expected: Vec<_> =
+            (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
+        assert_eq!((told(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
+        let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
+        assert_eq!((told(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
+        assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
+    }
+
+    #[test]
+    #[should_panic(expected = "do not reach 1.4")]
+    fn nothing_is_told_behind_a_write_that_never_was() {
+        backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
+    }
+
+    #[test]
+    fn it_is_trimmed_as_far_as_the_floor_allows() {
+        let mut backlog = backlog();
+        // Epoch, count, kind and length before a key of two bytes.
+        let each = WRITE_BYTES + 6;
+        let kept = |backlog: &Backlog| backlog.last().sequence.0 - backlog.base().sequence.0;
+        assert_eq!(backlog.bytes_after(Sequence(3)), 5 * each);
+        assert_eq!(backlog.bytes_after(Sequence(6)), 2 * each);
+        backlog.trim(Sequence(5), 0, 0, 0);
+        assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
+        assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
+        assert_eq!(told(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
+        backlog.trim(Sequence(8), 2 * each, 100, 0);
+        assert_eq!(kept(&backlog), 2);
+        backlog.trim(Sequence(8), 0, 0, 1);
+        assert_eq!((kept(&backlog), backlog.last()), (1, stamp(2, 8)));
+        backlog.trim(Sequence(8), 0, 0, 0);
+        assert_eq!((backlog.pieces.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
+    }
+
+    #[test]
+    fn a_large_value_is_shared_and_a_recipe_is_told_to_who_can_follow_it() {
+        let mut backlog = backlog();
+        let data = Bytes::from(vec![7; LARGE]);
+        backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
+        let recipe = Recipe { words: vec![Bytes::from_static(b"incr")], wall_ms: 1, digest: 2 };
+        let put = Change::Put(Bytes::from_static(b"n"), Value { data: Bytes::from_static(b"1"), expires_ms: Some(3) });
+        let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
+        backlog.push(stamp(3, 10), WriteRef::Apart(&made));
+        backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
+        let writes = |run: Run| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
+        let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
+        let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
+        let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
+        assert_eq!(value.data.as_ptr(), data.as_ptr());
+        assert_eq!((&second.changes, &second.recipe, &third.changes[..]), (&made.changes, &None, &[Change::Clear][..]));
+        let recipes = writes(backlog.recipes_after(stamp(2, 8), Sequence(9), usize::MAX, &mut pool()));
+        assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
+        assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
+        backlog.trim(Sequence(9), 0, 0, 0);
+        assert_eq!((backlog.pieces.len(), backlog.base()), (2, stamp(2, 9)));
+    }
+
+    #[test]
+    fn many_pieces_are_as_one() {
+        let mut backlog = Backlog::default();
+        backlog.begin_after(stamp(1, 0));
+        let value = [7; 100];
+        for sequence in 1..=2_000 {
+            let put = ChangeRef::Put(b"k", DataRef::Among(&value), None);
+            backlog.push(stamp(1 + sequence / 900, sequence), WriteRef::One(put));
+        }
+        let each = WRITE_BYTES + 106;
+        let room = backlog.pieces.iter().map(|piece| piece.text.capacity()).sum::<usize>();
+        assert!(backlog.pieces.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.pieces.len());
+        for (from, limit, count) in
+            [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
+        {
+            let run = backlog.batch_after(stamp(1 + from / 900, from), limit, &mut pool());
+            let stamps: Vec<Stamp> = run.writes.behind(stamp(1 + from / 900, from)).map(|(stamp, _)| stamp).collect();
+            let expected: Vec<Stamp> = (from + 1..=from + count).map(|it| stamp(1 + it / 900, it)).collect();
+            assert_eq!((stamps, run.bytes), (expected, count as usize * each));
+            assert!(run.last == stamp(1 + (from + count) / 900, from + count) && backlog.knows(run.last));
+            assert_eq!(backlog.bytes_after(Sequence(from)), (2_000 - from as usize) * each);
+        }
+        backlog.trim(Sequence(1_990), 0, 0, 0);
+        assert_eq!((backlog.bytes(), backlog.base(), backlog.pieces.len()), (10 * each, stamp(3, 1_990), 1));
+    }
+
+    #[test]
+    fn no_room_is_kept_that_is_not_counted() {
+        let mut backlog = Backlog::default();
+        let (large, many) = (Bytes::from(vec![7; LARGE]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
+        for round in 0..100 {
+            let first = round * 3 + 1;
+            backlog.push(stamp(1, first), WriteRef::One(ChangeRef::Delete(b"k")));
+            backlog.push(stamp(1, first + 1), WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
+            backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
+        }
+        let room = |piece: &Piece| piece.text.capacity() + piece.ends.capacity() * WRITE_BYTES;
+        let room = backlog.pieces.iter().map(room).sum::<usize>() + 100 * LARGE;
+        assert!(room < backlog.bytes() + *ROOM.end(), "{room} for {}", backlog.bytes());
+    }
+
+    #[test]
+    fn a_key_is_dirty_until_its_last_write_is_clean() {
+        let mut dirty = Dirty::default();
+        (1..=2).for_each(|n| dirty.note(Sequence(n), WriteRef::One(ChangeRef::Delete(b"k"))));
+        dirty.settle(Sequence(1));
+        assert!(dirty.has(b"k", Sequence(1)) && !dirty.has(b"other", Sequence(1)));
+        dirty.settle(Sequence(2));
+        assert!(!dirty.has(b"k", Sequence(2)) && dirty.keys.is_empty() && dirty.written.is_empty());
+        dirty.note(Sequence(3), WriteRef::One(ChangeRef::Clear));
+        assert!(dirty.has(b"other", Sequence(2)) && !dirty.has(b"other", Sequence(3)));
+    }
+}

@@ -1,0 +1,140 @@
+//! Keys whose time has come: the head deletes them, by writes like any other (G9). Nobody has to wait for that, since whoever asks for such a
+//! key is told that it is not there.
+//!
+//! Where very many end at once, as a load does in which all keys live equally long, they go a few at a time: the ranges of a store take
+//! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
+//! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::chain::{Context, Holding, garbage};
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::{Change, ChangeRef};
+use keyval_types::Instant;
+
+/// Between two turns, where they are not late.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// So many ranges have their turn in one step at most, and so many times as fast they come at most.
+const TOGETHER: u32 = 4;
+
+/// So many more keys with an end, and a range waits for its turn no longer.
+const OUTRUN: usize = 16;
+
+/// Whose turn it is to delete keys, among the ranges of a store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Expiry {
+    step: Instant,
+    /// Keys that went in that step.
+    gone: usize,
+    /// The last turn that was given.
+    last: Instant,
+}
+
+impl Expiry {
+    /// How many keys a range may delete in this step, if it is no more than so many.
+    fn room(&mut self, now: Instant, most: usize) -> usize {
+        if self.step != now {
+            (self.step, self.gone) = (now, 0);
+        }
+        (most * TOGETHER as usize).saturating_sub(self.gone).min(most)
+    }
+
+    /// A turn behind all others, for a range whose first key should have gone so long ago.
+    fn turn(&mut self, now: Instant, late: Duration) -> Instant {
+        let times = late.as_secs().min(u64::from(TOGETHER) - 1) as u32 + 1;
+        self.last = self.last.max(now) + PAUSE / times;
+        self.last
+    }
+}
+
+impl Holding {
+    /// Deletes some of the keys whose time has come, if it is this range's turn.
+    pub(super) fn expire_in_turn(&mut self, ctx: &mut Context) {
+        if planted::is(Bug::ExpiryEverywhere) {
+            let over = self.keyspace.expired(ctx.now.wall_ms, ctx.around.limits.keys_a_step);
+            over.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
+        }
+        if self.expires_at.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
+            self.expire(ctx);
+        }
+        if self.is_outrun() {
+            let most = ctx.around.limits.dirty_bytes / self.bytes_a_key();
+            self.delete_over((2 * (self.keyspace.expiring() - self.ending)).min(most + 1), ctx);
+            self.ending = self.keyspace.expiring();
+        }
+    }
+
+    /// Whether keys that end come faster than those go that have ended: then the range has to be settled.
+    #[inline]
+    pub fn is_outrun(&self) -> bool {
+        self.expires_at.is_some() && self.keyspace.expiring() >= self.ending + OUTRUN
+    }
+
+    /// The same whoever has his turn, as far as there is room in this step.
+    pub(super) fn expire(&mut self, ctx: &mut Context) {
+        let most = ctx.around.limits.keys_a_step;
+        let room = ctx.around.expiry.room(ctx.instant(), most);
+        // A large one counts for several.
+        let times = (self.bytes_a_key() * most / garbage::A_TURN).max(1);
+        let gone = self.delete_over(room.div_ceil(times), ctx);
+        ctx.around.expiry.gone += gone * times;
+    }
+
+    /// Deletes so many at most, if this head may now. Says how many.
+    fn delete_over(&mut self, most: usize, ctx: &mut Context) -> usize {
+        if most == 0 || !self.heads() || !self.numbers(ctx) {
+            return 0;
+        }
+        let over = self.keyspace.expired(ctx.now.wall_ms, most);
+        let count = over.len();
+        if count > 0 {
+            ctx.around.memory.gone.expired += count as u64;
+            self.number(over.into_iter().map(Change::Delete).collect(), None, ctx);
+        }
+        count
+    }
+
+    /// Counts the keys that a command has found ended, before its changes are made.
+    pub(super) fn count_found(&self, changes: &[Change], ctx: &mut Context) {
+        if self.expires_now(ctx) {
+            let is_over = |key: &&[u8]| self.keyspace.peek(key).is_some_and(|entry| entry.is_over(ctx.now.wall_ms));
+            let keys = changes.iter().filter_map(|change| ChangeRef::from(change).key());
+            let over: BTreeSet<&[u8]> = keys.filter(is_over).collect();
+            ctx.around.memory.gone.expired += over.len() as u64;
+        }
+    }
+
+    /// What a key takes here, on average; 1 at least.
+    pub(super) fn bytes_a_key(&self) -> usize {
+        (self.keyspace.bytes() / self.keyspace.len().max(1)).max(1)
+    }
+
+    pub(super) fn expires_now(&self, ctx: &Context) -> bool {
+        self.keyspace.next_expiry().is_some_and(|end| end <= ctx.now.wall_ms)
+    }
+
+    /// When the next key has to be deleted.
+    pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
+        let end = self.keyspace.next_expiry().filter(|_| self.heads())?;
+        let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
+        // A turn that was given is kept, whatever is deleted before it: so the last is never further away than there are ranges.
+        self.expires_at = self.expires_at.filter(|turn| *turn > now);
+        if !left.is_zero() {
+            return Some(now + left);
+        }
+        // Overdue, and not done in this step: there is no right to number now, or others had their turn.
+        if !self.would_answer(now, ctx.around) || !self.parking.numbers() {
+            return Some(now + ctx.around.timing.beat());
+        }
+        // Where memory is full nothing may lie about that is over.
+        let is_full = !ctx.around.memory.has_room(&ctx.around.limits);
+        let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
+        if self.expires_at.is_none() {
+            self.expires_at = Some(ctx.around.expiry.turn(now, late));
+            self.ending = self.keyspace.expiring();
+        }
+        self.expires_at
+    }
+}

@@ -1,0 +1,566 @@
+//! Chain replication: how a write travels from the head of a range to its tail and comes back clean.
+//!
+//! The head stamps a write (epoch, sequence), applies it and forwards it; each member applies what follows its own last
+//! stamp and passes it on; the tail acknowledges, and the acknowledgement travels back. What all Serving members hold is
+//! *clean*; only that is answered, and only under leases that are looked at last. Who belongs to a chain, and in which
+//! order, the commander decides; a member learns it from the dictionary alone and fences all it says with the epoch.
+//!
+//! After van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008); the leases between members, the gate before
+//! a joiner and the comparison of stamps are our own. The rules are the guards G1 to G25 of docs/protocol.md, each with
+//! the run it prevents; a comment here names the guard where its branch stands.
+//!
+//! `around` has what is the same for all ranges of a store. `adopt` turns a member from one epoch to the next, `write` numbers
+//! and forwards and says what is clean, `at_once` is its short way for what most clients ask, `reconcile` compares stamps and
+//! sends what is missing, `transfer` streams a copy to a joiner and binds the source to it, `large` cuts values that are larger
+//! than a chunk into pieces, `lease` says who may answer, `anywhere` has members read that are no heads, `queue` holds commands and answers that have to wait, `budget` says
+//! how fast copies move that nobody waits for, `window` how much of them is on its way, `memory` says who has no room for more and what gives way, `garbage` frees what
+//! was given up, `backlog` remembers recent writes, `recipe` sends a command in place of the values it made, `verify` tells
+//! what members hold at one stamp, `follow` tells a range to somebody outside of its chain.
+//!
+//! A command is carried out at once and in order, and its answer waits until it may be given. This is right for reads
+//! too: a value read at the head holds all that was ever acknowledged in this chain or before, for nothing is acknowledged
+//! without this member; so the answer is true of the instant of reading, if it is still the head when it answers.
+//!
+//! Not here: who belongs to a chain (`ownership`), how leases are asked for and given (`heartbeat`), what a command does
+//! (`commands`), which worker owns which range (`store`).
+
+mod adopt;
+mod anywhere;
+mod around;
+mod at_once;
+mod backlog;
+mod budget;
+mod expiry;
+mod follow;
+mod garbage;
+mod keep;
+mod large;
+mod lease;
+mod memory;
+mod queue;
+mod recipe;
+mod reconcile;
+mod transfer;
+mod verify;
+mod window;
+mod write;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use crate::store::Effect;
+use keyval_engine::keyspace::Keyspace;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::{ChainFrame, ChainMessage, Change, ChangeRef};
+use keyval_messages::ownership::{Cause, Chain, Holder, HolderState};
+use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Version};
+
+pub use adopt::place_in;
+pub(super) use around::{Around, Context};
+pub use around::{Limits, Transfers};
+pub(super) use at_once::Touch;
+pub use at_once::{Told, Written};
+use backlog::{Backlog, Dirty};
+pub(super) use budget::Budget;
+pub(super) use expiry::Expiry;
+pub(super) use garbage::Garbage;
+pub use keep::Archiving;
+pub(super) use keep::Keeping;
+use keep::Tape;
+use large::Piece;
+use lease::Right;
+pub use memory::{FULL, Gone};
+pub(super) use memory::{Memory, Turn};
+pub(super) use queue::Asked;
+use queue::Queue;
+use reconcile::{Predecessor, Successor};
+use transfer::Gate;
+pub(super) use window::Window;
+
+/// Whether a head answers and numbers (G20, G21).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Parking {
+    No,
+    /// It is to. Who is to lead next must have been in this epoch, or would be quiet for the time of a lease (G21): so it numbers on
+    /// until all who serve behind it have said something in this epoch.
+    Asked,
+    /// It numbers no more in this epoch; since when it has said so, if it has.
+    Parked {
+        said: Option<Instant>,
+    },
+    /// It answers no more in this epoch either.
+    Released {
+        said: Instant,
+    },
+}
+
+impl Parking {
+    fn numbers(self) -> bool {
+        matches!(self, Self::No | Self::Asked)
+    }
+}
+
+/// What this node holds of one range, and what it is in its chain. Its fields lie in memory as they stand here.
+#[derive(Clone, Debug)]
+#[repr(C, align(64))]
+pub(super) struct Holding {
+    // What every command looks at comes first: few cache lines of a thousand ranges are near when they are asked for.
+    right: Right,
+    /// Before this instant this node does not lead the range (G13, G14).
+    quiet_until: Instant,
+    /// What this incarnation is in the chain, and at which place. None for a former member (G1).
+    role: Option<(usize, HolderState)>,
+    parking: Parking,
+    applied: Stamp,
+    /// Every write up to here is held by all Serving members, and by a gated joiner.
+    clean: Sequence,
+    /// How many members serve.
+    serving: usize,
+    /// Nobody else has or had a copy, or makes one.
+    sole: bool,
+    /// Whether the keyspace is all that was written up to `applied`. Not so while it is being streamed.
+    whole: bool,
+    range: RangeId,
+    /// What the keyspace took when it was last counted.
+    weight: usize,
+    /// Before this instant nothing more becomes clean: one who does not have it may still be read (G26).
+    held_back_until: Instant,
+    keyspace: Keyspace,
+    queue: Queue,
+    /// That of the chain, which each write and each frame asks for: the chain lies far away.
+    epoch: Epoch,
+    dirty: Dirty,
+    backlog: Backlog,
+    successor: Option<Successor>,
+    predecessor: Option<Predecessor>,
+    /// The newest chain adopted.
+    chain: Arc<Chain>,
+    gate: Option<Gate>,
+    /// The head of this epoch has said that it never answers in it again (G21).
+    head_released: bool,
+    /// The head of the epoch before, which may yet say that it has released the range to this one: epoch and life.
+    awaited: Option<(Epoch, NodeId, Incarnation)>,
+    tape: Tape,
+    is_recalled: bool,
+    /// While the range stands in this epoch the commander may have it go on with this copy.
+    kept_in: Option<Epoch>,
+    /// Until then somebody outside of the chain may ask for writes.
+    followed_until: Option<Instant>,
+    /// Its turn to delete keys whose time has come, where some are left of which it has come.
+    expires_at: Option<Instant>,
+    /// How many keys had an end when it was given that turn, or last deleted some out of turn.
+    ending: usize,
+    /// When the store looks at this range again: where it wants to be looked at, or before.
+    pub alarm: Option<Instant>,
+}
+
+/// What can be seen of a range from outside, for checkers, `explain` and tests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inspect {
+    /// The newest epoch adopted.
+    pub epoch: Epoch,
+    /// The generation of the copy.
+    pub generation: Generation,
+    /// What this incarnation is in the chain; none for a former member that keeps its copy.
+    pub state: Option<HolderState>,
+    /// Whether it is the first of the chain and serves.
+    pub heads: bool,
+    /// The last write applied.
+    pub applied: Stamp,
+    /// Every write up to here is held by all who serve.
+    pub clean: Sequence,
+    /// How many keys there are.
+    pub len: usize,
+    /// Digest of all keys and values.
+    pub digest: u64,
+    /// Whether the copy is complete, rather than half streamed.
+    pub whole: bool,
+    /// Whether it could answer at this instant.
+    pub answers: bool,
+    /// Before this instant it does not lead the range.
+    pub quiet_until: Instant,
+    /// Whether it numbers no more in this epoch.
+    pub parked: bool,
+    /// Whether it has released the range to the next head.
+    pub released: bool,
+    /// Whether it is bound to a joiner.
+    pub gate: bool,
+    /// Commands held, not numbered.
+    pub held: usize,
+    /// Answers that wait until they may be given.
+    pub waiting: usize,
+}
+
+/// How far a copy of a range has come, for checkers that look often: what of [`Inspect`] costs nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The newest epoch adopted.
+    pub epoch: Epoch,
+    /// The generation of the copy.
+    pub generation: Generation,
+    /// The last write applied.
+    pub applied: Stamp,
+    /// Every write up to here is held by all who serve.
+    pub clean: Sequence,
+    /// Bytes of the recent writes that are kept.
+    pub backlog: usize,
+}
+
+impl Holding {
+    /// What a node holds of a range that it knows nothing of yet.
+    pub fn new(range: RangeId) -> Self {
+        let nobody = Chain {
+            epoch: Epoch(0),
+            generation: Generation(0),
+            changed: Version(0),
+            holders: Vec::new(),
+            former: Vec::new(),
+            revived: None,
+            begun: Epoch(0),
+            cause: Cause::Founded,
+        };
+        Self {
+            range,
+            epoch: nobody.epoch,
+            chain: Arc::new(nobody),
+            role: None,
+            serving: 0,
+            sole: false,
+            keyspace: Keyspace::new(),
+            weight: 0,
+            whole: false,
+            applied: Stamp::default(),
+            clean: Sequence(0),
+            backlog: Backlog::default(),
+            dirty: Dirty::default(),
+            quiet_until: Instant(0),
+            held_back_until: Instant(0),
+            predecessor: None,
+            successor: None,
+            gate: None,
+            parking: Parking::No,
+            head_released: false,
+            awaited: None,
+            right: Right::default(),
+            queue: Queue::default(),
+            tape: Tape::default(),
+            is_recalled: false,
+            kept_in: None,
+            followed_until: None,
+            expires_at: None,
+            ending: 0,
+            alarm: None,
+        }
+    }
+
+    /// The newest chain adopted.
+    pub fn chain(&self) -> &Arc<Chain> {
+        &self.chain
+    }
+
+    /// The one place where chain and epoch change. Gives the chain before.
+    fn replace_chain(&mut self, chain: Arc<Chain>) -> Arc<Chain> {
+        self.epoch = chain.epoch;
+        std::mem::replace(&mut self.chain, chain)
+    }
+
+    /// Which range.
+    pub fn range(&self) -> RangeId {
+        self.range
+    }
+
+    /// What is held, key by key.
+    pub fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Whether this incarnation is the first of the chain and serves.
+    pub fn heads(&self) -> bool {
+        matches!(self.role, Some((0, state)) if state.serves())
+    }
+
+    /// Whether this incarnation has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    pub fn serves(&self) -> bool {
+        self.role.is_some_and(|(_, state)| state.serves() || planted::is(Bug::LoadingServes))
+    }
+
+    /// Changes the copy alone: no write, of which others would hear.
+    pub fn tamper(&mut self, change: &Change) {
+        self.keyspace.apply(change);
+    }
+
+    /// How many keys there are.
+    pub fn keys(&self) -> usize {
+        self.keyspace.len()
+    }
+
+    /// About how much memory the range takes.
+    pub fn bytes(&self) -> usize {
+        self.keyspace.bytes() + self.backlog.bytes()
+    }
+
+    /// A digest of all keys and values.
+    pub fn digest(&self) -> u64 {
+        self.keyspace.digest()
+    }
+
+    /// Whether a command or an answer waits here.
+    pub fn has_waiting(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Whether leases, or the end of the quiet time, would change anything here: somebody waits, or all that keeps writes
+    /// from being clean is that this head may not say so yet. Nobody else would ever tell it, and what is dirty is kept.
+    pub fn waits_for_right(&self) -> bool {
+        self.has_waiting() || self.clean < self.applied.sequence && self.heads() && !self.waits_for_successor()
+    }
+
+    /// How far the copy has come.
+    pub fn progress(&self) -> Progress {
+        Progress {
+            epoch: self.epoch,
+            generation: self.chain.generation,
+            applied: self.applied,
+            clean: self.clean,
+            backlog: self.backlog.bytes_after(self.backlog.base().sequence),
+        }
+    }
+
+    /// What can be seen from outside.
+    pub fn inspect(&self, now: Now, around: &Around) -> Inspect {
+        Inspect {
+            epoch: self.epoch,
+            generation: self.chain.generation,
+            state: self.role.map(|(_, state)| state),
+            heads: self.heads(),
+            applied: self.applied,
+            clean: self.clean,
+            len: self.keyspace.len(),
+            digest: self.keyspace.digest(),
+            whole: self.whole,
+            answers: self.would_answer(now.instant, around),
+            quiet_until: self.quiet_until,
+            parked: !self.parking.numbers(),
+            released: self.is_released(),
+            gate: self.gate.is_some(),
+            held: self.queue.held(),
+            waiting: self.queue.waiting(),
+        }
+    }
+
+    /// A command for this range. It is answered now, or waits its turn. Says whether the range has to be settled after it.
+    pub fn submit(&mut self, asked: Asked, ctx: &mut Context) -> bool {
+        if !self.heads() {
+            asked.refuse_not_head(self.epoch, ctx);
+            return false;
+        }
+        let before = self.applied;
+        if let Err(asked) = self.carry_out_at_once(asked, ctx) {
+            let back = if self.queue.holds_back(&asked) { Err(asked) } else { self.carry_out(asked, ctx) };
+            if let Err(asked) = back {
+                self.queue.hold(asked, ctx);
+            }
+        }
+        self.applied != before || self.has_waiting()
+    }
+
+    /// Another node says something about this range.
+    pub fn hear(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
+        // G3: a higher epoch is not believed before the dictionary says it. G4: a lower one is of a chain that has gone.
+        // Either way the next Hello, in the epoch of both, makes good what is missed here.
+        if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
+            return self.hear_old(frame.message, ctx);
+        }
+        if frame.epoch != self.epoch {
+            if let ChainMessage::Released = frame.message {
+                self.on_late_release(frame.epoch, from, incarnation, ctx);
+            }
+            return;
+        }
+        // G1: this incarnation is no member, or no longer, and has no neighbours.
+        if self.role.is_none() {
+            return;
+        }
+        if let ChainMessage::Released = frame.message {
+            let head = self.chain.holders[0];
+            self.head_released |= (head.node, head.incarnation) == (from, incarnation);
+            return;
+        }
+        // G4: only neighbours speak to each other, each in the life that is listed.
+        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
+            self.hear_predecessor(frame.message, ctx);
+        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
+            self.hear_successor(frame.message, ctx);
+        }
+    }
+
+    /// What no member should hear: planted.
+    fn hear_old(&mut self, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
+                self.hear_successor(message, ctx);
+            }
+            _ => self.hear_predecessor(message, ctx),
+        }
+    }
+
+    fn hear_predecessor(&mut self, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Forward { previous, writes } => self.on_forward(previous, writes, ctx),
+            ChainMessage::Chunk { streaming, part, entries, complete } => {
+                self.on_chunk(streaming, part, entries, complete, ctx);
+            }
+            ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size } => {
+                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size };
+                self.on_piece(streaming, part, piece, ctx);
+            }
+            ChainMessage::Streamed { streaming, part, previous, writes } => {
+                self.on_streamed(streaming, part, (previous, writes), ctx);
+            }
+            ChainMessage::Mark { asker, id, from, to } => self.on_mark(asker, id, (from, to), ctx),
+            // These are said to a predecessor only.
+            ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
+            ChainMessage::Released => {}
+        }
+    }
+
+    fn hear_successor(&mut self, message: ChainMessage, ctx: &mut Context) {
+        match message {
+            ChainMessage::Hello { applied, refused } => self.on_hello(applied, refused, ctx),
+            ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
+            ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
+            // These are said to a successor only.
+            ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
+            ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
+        }
+    }
+
+    /// Does all that has become possible, and sends in one go what came together in this step. Says when the range wants to
+    /// be looked at again, if nothing else happens.
+    pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
+        self.weigh(ctx.around);
+        self.say_received(ctx);
+        self.stream(ctx);
+        self.bind(ctx);
+        self.advance(ctx);
+        self.acknowledge(ctx);
+        self.release(ctx);
+        self.expire_in_turn(ctx);
+        let before = self.applied;
+        self.resume(ctx);
+        if self.applied != before {
+            // It may be more than is kept for a joiner.
+            self.stream(ctx);
+        }
+        self.forward(ctx);
+        // What has waited for too long may be all that keeps a parked head from being at rest.
+        self.queue.give_up(ctx);
+        self.say_parked(ctx);
+        self.repeat_hello(ctx);
+        self.trim(ctx);
+        self.check();
+        self.next_alarm(ctx)
+    }
+
+    fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
+        let now = ctx.instant();
+        let beat = ctx.around.timing.beat();
+        let quiet = (self.waits_for_right() && now < self.quiet_until).then_some(self.quiet_until);
+        let held_back = self.is_held_back(ctx).then_some(self.held_back_until);
+        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(&ctx.around.timing));
+        let caught_up = self.gate.as_ref().and_then(Gate::said).map(|said| said + beat);
+        let parked = match self.parking {
+            Parking::Parked { said: Some(said) } | Parking::Released { said } => Some(said + beat),
+            Parking::No | Parking::Asked | Parking::Parked { said: None } => None,
+        };
+        // A read in the quiet time keeps a parked head from saying it again; what ends the wait brings the next look.
+        let parked = parked.filter(|_| self.is_at_rest());
+        let (turn, ends) = (self.next_turn(ctx), self.next_expiry(ctx));
+        [self.queue.next_deadline(ctx.around), quiet, held_back, hello, caught_up, parked, turn, ends]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// What must be true after each step; a false belief ends the process rather than the data.
+    fn check(&self) {
+        debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
+        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.words());
+        assert!(!self.serves() || self.whole, "{}: serves without a whole copy: {}", self.range, self.words());
+        assert!(
+            !self.whole || self.backlog.last() == self.applied,
+            "{}: backlog has a gap: {}",
+            self.range,
+            self.words()
+        );
+        assert!(
+            self.gate.is_none() || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
+            "{}: a gate without a joiner behind it: {}",
+            self.range,
+            self.words()
+        );
+    }
+
+    /// This range in words, for the message of a broken belief.
+    fn words(&self) -> String {
+        format!(
+            "epoch {}, generation {}, {:?} of {:?}, applied {}, clean {}, backlog from {}",
+            self.epoch,
+            self.chain.generation,
+            self.role,
+            self.chain.holders,
+            self.applied,
+            self.clean,
+            self.backlog.base()
+        )
+    }
+
+    fn send(&self, to: NodeId, message: ChainMessage, ctx: &mut Context) {
+        let frame = ChainFrame { range: self.range, epoch: self.epoch, message };
+        ctx.effects.push(Effect::Send { to, frame });
+    }
+
+    /// The member before or behind a place.
+    fn neighbour(&self, place: Option<usize>) -> Option<&Holder> {
+        self.chain.holders.get(place?)
+    }
+
+    /// Gives the copy up.
+    fn drop_copy(&mut self, ctx: &mut Context) {
+        self.empty_keyspace(ctx);
+        self.keep(ChangeRef::Clear, ctx);
+        // G7: what was acknowledged of it says nothing about the next, even in the same epoch.
+        if let Some(predecessor) = &mut self.predecessor {
+            (predecessor.acknowledged, predecessor.kept) = (Sequence(0), Sequence(0));
+        }
+        self.begin_copy(ctx);
+        self.is_recalled = false;
+        self.whole = false;
+        self.applied = Stamp::default();
+        self.clean = Sequence(0);
+        self.backlog.begin_after(self.applied);
+        self.dirty.clear();
+    }
+
+    /// Gives up what was streamed so far (G6, G18).
+    fn drop_half_copy(&mut self, ctx: &mut Context) {
+        if self.whole || !planted::is(Bug::HalfCopyKept) {
+            self.drop_copy(ctx);
+        }
+    }
+
+    /// Forgets all keys. What they held is freed a little at a time.
+    fn empty_keyspace(&mut self, ctx: &mut Context) {
+        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+    }
+
+    /// Gives everything up: the node is no member, and nobody wants its copy any more.
+    pub fn free(mut self, ctx: &mut Context) {
+        assert!(self.role.is_none() && self.queue.is_empty(), "{}: freed while in use: {}", self.range, self.words());
+        self.weigh_nothing(ctx.around);
+        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+        self.forget_archived(ctx);
+    }
+}

@@ -1,0 +1,414 @@
+//! Stores that may hold only so much: what is refused, what gives way, and how well it is chosen.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::commands::{Ask, Brief};
+use crate::store::Written;
+use keyval_messages::heartbeat::Levels;
+use keyval_types::Eviction;
+use rand::distributions::{Distribution, WeightedIndex};
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+const MAX: usize = 64 << 10;
+const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'. ";
+
+fn limits(eviction: Eviction) -> Limits {
+    Limits { memory: MAX, eviction, ..unhurried() }
+}
+
+fn chain_of(members: &[NodeId], limits: Limits) -> World {
+    World::with_limits(members.len() as u64, members.len() as u8, limits).chained(members)
+}
+
+fn refusal(outcome: Option<Outcome>) -> Option<String> {
+    match outcome {
+        Some(Outcome::Replied(Reply::Error(text))) => Some(text.into_owned()),
+        _ => None,
+    }
+}
+
+fn held(world: &World, node: NodeId) -> usize {
+    world.nodes[&node].store.held()
+}
+
+/// Writes keys until one is refused; says how many were taken.
+fn fill(world: &mut World, rest: &str) -> (usize, String) {
+    let value = "v".repeat(100);
+    for number in 0..10_000 {
+        if let Some(why) = refusal(world.at_once(A, &format!("SET k{number} {value}{rest}"))) {
+            return (number, why);
+        }
+    }
+    panic!("{} bytes are held, and nothing was refused", held(world, A));
+}
+
+#[test]
+fn a_full_node_refuses_growth_and_nothing_else() {
+    for members in [&[A][..], &[A, B]] {
+        let mut world = chain_of(members, limits(Eviction::No));
+        let (taken, why) = fill(&mut world, "");
+        assert!(why.starts_with(OOM) && why.contains("n1 is full"), "{why}");
+        assert!((MAX..MAX + 1_000).contains(&held(&world, A)), "{}", held(&world, A));
+        assert_eq!(world.see(A).len, taken, "what was acknowledged is there, what was refused is not");
+        assert!(world.read(A, "k7").is_some());
+        assert!(refusal(world.at_once(A, "APPEND k7 more")).is_some(), "a command that may need more");
+        assert_eq!(refusal(world.at_once(A, "PEXPIRE k7 100000")), None, "a write that needs none");
+        for number in 0..taken / 2 {
+            assert_eq!(refusal(world.at_once(A, &format!("DEL k{number}"))), None);
+        }
+        assert_eq!(refusal(world.at_once(A, "SET k1 again")), None);
+        world.equal(members);
+    }
+}
+
+#[test]
+fn a_full_follower_is_named() {
+    let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::No) });
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into()), (C, 1_200.into())]))));
+    let why = refusal(world.at_once(A, "SET k v")).expect("it is refused");
+    assert!(why.starts_with(OOM) && why.contains("n2 is full"), "{why}");
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200.into())]))));
+    assert_eq!(refusal(world.at_once(A, "SET k v")), None, "who does not hold the range does not matter");
+}
+
+#[test]
+fn nothing_gives_way_for_a_store_of_a_follower_in_which_the_range_does_not_lie() {
+    for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
+        let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+        (0..100).for_each(|number| drop(world.at_once(A, &format!("SET k{number} v"))));
+        let levels = Levels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
+        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
+        for _ in 0..5 {
+            world.lease_all();
+            world.advance(100);
+            world.deliver();
+        }
+        assert_eq!(world.see(A).len == 100, stays, "{} keys are left", world.see(A).len);
+    }
+}
+
+#[test]
+fn keys_give_way_and_copies_stay_the_same() {
+    for (name, policy) in Eviction::ALL.into_iter().filter(|(_, policy)| policy.evicts()) {
+        for members in [&[A][..], &[A, B]] {
+            let mut world = chain_of(members, limits(policy));
+            let value = "v".repeat(100);
+            for number in 0..3_000 {
+                // Keys without an end are few, and stay where the policy spares them.
+                let end = if number >= 20 { " PX 10000000" } else { "" };
+                let outcome = world.at_once(A, &format!("SET k{number} {value}{end}"));
+                assert_eq!(outcome, Some(Outcome::Replied(Reply::ok())), "{name}");
+                assert!(members.iter().all(|node| held(&world, *node) < MAX + MAX / 20), "{name}");
+            }
+            assert!(held(&world, A) > MAX * 9 / 10, "{name}: {} of {MAX} bytes are used", held(&world, A));
+            assert_eq!(world.see(A).len + world.nodes[&A].store.gone().evicted as usize, 3_000, "{name}");
+            let lasting = (0..20).filter(|number| world.read(A, &format!("k{number}")).is_some()).count();
+            assert_eq!(lasting == 20, policy.spares_lasting(), "{name}: {lasting} are left");
+            world.equal(members);
+        }
+    }
+}
+
+#[test]
+fn what_may_not_give_way_is_not_taken() {
+    let mut world = chain_of(&[A], limits(Eviction::EndingIdlest));
+    let (taken, why) = fill(&mut world, "");
+    assert!(why.starts_with(OOM), "{why}");
+    assert_eq!(world.see(A).len, taken);
+    // Once there is something that may go, it goes.
+    world.at_once(A, "PEXPIRE k3 1000000");
+    world.advance(200);
+    world.lease_all();
+    world.at_once(A, "PEXPIRE k4 1000000");
+    assert_eq!(world.read(A, "k3"), None);
+}
+
+#[test]
+fn a_head_whose_keys_with_an_end_have_all_gone_still_takes_such() {
+    let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
+    (0..500).for_each(|number| set_anywhere(&mut world, &format!("lasting{number}")));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+    // It owes a little from here on.
+    assert_eq!(refusal(world.at_once(A, &format!("SET one {}", "v".repeat(700)))), None);
+    for number in 0..50 {
+        world.lease_all();
+        world.advance(30);
+        assert_eq!(refusal(world.at_once(A, &format!("SET k{number} v PX 1000000"))), None, "{number}");
+    }
+    let value = "v".repeat(1_000);
+    let taken = (0..50).take_while(|number| refusal(world.at_once(A, &format!("SET more{number} {value}"))).is_none());
+    assert!(taken.count() < 5, "what lasts is refused soon");
+}
+
+#[test]
+fn who_has_keys_with_an_end_gives_until_a_follower_has_room_though_nobody_writes() {
+    let mut world = chain_of(&[A, B], limits(Eviction::EndingIdlest));
+    let value = "v".repeat(100);
+    (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value} PX 10000000"))));
+    let (bound, mut beats) = (held(&world, B), 0);
+    // Who was full says so until it holds no more than that.
+    while held(&world, B) > bound * 98 / 100 {
+        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+        world.lease_all();
+        world.advance(100);
+        world.deliver();
+        beats += 1;
+        assert!(beats < 15, "{} of {bound}", held(&world, B));
+    }
+    assert!(held(&world, B) > bound * 96 / 100, "{} of {bound}", held(&world, B));
+    world.equal(&[A, B]);
+}
+
+#[test]
+fn a_head_makes_room_at_a_smaller_follower() {
+    let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+    let value = "v".repeat(100);
+    (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value}"))));
+    let before = world.see(A).len;
+    // B may hold a quarter less than it does, says so each beat, and is heard.
+    let bound = held(&world, B) * 3 / 4;
+    for _ in 0..40 {
+        let level = (held(&world, B) * 1_000 / bound) as u16;
+        let full = (level >= 1_000).then(|| (B, level.into()));
+        world.tell(A, Input::Full(Arc::new(full.into_iter().collect())));
+        world.lease_all();
+        world.advance(100);
+        world.deliver();
+    }
+    assert!(held(&world, B) < bound * 102 / 100, "{} of {bound}", held(&world, B));
+    assert!(world.see(A).len > before * 2 / 3, "{} of {before} are left", world.see(A).len);
+    world.equal(&[A, B]);
+}
+
+/// Writes 1,000 bytes to a key in its own range, of sixteen.
+fn set_anywhere(world: &mut World, key: &str) {
+    let (ticket, range) = (world.tickets, RangeId::of_key(key.as_bytes(), 16));
+    world.tickets += 1;
+    let set = Request { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
+    world.tell(A, Input::Batch { ticket, from: A, requests: vec![set] });
+    world.deliver();
+    assert!(world.ok(ticket), "{key}: {:?}", world.outcome(ticket));
+}
+
+#[test]
+fn where_ranges_have_few_keys_those_of_several_are_compared() {
+    let mut world = chain_of(&[A], limits(Eviction::Idlest));
+    let mut lost = 0;
+    for number in 0..600 {
+        world.advance(1_000);
+        world.lease(A);
+        set_anywhere(&mut world, &format!("k{number}"));
+        // There is room for about fifty, three in a range.
+        let young = format!("k{}", number.max(15) - 15);
+        let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(young.as_bytes(), 16)).expect("it is held");
+        lost += usize::from(keyspace.peek(young.as_bytes()).is_none());
+    }
+    assert!(lost <= 3, "{lost} of 600 went while they were among the youngest third");
+}
+
+#[test]
+fn young_keys_of_one_tag_outlast_old_ones_elsewhere() {
+    let mut world = chain_of(&[A], Limits { memory: 512 << 10, ..limits(Eviction::Idlest) });
+    (0..600).for_each(|number| set_anywhere(&mut world, &format!("old{number}")));
+    world.advance(5_000);
+    world.lease(A);
+    let young: Vec<String> = (0..200).map(|number| format!("{{tag}}{number}")).collect();
+    for key in &young {
+        world.advance(10);
+        world.lease(A);
+        set_anywhere(&mut world, key);
+    }
+    let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(b"tag", 16)).expect("it is held");
+    assert_eq!(young.iter().filter(|key| keyspace.peek(key.as_bytes()).is_none()).count(), 0);
+}
+
+#[test]
+fn keys_give_way_however_many_are_written_within_a_beat() {
+    let mut world = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
+    for number in 0..600 {
+        set_anywhere(&mut world, &format!("k{number}"));
+        assert!(held(&world, A) <= 4 << 10, "{number}: {} bytes", held(&world, A));
+    }
+}
+
+#[test]
+fn a_head_that_holds_next_to_nothing_refuses_nothing_for_a_full_follower() {
+    let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+    for _ in 0..3 {
+        let first = world.ask_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
+        world.deliver();
+        assert!((first..first + 3).all(|ticket| world.ok(ticket)), "{:?}", world.outcome(first + 2));
+    }
+}
+
+/// Exactly the key that was not used for longest goes, always.
+#[derive(Default)]
+struct Exact {
+    uses: u64,
+    by_use: BTreeMap<u64, usize>,
+    last: BTreeMap<usize, u64>,
+}
+
+impl Exact {
+    /// Reads a key, and has it when it was missing. Says whether it was there.
+    fn read(&mut self, key: usize, capacity: usize) -> bool {
+        self.uses += 1;
+        let before = self.last.insert(key, self.uses);
+        before.map(|before| self.by_use.remove(&before));
+        self.by_use.insert(self.uses, key);
+        while self.last.len() > capacity {
+            let (_, idlest) = self.by_use.pop_first().expect("as many as in the other");
+            self.last.remove(&idlest);
+        }
+        before.is_some()
+    }
+}
+
+fn set<'a>(key: &'a str, value: &'a [u8]) -> Brief<'a> {
+    Brief { name: "set", key: key.as_bytes(), ask: Ask::Set(value, None) }
+}
+
+/// Reads keys as a cache is read, popular ones more often (Zipf), and writes what was missing. Gives the part that was found, and that
+/// which exact LRU would have found with as much room.
+fn play(policy: Eviction) -> (f64, f64) {
+    const KEYS: usize = 20_000;
+    const READS: usize = 150_000;
+    let mut random = ChaCha8Rng::seed_from_u64(7);
+    let popularity = WeightedIndex::new((1..=KEYS).map(|rank| 1.0 / (rank as f64).powf(0.9))).expect("weights");
+    let mut world = chain_of(&[A], Limits { memory: 256 << 10, ..limits(policy) });
+    let (mut exact, mut found, mut capacity) = (Exact::default(), (0, 0), usize::MAX);
+    for read in 0..READS {
+        if read % 100 == 0 {
+            world.advance(1_000);
+            world.lease(A);
+        }
+        let key = popularity.sample(&mut random);
+        let name = format!("key:{key:08}");
+        let now = world.now_of(A);
+        let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+        let way = store.way(name.as_bytes(), true).expect("its range is held");
+        let is_there = store.get_at_once(now, way, name.as_bytes(), false).expect("it may answer").is_some();
+        if !is_there {
+            while store.write_at_once(now, way, &set(&name, &[b'v'; 64]), (0, 0)) == Written::No {
+                // As any command does that goes the long way.
+                store.step(now, Input::Timer, &mut Vec::new());
+            }
+        }
+        if read == READS / 3 {
+            capacity = (0..16).map(|range| store.keys(RangeId(range))).sum();
+        }
+        let would = exact.read(key, capacity);
+        if read > READS / 2 {
+            found = (found.0 + u32::from(is_there), found.1 + u32::from(would));
+        }
+    }
+    let part = |found: u32| f64::from(found) / (READS / 2) as f64;
+    (part(found.0), part(found.1))
+}
+
+#[test]
+fn who_ends_first_goes_first() {
+    let mut world = chain_of(&[A], limits(Eviction::EndingFirst));
+    let value = "v".repeat(100);
+    for n in 0..2_000 {
+        let ends = 1_000_000 + (n * 7_919 % 2_000) * 1_000;
+        assert_eq!(refusal(world.at_once(A, &format!("SET k{n} {value} PX {ends}"))), None);
+        if n % 100 == 0 {
+            world.advance(100);
+            world.lease(A);
+        }
+    }
+    let left: Vec<usize> =
+        (0..2_000).filter(|n| world.read(A, &format!("k{n}")).is_some()).map(|n| n * 7_919 % 2_000).collect();
+    let mean = left.iter().sum::<usize>() / left.len();
+    assert!(left.len() < 1_000 && mean > 1_300, "{} are left, with an end of {mean} s", left.len());
+}
+
+#[test]
+fn a_key_that_is_read_is_not_idle_though_nothing_gives_way() {
+    for read in ["GET k", "STRLEN k", "GETEX k EX 100", "EXPIRE k 100"] {
+        let mut world = World::chain_of(&[A], 1, 1);
+        world.at_once(A, "SET k v");
+        world.advance(3_000);
+        world.lease(A);
+        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))));
+        world.at_once(A, read);
+        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{read}");
+    }
+}
+
+#[test]
+fn a_key_that_is_only_looked_at_stays_idle() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.at_once(A, "SET k v");
+    world.advance(3_000);
+    world.lease(A);
+    for look in ["EXISTS k", "TTL k", "PTTL k"] {
+        world.at_once(A, look);
+        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{look}");
+    }
+}
+
+#[test]
+fn how_long_and_how_often_a_key_was_used_is_told_by_any_member() {
+    for anywhere in [false, true] {
+        let world = World::with_limits(2, 2, limits(Eviction::Rarest));
+        let (who, mut world) = if anywhere { (B, read_anywhere(world)) } else { (A, world.chained(&[A, B])) };
+        world.at_once(A, "SET k v");
+        world.deliver();
+        for _ in 0..6 {
+            world.advance(500);
+            world.lease_all();
+            world.deliver();
+        }
+        assert_eq!(world.at_once(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{who}");
+        let often = |world: &mut World| match world.at_once(who, "OBJECT FREQ k") {
+            Some(Outcome::Replied(Reply::Integer(often))) => often,
+            other => panic!("{other:?}"),
+        };
+        let before = often(&mut world);
+        (0..500).for_each(|_| drop(world.at_once(who, "GET k")));
+        assert_eq!(world.at_once(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{who}");
+        let after = often(&mut world);
+        assert!(after > before + 3, "{before}, then {after}");
+    }
+}
+
+#[test]
+#[expect(clippy::print_stdout, reason = "the figures of decision 11")]
+fn what_is_evicted_is_nearly_what_exact_lru_would_evict() {
+    let (lru, exact) = play(Eviction::Idlest);
+    let (lfu, _) = play(Eviction::Rarest);
+    let (random, _) = play(Eviction::Random);
+    println!("found: exact LRU {exact:.3}, allkeys-lru {lru:.3}, allkeys-lfu {lfu:.3}, allkeys-random {random:.3}");
+    assert!(lru > exact - 0.015, "{lru} of {exact}");
+    assert!(lfu > lru && lru > random, "{lfu}, {lru}, {random}");
+}
+
+#[test]
+fn both_ways_obey() {
+    let mut random = ChaCha8Rng::seed_from_u64(3);
+    let mut world = chain_of(&[A, B], limits(Eviction::Random));
+    let mut written = BTreeSet::new();
+    for number in 0..4_000 {
+        let (key, now) = (format!("k{number}"), world.now_of(A));
+        let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+        let way = store.way(key.as_bytes(), true).expect("its range is held");
+        if random.gen_bool(0.5) && store.write_at_once(now, way, &set(&key, &[b'v'; 90]), (number, 0)) != Written::No {
+            written.insert(number);
+        }
+        if number % 8 == 0 {
+            world.tickets = number + 1;
+            world.tell(A, Input::Timer);
+            world.deliver();
+        }
+        assert!(held(&world, A) < MAX + MAX / 16, "{number}: {}", held(&world, A));
+    }
+    world.tell(A, Input::Timer);
+    world.deliver();
+    assert!(written.len() > 1_000, "{} went the short way", written.len());
+    world.equal(&[A, B]);
+}

@@ -1,0 +1,521 @@
+//! What waits, for how long, and what a store at rest costs; and a range on its way from one sole holder to another.
+
+use super::*;
+use keyval_messages::chain::Contents;
+use keyval_messages::ownership::Pause;
+
+/// A world of one holder and no leases: nothing can be answered.
+fn without_leases() -> World {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.advance(5000);
+    world
+}
+
+#[test]
+fn a_batch_is_answered_in_one_effect_when_all_is_ready() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    let requests = vec![request("SET a 1"), request("GET a"), request("DEL a"), request("GET a")];
+    let mut effects = Vec::new();
+    let now = world.now;
+    world.nodes.get_mut(&A).expect("A").store.step(now, Input::Batch { ticket: 9, from: A, requests }, &mut effects);
+    let replies = [Reply::ok(), Reply::text("1"), Reply::Integer(1), Reply::Null];
+    let outcomes = replies.into_iter().map(Outcome::Replied).collect();
+    assert_eq!(effects, vec![Effect::Outcomes { ticket: 9, from: 0, outcomes }]);
+}
+
+#[test]
+fn a_step_sends_one_forward_and_one_acknowledgement() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let commands: Vec<String> = (0..100).map(|n| format!("SET k{n} v")).collect();
+    let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
+    let ticket = world.ask_batch(A, &commands);
+    assert_eq!(world.links[&(A, B, false)].len(), 1);
+    world.deliver_one(A, B, false);
+    assert_eq!(world.links[&(B, A, false)].len(), 1);
+    world.deliver();
+    assert!((0..100).all(|n| world.ok(ticket + n)));
+}
+
+#[test]
+fn commands_are_held_in_order_and_resumed() {
+    let mut world = without_leases();
+    let first = world.ask_batch(A, &["SET k 1", "GET k", "SET k 2"]);
+    let second = world.ask(A, "GET k");
+    assert_eq!(world.see(A).held, 4);
+    assert_eq!(world.see(A).applied.sequence, Sequence(0));
+    world.advance(1000);
+    world.lease(A);
+    let reply = |world: &World, ticket: u64| match world.outcome(ticket) {
+        Some(Outcome::Replied(reply)) => reply.clone(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(reply(&world, first + 1), Reply::text("1"));
+    assert_eq!(reply(&world, second), Reply::text("2"));
+}
+
+#[test]
+fn what_is_held_for_too_long_is_not_applied() {
+    let mut world = without_leases();
+    let early = world.ask(A, "SET k 1");
+    world.advance(700);
+    let late = world.ask(A, "SET k 2");
+    world.advance(800);
+    assert_eq!((world.outcome(early), world.outcome(late)), (Some(&held()), None));
+    world.lease(A);
+    assert!(world.ok(late));
+    assert_eq!(world.read(A, "k").as_deref(), Some("2"));
+}
+
+#[test]
+fn a_numbered_write_is_uncertain_to_its_client_after_a_while_and_stays_numbered() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.break_link(A, B);
+    let ticket = world.ask(A, "SET k v");
+    let read = world.ask(A, "GET k");
+    let patience = PARK + 2 * world.timing().failure_timeout;
+    for _ in 0..patience.as_millis() / 100 {
+        assert_eq!(world.outcome(ticket), None);
+        world.advance(100);
+        world.lease(A);
+    }
+    assert_eq!(world.outcome(ticket), Some(&Outcome::Uncertain));
+    assert_eq!(world.outcome(read), Some(&held()));
+    world.mend_link(A, B);
+    world.deliver();
+    assert_eq!(world.read(A, "k").as_deref(), Some("v"));
+    world.equal(&[A, B]);
+}
+
+#[test]
+fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
+    let mut world = World::with_limits(2, 2, Limits { read_a_step: 5, ..unhurried() }).chained(&[A, B]);
+    let mut ask = |from, commands: [&str; 5]| {
+        let ticket = world.tickets;
+        world.tickets += 5;
+        world.tell(A, Input::Batch { ticket, from, requests: commands.map(request).into() });
+        world.deliver();
+        [0, 1, 2, 3, 4].map(|place| world.outcome(ticket + place) == Some(&Outcome::NotApplied(NotApplied::Busy)))
+    };
+    // Answers that wait for a write count like those that are given.
+    assert_eq!(ask(B, ["SET k blue", "GET k", "GET k", "GET k", "SET k red"]), [false, false, false, true, true]);
+    assert_eq!(ask(B, ["GET k"; 5]), [false, false, true, true, true]);
+    assert_eq!(ask(A, ["GET k"; 5]), [false; 5]);
+    // At this node too, what was read would be kept for its reply alone; and no read overtakes that write.
+    assert_eq!(ask(A, ["GET k", "GET k", "GET k", "APPEND k !", "GET k"]), [false, false, false, true, true]);
+    assert_eq!(world.read(A, "k").as_deref(), Some("blue"));
+}
+
+#[test]
+fn so_it_has_for_what_was_held() {
+    let mut world = World::with_limits(1, 1, Limits { read_a_step: 5, ..unhurried() }).chained(&[A]);
+    assert!(world.at_once(A, "SET k blue").is_some());
+    world.advance(5_000);
+    let ticket = world.tickets;
+    world.tell(A, Input::Batch { ticket, from: B, requests: ["GET k"; 3].map(request).into() });
+    assert_eq!(world.outcome(ticket), None, "without a lease");
+    world.lease(A);
+    assert!(matches!(world.outcome(ticket + 1), Some(Outcome::Replied(_))));
+    assert_eq!(world.outcome(ticket + 2), Some(&Outcome::NotApplied(NotApplied::Busy)));
+}
+
+#[test]
+fn queues_are_bounded() {
+    let limits = Limits { waiting: 10, waiting_bytes: 500, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits);
+    world.adopt_all();
+    let tickets: Vec<u64> = (0..20).map(|n| world.ask(A, &format!("SET k{n} v"))).collect();
+    let busy = Outcome::NotApplied(NotApplied::Busy);
+    let refused = tickets.iter().filter(|ticket| world.outcome(**ticket) == Some(&busy)).count();
+    let waiting = world.nodes[&A].store.waiting();
+    assert!(waiting <= 10 && refused == 20 - waiting, "{refused} refused, {waiting} wait");
+    world.advance(600);
+    world.lease(A);
+    assert_eq!(world.nodes[&A].store.waiting(), 0);
+    assert!(world.ok(tickets[0]));
+}
+
+#[test]
+fn a_small_command_does_not_overtake_a_large_one_that_had_no_room() {
+    let mut world = World::with_limits(1, 1, Limits { waiting_bytes: 500, ..unhurried() });
+    world.adopt_all();
+    let first = world.ask_batch(A, &[&format!("SET k {}", "v".repeat(500)), "GET k"]);
+    let busy = Some(&Outcome::NotApplied(NotApplied::Busy));
+    assert_eq!([first, first + 1].map(|ticket| world.outcome(ticket)), [busy; 2]);
+    let later = world.ask(A, "GET k");
+    assert_eq!(world.outcome(later), None, "it is held");
+}
+
+#[test]
+fn a_head_numbers_only_so_much_above_clean() {
+    let limits = Limits { dirty_bytes: 200, ..unhurried() };
+    let mut world = World::with_limits(2, 2, limits);
+    world.adopt_all();
+    world.join(B);
+    world.promote(B);
+    world.advance(600);
+    world.lease_all();
+    let tickets: Vec<u64> = (0..100).map(|n| world.ask(A, &format!("SET k{n} v"))).collect();
+    assert!(world.see(A).applied.sequence.0 < 20 && world.see(A).held > 80);
+    world.deliver();
+    assert!(tickets.iter().all(|ticket| world.ok(*ticket)));
+    world.equal(&[A, B]);
+}
+
+#[test]
+fn writes_wait_for_as_many_copies_as_the_mesh_wants() {
+    let mut world = World::new(2, 2);
+    let mut dictionary = Dictionary::clone(&world.dictionary);
+    dictionary.settings.min_copies = 2;
+    world.dictionary = Arc::new(dictionary);
+    world.adopt_all();
+    world.advance(600);
+    world.lease(A);
+    assert_eq!(world.read(A, "k"), None);
+    let ticket = world.ask(A, "SET k v");
+    assert_eq!((world.outcome(ticket), world.see(A).held), (None, 1));
+    world.join(B);
+    world.promote(B);
+    world.lease(A);
+    world.deliver();
+    assert!(world.ok(ticket));
+}
+
+#[test]
+fn a_store_at_rest_does_not_wake() {
+    let mut world = World::chain_of(&[A, B, C], 3, 3);
+    world.at_once(A, "SET k v");
+    world.advance(10_000);
+    for node in world.nodes.values() {
+        assert_eq!(node.store.deadline(), None);
+    }
+    // A key that ends wakes its head, when it ends.
+    world.lease(A);
+    world.at_once(A, "SET k v PX 60000");
+    world.advance(5000);
+    let left = world.nodes[&A].store.deadline().expect("a key ends").since(world.now.instant);
+    assert!(left > Duration::from_secs(54) && left <= Duration::from_secs(55), "{left:?}");
+    assert_eq!(world.nodes[&B].store.deadline(), None);
+}
+
+#[test]
+fn a_parked_head_with_a_read_that_waits_does_not_spin() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.serving(&[B, A]);
+    world.adopt_all();
+    world.deliver();
+    let epoch = world.chain().epoch;
+    // B is in its quiet time, so that it parks without releasing, and reads wait.
+    world.tell(B, Input::Park { range: R, epoch });
+    assert_eq!(world.nodes[&B].parked, vec![epoch]);
+    let ticket = world.ask(B, "GET k");
+    assert_eq!(world.outcome(ticket), None);
+    // Until the read has waited for too long, which sets the head at rest, and beyond.
+    for _ in 0..40 {
+        world.pass_to(world.now.instant + Duration::from_millis(60));
+        world.tell(B, Input::Timer);
+        let deadline = world.nodes[&B].store.deadline();
+        assert!(deadline.is_none_or(|deadline| deadline > world.now_of(B).instant), "{deadline:?}");
+    }
+    assert!(world.outcome(ticket).is_some());
+}
+
+#[test]
+fn many_keys_that_end_at_once_go_in_small_steps() {
+    let limits = Limits { keys_a_step: 10, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    for n in 0..95 {
+        world.at_once(A, &format!("SET k{n} v PX 100"));
+    }
+    world.advance(100);
+    let left = world.see(A).len;
+    assert!((50..95).contains(&left), "{left} are left");
+    world.advance(20);
+    assert_eq!(world.see(A).len, 0);
+}
+
+#[test]
+fn keys_that_end_go_as_fast_as_they_come() {
+    let limits = Limits { keys_a_step: 10, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    for round in 0..100 {
+        for n in 0..100 {
+            world.at_once(A, &format!("SET k{round}:{n} v PX 2"));
+        }
+        world.advance(1);
+        assert!(world.see(A).len < 500, "{} are there in round {round}", world.see(A).len);
+    }
+}
+
+#[test]
+fn keys_that_a_command_finds_ended_are_counted() {
+    let limits = Limits { keys_a_step: 1, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    (0..50).for_each(|n| drop(world.at_once(A, &format!("SET k{n} v PX 100"))));
+    world.advance(100);
+    (0..50).for_each(|n| assert_eq!(world.read(A, &format!("k{n}")), None));
+    assert_eq!((world.see(A).len, world.nodes[&A].store.gone().expired), (0, 50));
+}
+
+#[test]
+fn fewer_large_keys_go_in_a_step() {
+    let mut world = World::with_limits(1, 1, unhurried()).chained(&[A]);
+    let value = "v".repeat(200 << 10);
+    for n in 0..60 {
+        world.at_once(A, &format!("SET k{n} {value} PX 100"));
+    }
+    let mut before = world.see(A).len;
+    world.advance(99);
+    while before > 0 {
+        let deadline = world.nodes[&A].store.deadline().expect("keys are left");
+        world.pass_to(deadline.max(world.now.instant));
+        world.tell(A, Input::Timer);
+        let now = world.see(A).len;
+        assert!(before - now <= 6, "{} went in one step", before - now);
+        before = now;
+    }
+}
+
+#[test]
+fn ranges_take_turns_where_many_have_keys_that_end() {
+    let limits = Limits { keys_a_step: 10, ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    let ranges = || (0..16).map(RangeId);
+    for range in ranges() {
+        let requests = (0..15).map(|n| Request { range, ..request(&format!("SET k{n} v PX 100")) }).collect();
+        world.tell(A, Input::Batch { ticket: 1000 + 100 * u64::from(range.0), from: A, requests });
+    }
+    let left = |world: &World| ranges().map(|range| world.nodes[&A].store.keys(range)).sum::<usize>();
+    let (begun, mut before) = (world.now.instant, left(&world));
+    assert_eq!(before, 16 * 15);
+    while before > 0 {
+        let deadline = world.nodes[&A].store.deadline().expect("keys are left");
+        world.pass_to(deadline.max(world.now.instant));
+        world.tell(A, Input::Timer);
+        let now = left(&world);
+        assert!(before - now <= 40, "{} went in one step", before - now);
+        before = now;
+    }
+    // Each range has two turns.
+    let took = world.now.instant.since(begun);
+    assert!(took <= Duration::from_millis(100 + 2 * 16 + 1), "{took:?}");
+}
+
+#[test]
+fn a_range_moves_from_one_sole_holder_to_another() {
+    let mut world = World::chain_of(&[A], 2, 1);
+    for n in 0..1000 {
+        world.at_once(A, &format!("SET k{n} v{n}"));
+    }
+    // [A] -> [A B(L)] -> [A B] -> [B A(Leaving)] -> [B], and clients go on.
+    world.join(B);
+    world.lease(A);
+    assert!(matches!(world.at_once(A, "SET k1 moved"), Some(Outcome::Replied(_))));
+    world.promote(B);
+    world.lease(A);
+    assert!(matches!(world.at_once(A, "SET k2 moved"), Some(Outcome::Replied(_))));
+    world.advance(100);
+    world.lease(A);
+    let epoch = world.chain().epoch;
+    world.tell(A, Input::Park { range: R, epoch });
+    world.deliver();
+    assert_eq!(world.nodes[&A].parked, vec![epoch]);
+    world.commit(&[(B, HolderState::Serving), (A, HolderState::Leaving)], Cause::HandedOver { from: A, to: B });
+    world.adopt_all();
+    world.lease(B);
+    // The head before has released it, so there is no gap.
+    assert!(matches!(world.at_once(B, "SET k3 moved"), Some(Outcome::Replied(_))));
+    world.serving(&[B]);
+    world.adopt_all();
+    world.lease(B);
+    for n in 0..1000 {
+        let expected = if (1..=3).contains(&n) { "moved".into() } else { format!("v{n}") };
+        assert_eq!(world.read(B, &format!("k{n}")), Some(expected));
+    }
+    // The old holder has freed its copy, a little at a time.
+    assert!(world.nodes[&A].store.inspect(R, world.now).is_none());
+    world.advance(100);
+    assert_eq!(world.nodes[&A].store.memory(), 0);
+    let ticket = world.ask(A, "GET k1");
+    let epoch = world.chain().epoch;
+    assert_eq!(world.outcome(ticket), Some(&Outcome::NotApplied(NotApplied::NotHead(epoch))));
+}
+
+#[test]
+fn what_a_sole_holder_joined_with_is_clean_as_soon_as_it_may_say_so() {
+    let mut world = World::chain_of(&[A], 2, 1);
+    world.at_once(A, "SET k v");
+    world.join(B);
+    // It is promoted and leads before it has heard a word as a member that serves.
+    world.commit_promotion(B);
+    world.adopt(B);
+    world.serving(&[B]);
+    world.adopt_all();
+    world.deliver();
+    // It does not know yet what is clean, and nobody behind it will tell; nor does any client ask.
+    assert!(world.see(B).clean < world.see(B).applied.sequence);
+    world.lease(B);
+    assert!(world.see(B).clean < world.see(B).applied.sequence, "it is quiet still");
+    world.advance(600);
+    assert_eq!(world.see(B).clean, world.see(B).applied.sequence);
+    assert_eq!(world.nodes[&B].store.deadline(), None);
+}
+
+#[test]
+fn a_dropped_copy_is_kept_until_the_range_is_whole() {
+    let mut world = World::chain_of(&[A, B], 3, 2);
+    world.at_once(A, "SET k v");
+    world.serving(&[A]);
+    world.adopt_all();
+    assert_eq!(world.nodes[&B].store.keys(R), 1);
+    world.join(C);
+    assert_eq!(world.nodes[&B].store.keys(R), 1);
+    world.promote(C);
+    assert!(world.nodes[&B].store.inspect(R, world.now).is_none());
+}
+
+#[test]
+fn a_range_of_another_worker_is_refused() {
+    let config = Config { me: A, incarnation: Incarnation(1), worker: 1, workers: 2, park: PARK };
+    let mut store = Store::new(config);
+    let mut effects = Vec::new();
+    store.step(Now::default(), Input::Batch { ticket: 1, from: A, requests: vec![request("GET k")] }, &mut effects);
+    let outcomes = vec![Outcome::NotApplied(NotApplied::NotHead(Epoch(0)))];
+    assert_eq!(effects, vec![Effect::Outcomes { ticket: 1, from: 0, outcomes: outcomes.into() }]);
+}
+
+#[test]
+fn a_mark_is_heard_at_the_stamp_of_the_head() {
+    let mut world = World::chain_of(&[A, B, C], 4, 4);
+    world.at_once(A, "SET first v");
+    let epoch = world.chain().epoch;
+    let count = |id| Input::Count { asker: A, id, range: R, epoch, from: 0 };
+    // Writes before and behind the question are under way when the mark is heard.
+    world.ask(A, "SET second v");
+    world.tell(A, count(1));
+    world.ask(A, "SET third v");
+    world.deliver();
+    let counted = |world: &World, id| world.nodes[&id].counted.clone();
+    let head = counted(&world, A)[0];
+    assert_eq!((head.applied.sequence, head.contents.keys, head.to), (Sequence(2), 2, None));
+    assert_eq!((counted(&world, B), counted(&world, C)), (vec![head], vec![head]));
+    // A joiner is not asked, nor does anybody answer who is no head of that epoch.
+    world.join(NodeId(4));
+    world.tell(A, count(2));
+    world.tell(B, Input::Count { asker: A, id: 3, range: R, epoch: world.chain().epoch, from: 0 });
+    world.deliver();
+    assert_eq!((counted(&world, A).len(), counted(&world, B).len(), counted(&world, NodeId(4)).len()), (1, 1, 0));
+    world.tell(A, Input::Count { asker: A, id: 4, range: R, epoch: world.chain().epoch, from: 0 });
+    world.deliver();
+    assert_eq!((counted(&world, C).len(), counted(&world, NodeId(4)).len()), (2, 0));
+}
+
+#[test]
+fn a_large_range_is_counted_in_intervals() {
+    let limits = Limits { counted_a_step: (10, 1 << 20), ..unhurried() };
+    let mut world = World::with_limits(1, 1, limits).chained(&[A]);
+    for n in 0..95 {
+        world.at_once(A, &format!("SET k{n} v"));
+    }
+    let (mut from, mut all) = (0, Contents::default());
+    loop {
+        let epoch = world.chain().epoch;
+        world.tell(A, Input::Count { asker: A, id: 1, range: R, epoch, from });
+        let counted = *world.nodes[&A].counted.last().expect("the head answers");
+        assert!(counted.contents.keys <= 10);
+        all.add(counted.contents);
+        let Some(to) = counted.to else { break };
+        from = to;
+    }
+    assert_eq!(all, Contents { keys: 95, digest: world.see(A).digest });
+}
+
+/// A command of one session, so that others can be told from it.
+fn ask_as(world: &mut World, session: u64, words: &str) -> u64 {
+    let ticket = world.tickets;
+    world.tickets += 1;
+    let requests = vec![Request { session, ..request(words) }];
+    world.tell(A, Input::Batch { ticket, from: B, requests });
+    ticket
+}
+
+fn replied(world: &World, ticket: u64) -> Option<Reply> {
+    match world.outcome(ticket) {
+        Some(Outcome::Replied(reply)) => Some(reply.clone()),
+        _ => None,
+    }
+}
+
+#[test]
+fn while_writes_are_paused_reads_are_answered_and_each_session_keeps_its_order() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.at_once(A, "SET k old");
+    world.at_once(A, "SET ends v PX 300");
+    world.apply(&Command::Pause(Some(Pause { by: A, since_ms: 0, for_ms: None })));
+    world.adopt_all();
+    let write = ask_as(&mut world, 1, "SET k new");
+    let own = ask_as(&mut world, 1, "GET k");
+    let other = ask_as(&mut world, 2, "GET k");
+    assert_eq!((world.outcome(write), world.outcome(own)), (None, None));
+    assert_eq!(replied(&world, other), Some(Reply::text("old")));
+    // Of the same name at another node's door: another session.
+    assert_eq!(world.read(A, "k").as_deref(), Some("old"));
+    // Expiry is the head's affair, and goes on.
+    world.advance(400);
+    world.lease(A);
+    world.deliver();
+    assert_eq!(world.see(B).len, 1);
+    world.apply(&Command::Pause(None));
+    world.adopt_all();
+    assert_eq!((replied(&world, write), replied(&world, own)), (Some(Reply::ok()), Some(Reply::text("new"))));
+}
+
+#[test]
+fn a_paused_write_is_held_as_long_as_commands_are_and_is_then_not_applied() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.apply(&Command::Pause(Some(Pause { by: A, since_ms: 0, for_ms: None })));
+    world.adopt_all();
+    world.lease(A);
+    let write = world.ask(A, "SET k v");
+    world.advance(PARK.as_millis() as u64 - 1);
+    assert_eq!(world.outcome(write), None);
+    world.advance(1);
+    assert_eq!(world.outcome(write), Some(&held()));
+    world.lease(A);
+    assert_eq!(world.read(A, "k"), None);
+}
+
+#[test]
+fn reads_pass_writes_that_wait_for_copies() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let mut dictionary = Dictionary::clone(&world.dictionary);
+    dictionary.settings.min_copies = 2;
+    world.dictionary = Arc::new(dictionary);
+    world.adopt_all();
+    world.break_link(A, B);
+    let numbered = ask_as(&mut world, 1, "SET k v");
+    let dirty = ask_as(&mut world, 2, "GET k");
+    world.serving(&[A]);
+    world.adopt_all();
+    world.lease(A);
+    // Nobody else has it now, so it is clean, and cannot be acknowledged.
+    let held = ask_as(&mut world, 3, "SET k w");
+    assert_eq!((world.outcome(numbered), world.outcome(held)), (None, None));
+    assert_eq!(replied(&world, dirty), Some(Reply::text("v")));
+    let late = ask_as(&mut world, 2, "GET k");
+    assert_eq!(replied(&world, late), Some(Reply::text("v")));
+}
+
+#[test]
+fn a_member_answers_a_read_of_several_keys_unless_one_of_them_is_dirty() {
+    let mut world = read_anywhere(World::new(2, 2));
+    world.at_once(A, "SET a 1");
+    world.deliver();
+    assert_eq!(world.at_once(B, "EXISTS a b"), Some(Outcome::Replied(Reply::Integer(1))));
+    // The head has it, its follower not yet.
+    let write = world.ask(A, "SET b 2");
+    let (clean, dirty) = (world.ask(A, "EXISTS a c"), world.ask(A, "EXISTS a b"));
+    assert_eq!(world.outcome(clean), Some(&Outcome::Replied(Reply::Integer(1))));
+    assert_eq!((world.outcome(write), world.outcome(dirty)), (None, None));
+    world.deliver();
+    assert_eq!(world.outcome(dirty), Some(&Outcome::Replied(Reply::Integer(2))));
+}

@@ -1,0 +1,134 @@
+//! `SCAN`: every key once, in steps that stay short.
+
+use proptest::collection::btree_set;
+
+use super::*;
+
+/// A step of a scan, as a session makes it.
+fn scan_step(ranges: &[Keyspace], text: &str, reach: Reach<'_>) -> (String, Vec<Reply>) {
+    let Ok(Plan::Many(requests, merge)) = planned(text, reach) else { panic!("{text} is split") };
+    let answer =
+        |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
+    let Reply::Array(reply) = merge.finish(requests.iter().map(answer).collect()) else { panic!("cursor and keys") };
+    let [Reply::Bulk(cursor), Reply::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
+    (String::from_utf8_lossy(cursor).into_owned(), keys.clone())
+}
+
+fn filled(keys: &BTreeSet<u16>) -> Vec<Keyspace> {
+    let mut ranges = vec![Keyspace::new(); RANGES];
+    for number in keys {
+        let key = Bytes::from(number.to_string());
+        let range = RangeId::of_key(&key, RANGES);
+        ranges[usize::from(range.0)].apply(&Change::Put(key, Value { data: Bytes::new(), expires_ms: None }));
+    }
+    ranges
+}
+
+proptest! {
+    #[test]
+    fn a_scan_gives_every_key_once(
+        keys in btree_set(0u16..2000, 0..300),
+        count in 1usize..200,
+        own in btree_set(0u16..RANGES as u16, 0..RANGES),
+        is_cluster in any::<bool>(),
+    ) {
+        let ranges = filled(&keys);
+        let own: Vec<RangeId> = own.into_iter().map(RangeId).collect();
+        let reach = if is_cluster { Reach::Node(&own) } else { Reach::Mesh };
+        let (mut cursor, mut found, mut steps) = ("0".to_owned(), Vec::new(), 0);
+        loop {
+            let step;
+            (cursor, step) = scan_step(&ranges, &format!("SCAN {cursor} COUNT {count}"), reach);
+            prop_assert!(step.len() < 2 * count, "a step gives about as many as are wanted");
+            prop_assert!(cursor.parse::<u64>().expect("a number") < 1 << 53, "a number of JavaScript");
+            found.extend(step);
+            steps += 1;
+            prop_assert!(steps <= keys.len() * 2 + RANGES);
+            if cursor == "0" {
+                break;
+            }
+        }
+        let is_ours = |key: &&u16| !is_cluster || own.contains(&range_of(&key.to_string()));
+        let mut wanted: Vec<String> = keys.iter().filter(is_ours).map(|key| format!("{:?}", Reply::text(key.to_string()))).collect();
+        let mut found: Vec<String> = found.iter().map(|key| format!("{key:?}")).collect();
+        wanted.sort();
+        found.sort();
+        prop_assert_eq!(found, wanted);
+    }
+}
+
+#[test]
+fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
+    let ranges = filled(&(0..20_000).collect());
+    let (requests, _) = many("SCAN 0 COUNT 300");
+    let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
+    let keys = |step: Reply| match &step {
+        Reply::Array(step) if let Reply::Array(keys) = &step[1] => keys.len(),
+        other => panic!("{other:?}"),
+    };
+    let seen: usize = requests.iter().map(step).map(keys).sum();
+    assert!((300..2_000).contains(&seen), "{seen}");
+}
+
+#[test]
+fn ranges_are_not_told_all_that_a_client_says_of_a_scan() {
+    let (requests, _) = many(&format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000)));
+    assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE none")));
+}
+
+/// Ranges of which the first holds these keys, whatever their slots.
+fn holding(keys: impl IntoIterator<Item = String>) -> Vec<Keyspace> {
+    let mut ranges = vec![Keyspace::new(); RANGES];
+    for key in keys {
+        ranges[0].apply(&Change::Put(key.into(), Value { data: Bytes::new(), expires_ms: None }));
+    }
+    ranges
+}
+
+#[test]
+fn a_pattern_that_is_much_work_makes_steps_shorter_and_misses_no_key() {
+    let key = |number| format!("{}{number}", "a".repeat(500));
+    let ranges = holding((0..300).map(key));
+    let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
+    while found.is_empty() || cursor != "0" {
+        let asked = format!("SCAN {cursor} COUNT 1000 MATCH *{}[0-9]*", "a".repeat(100));
+        let (next, keys) = scan_step(&ranges, &asked, Reach::Mesh);
+        assert!(keys.len() <= 110, "each takes 40,000 steps: {}", keys.len());
+        found.extend(keys);
+        cursor = next;
+    }
+    assert_eq!(found.len(), 300);
+    assert!((0..300).all(|number| found.contains(&Reply::text(key(number)))));
+}
+
+#[test]
+fn patterns_that_people_write_are_not_refused() {
+    let ranges = holding(["0123456789abcdef".repeat(500) + ".jpg"]);
+    for pattern in [format!("*{}.jpg", "[0-9a-f]".repeat(32)), format!("*{}.jpg", "?".repeat(32))] {
+        assert_eq!(scan_step(&ranges, &format!("SCAN 0 MATCH {pattern}"), Reach::Mesh).1.len(), 1, "{pattern}");
+    }
+}
+
+#[test]
+fn a_long_key_is_matched_unless_that_takes_many_times_its_length() {
+    let ranges = holding(["a".repeat(1 << 20) + "b"]);
+    let told = |pattern: &str| execute(&ranges[0], Now::default(), &words(&format!("SCAN 0 MATCH {pattern}"))).reply;
+    for pattern in ["*", "a*", "*ab", "*[b-z]"] {
+        assert!(told(pattern).weight() > 1 << 20, "{pattern}");
+    }
+    let refused = told(&format!("*{}b", "a".repeat(1_000)));
+    assert!(matches!(&refused, Reply::Error(why) if why.contains("too long for a key of 1048577 bytes")));
+}
+
+#[test]
+fn a_scan_goes_on_where_a_range_could_not_answer() {
+    let ranges = filled(&(0..500).collect());
+    let (requests, merge) = many("SCAN 0 COUNT 1000");
+    let step = |request: &Request| execute(&ranges[usize::from(request.range.0)], Now::default(), &request.words).reply;
+    let mut replies: Vec<Reply> = requests.iter().map(step).collect();
+    replies[5] = errors::try_again();
+    let Reply::Array(reply) = merge.clone().finish(replies) else { panic!("cursor and keys") };
+    assert_eq!(reply[0], Reply::text((5u64 << keyval_engine::keyspace::PLACE_BITS).to_string()));
+    assert_eq!(merge.finish(vec![errors::try_again(); requests.len()]), errors::try_again());
+    assert_eq!(scan_step(&ranges, "SCAN 9007199254740991", Reach::Mesh), ("0".into(), vec![]));
+}

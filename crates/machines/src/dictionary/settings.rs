@@ -1,0 +1,145 @@
+//! The mesh-wide settings that may change while the mesh runs.
+//!
+//! Not the number of ranges, nor the times: both are what running leases and keys rest on, so they are fixed at founding.
+
+use std::time::Duration;
+
+use crate::dictionary::Dictionary;
+use keyval_messages::events::{Event, EventKind};
+use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, Pause, ReplicationMode};
+use keyval_types::Version;
+
+/// The most holders a range may be told to have, and so the largest `replication.factor`.
+pub const MAX_FACTOR: u8 = 9;
+
+/// The most voters a mesh may be told to have.
+pub const MAX_VOTERS: u8 = 15;
+
+/// No span is longer: instants are counted from such, and from some times as much.
+const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
+
+impl Dictionary {
+    pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
+        let changed = with(&self.settings, self.version.next(), key, value)?;
+        if changed == self.settings {
+            return Err(format!("{key} is {value} already"));
+        }
+        let event = self.event(EventKind::SettingChanged, None, Vec::new(), format!("{key} is {value} now"));
+        self.settings = changed;
+        Ok(vec![event])
+    }
+
+    /// Whether a setting would be changed by this.
+    ///
+    /// # Errors
+    /// Why it cannot be so, in words for the operator.
+    pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
+        Ok(with(&self.settings, self.version.next(), key, value)? != self.settings)
+    }
+
+    /// Whether this would change anything. A pause begins once: who gave it, and when, stays as it was; but one that would end by
+    /// itself gives way to one that lasts.
+    pub fn would_pause(&self, pause: Option<Pause>) -> bool {
+        match (pause, self.paused) {
+            (Some(new), Some(old)) => new.for_ms.is_none() && old.for_ms.is_some(),
+            (new, old) => new.is_some() != old.is_some(),
+        }
+    }
+
+    /// Clients' writes pause, or go on.
+    pub(super) fn pause(&mut self, pause: Option<Pause>) -> Result<Vec<Event>, String> {
+        if !self.would_pause(pause) {
+            return Err(self.pause_words().into());
+        }
+        self.paused = pause;
+        Ok(vec![self.event(
+            EventKind::SettingChanged,
+            pause.map(|pause| pause.by),
+            Vec::new(),
+            self.pause_words().into(),
+        )])
+    }
+
+    /// Whether clients' writes are paused, in words.
+    pub fn pause_words(&self) -> &'static str {
+        if self.paused.is_some() { "clients' writes are paused" } else { "clients' writes go on" }
+    }
+}
+
+/// The settings with one of them changed by this version, if that is a consistent set.
+fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
+    let mut new = settings.clone();
+    match key {
+        "replication.factor" => new.factor = number(key, value, 1..=MAX_FACTOR)?,
+        "replication.min_copies" => new.min_copies = number(key, value, 1..=MAX_FACTOR)?,
+        "replication.mode" => {
+            new.mode = match value {
+                "value" => ReplicationMode::Value,
+                "command" => ReplicationMode::Command,
+                _ => return Err(format!("{key} is value or command, not {value}")),
+            }
+        }
+        "replication.read_any" => match value {
+            "true" => new.read_any = new.read_any.or(Some(version)),
+            "false" if new.read_any.is_none() => {}
+            "false" => (new.read_any, new.read_any_until) = (None, Some(version)),
+            _ => return Err(format!("{key} is true or false, not {value}")),
+        },
+        "replication.on_total_loss" => {
+            new.on_total_loss = match value {
+                "recover" => OnTotalLoss::Recover,
+                "wait" => OnTotalLoss::Wait,
+                _ => return Err(format!("{key} is recover or wait, not {value}")),
+            }
+        }
+        "replication.give_up" => {
+            new.give_up = match value {
+                "auto" | "by_copies" => GiveUp::ByCopies,
+                "never" => GiveUp::Never,
+                _ => GiveUp::After(span(key, value)?),
+            }
+        }
+        "replication.repair_after" => new.repair_after = span(key, value)?,
+        "election.voters" => new.voters = number(key, value, 1..=MAX_VOTERS)?,
+        "node_expiry" => new.node_expiry = span(key, value)?,
+        "archive.wait_for_members" => new.wait_for_members = span(key, value)?,
+        "failure_timeout" | "clock_drift" | "ranges" => {
+            return Err(format!("{key} is fixed when the mesh is founded"));
+        }
+        _ => return Err(format!("{key} is no mesh-wide setting")),
+    }
+    consistent(&new)?;
+    Ok(new)
+}
+
+fn consistent(settings: &MeshSettings) -> Result<(), String> {
+    let timing = &settings.timing;
+    if settings.min_copies > settings.factor {
+        return Err(format!(
+            "replication.min_copies {} is more than replication.factor {}",
+            settings.min_copies, settings.factor
+        ));
+    }
+    if let GiveUp::After(span) = settings.give_up
+        && span < timing.sole_lease()
+    {
+        return Err(format!("replication.give_up is shorter than 4 failure_timeouts, {:?}", timing.sole_lease()));
+    }
+    if matches!(settings.give_up, GiveUp::After(span) if span >= settings.node_expiry) {
+        return Err("node_expiry is not longer than replication.give_up".into());
+    }
+    if settings.node_expiry < timing.seat_timeout() {
+        return Err(format!("node_expiry is shorter than 10 failure_timeouts, {:?}", timing.seat_timeout()));
+    }
+    Ok(())
+}
+
+fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Result<u8, String> {
+    let number = value.parse().ok().filter(|number| allowed.contains(number));
+    number.ok_or_else(|| format!("{key} is a number from {} to {}, not {value}", allowed.start(), allowed.end()))
+}
+
+fn span(key: &str, value: &str) -> Result<Duration, String> {
+    let span = humantime::parse_duration(value).ok().filter(|span| *span <= LONGEST);
+    span.ok_or_else(|| format!("{key} is a span of time like 90s or 15m, ten years at most, not {value}"))
+}

@@ -1,0 +1,209 @@
+//! What became of what was sent: an outcome, a broken link, a new dictionary, or nothing for too long.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::refusals::{self, Why};
+use super::traffic::{Destination, Route, Sent, Which};
+use super::{Door, Effect};
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
+use keyval_types::{Instant, NodeId, RangeId};
+
+impl Door {
+    /// Outcomes of a message that was sent, to the stores here or to `peer`.
+    pub(super) fn on_outcomes(
+        &mut self,
+        now: Instant,
+        peer: Option<NodeId>,
+        id: u64,
+        from: u32,
+        outcomes: Vec<Outcome>,
+        effects: &mut Vec<Effect>,
+    ) {
+        // Late, or of another life's link: nobody waits for it.
+        let Some(mut sent) = self.sent.remove(&id) else { return };
+        if peer == node_of(sent.to) {
+            let slots = sent.slots.get_mut(from as usize..).unwrap_or_default();
+            for (slot, outcome) in slots.iter_mut().zip(outcomes) {
+                let Some(which) = slot.take() else { continue };
+                sent.open -= 1;
+                self.on_outcome(now, (which, sent.to), outcome, effects);
+            }
+            if let Some(path) = peer.and_then(|peer| self.paths.get_mut(&peer)) {
+                path.pause = Duration::ZERO;
+            }
+        }
+        if sent.open > 0 {
+            self.sent.insert(id, sent);
+        }
+    }
+
+    fn on_outcome(
+        &mut self,
+        now: Instant,
+        (which, to): (Which, Destination),
+        outcome: Outcome,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (range, write) = self.land(which);
+        // What another member answers says nothing of the head. Where the dictionary has changed since, the new head is asked at once.
+        let is_of_head = |door: &Self| door.route(range) == Route::To(to);
+        let why = match outcome {
+            Outcome::Replied(reply) => {
+                self.conclude(which, reply, effects);
+                if self.was_held_back(range) && is_of_head(self) && self.let_go(range) {
+                    self.resume(now, range, effects);
+                }
+                return;
+            }
+            Outcome::Uncertain if write => return self.conclude(which, refusals::unconfirmed(), effects),
+            Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => Why::Moving,
+            Outcome::NotApplied(NotApplied::Held) => Why::Held,
+            Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
+        };
+        // One that held the command as long as may be has answered others meanwhile: they need not wait for this one.
+        if is_of_head(self) && why != Why::Held {
+            self.hold_back(now, range);
+        }
+        self.park(now, which, why, effects);
+    }
+
+    /// Answers a command that was carried out, or may have been.
+    fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
+        if !self.standing.is_empty() {
+            self.refuse_overtaken(which, effects);
+        }
+        self.answer(which, reply, effects);
+    }
+
+    pub(super) fn on_not_sent(&mut self, now: Instant, peer: NodeId, id: u64, effects: &mut Vec<Effect>) {
+        let Some(sent) = self.sent.get(&id).filter(|sent| node_of(sent.to) == Some(peer)) else { return };
+        assert!(sent.open > 0, "nothing of it is waited for");
+        let sent = self.sent.remove(&id).expect("just seen");
+        self.block(now, peer);
+        self.tell_unreachable(now, peer, effects);
+        for which in sent.slots.into_iter().flatten() {
+            self.land(which);
+            self.park(now, which, Why::Unreachable, effects);
+        }
+    }
+
+    pub(super) fn on_link_down(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
+        self.block(now, peer);
+        self.unsettle(now, peer);
+        let reply = refusals::link_broke(&self.name(peer));
+        if self.lose(now, &reply, effects, |sent| node_of(sent.to) == Some(peer)) {
+            self.tell_unreachable(now, peer, effects);
+        }
+        // A read that came back may go to another head already.
+        self.resume_all(now, effects);
+    }
+
+    /// Lives that the dictionary now calls dead will not answer any more.
+    pub(super) fn forget_lost(&mut self, effects: &mut Vec<Effect>, now: Instant) {
+        let waited = self.sent.values().filter_map(|sent| match sent.to {
+            Destination::There(node, life) => Some((node, life)),
+            Destination::Here => None,
+        });
+        let lost: BTreeSet<_> = waited.filter(|(node, life)| !self.may_live(*node, *life)).collect();
+        for (node, life) in lost {
+            let reply = refusals::life_ended(&self.name(node));
+            self.lose(now, &reply, effects, |sent| sent.to == Destination::There(node, life));
+        }
+    }
+
+    /// What was sent for too long.
+    pub(super) fn give_up_waiting(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let bound = self.bound();
+        while let Some((id, to)) =
+            self.sent.first_key_value().filter(|(_, sent)| sent.at + bound <= now).map(|(id, sent)| (*id, sent.to))
+        {
+            let name = node_of(to).map_or_else(|| "this node's store".to_owned(), |node| self.name(node));
+            let sent = self.sent.remove(&id).expect("just seen");
+            self.lose_one(now, sent, &refusals::unanswered(&name), effects);
+            if let Some(node) = node_of(to) {
+                self.tell_unreachable(now, node, effects);
+            }
+        }
+    }
+
+    /// Gives up all messages of a kind. True when something was waited for.
+    fn lose(&mut self, now: Instant, reply: &Reply, effects: &mut Vec<Effect>, lost: impl Fn(&Sent) -> bool) -> bool {
+        let ids: Vec<u64> = self.sent.iter().filter(|(_, sent)| lost(sent)).map(|(id, _)| *id).collect();
+        for id in &ids {
+            let sent = self.sent.remove(id).expect("just seen");
+            self.lose_one(now, sent, reply, effects);
+        }
+        !ids.is_empty()
+    }
+
+    /// The answer will not come: a write may have happened, a read may be sent again.
+    fn lose_one(&mut self, now: Instant, sent: Sent, reply: &Reply, effects: &mut Vec<Effect>) {
+        for which in sent.slots.into_iter().flatten() {
+            let (_, write) = self.land(which);
+            if write && !planted::is(Bug::Resent) {
+                self.conclude(which, reply.clone(), effects);
+            } else {
+                self.park(now, which, Why::Unreachable, effects);
+            }
+        }
+    }
+
+    /// Where a range has another head now, its reads are sent there at once; the late answers are ignored. Writes are
+    /// waited for.
+    pub(super) fn follow_heads(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        for (id, mut sent) in std::mem::take(&mut self.sent) {
+            self.call_back_reads(now, &mut sent, effects);
+            if sent.open > 0 {
+                self.sent.insert(id, sent);
+            }
+        }
+    }
+
+    /// From the last to the first, up to a line's last write: a read before it must not be answered after it.
+    fn call_back_reads(&mut self, now: Instant, sent: &mut Sent, effects: &mut Vec<Effect>) {
+        let mut stay = BTreeSet::new();
+        for slot in sent.slots.iter_mut().rev() {
+            let Some(which) = *slot else { continue };
+            let Request { range, session, write, .. } = *self.request(which);
+            let has_moved = matches!(self.route(range), Route::To(head) if head != sent.to);
+            if has_moved && write {
+                stay.insert((range, session));
+            }
+            if has_moved && !stay.contains(&(range, session)) {
+                (*slot, sent.open) = (None, sent.open - 1);
+                self.land(which);
+                self.park(now, which, Why::Moving, effects);
+            }
+        }
+    }
+
+    /// A command is not waited for any more where it was sent. Gives its range, and whether it may write.
+    fn land(&mut self, which: Which) -> (RangeId, bool) {
+        let Request { range, session, write, .. } = *self.request(which);
+        let line = self.lines.of(range, session);
+        line.flying -= 1;
+        if line.flying == 0 {
+            self.eased.push((range, session));
+        }
+        (range, write)
+    }
+
+    fn tell_unreachable(&mut self, now: Instant, node: NodeId, effects: &mut Vec<Effect>) {
+        let Some(adoption) = &self.adoption else { return };
+        let beat = adoption.published.dictionary.settings.timing.beat();
+        let path = self.paths.entry(node).or_default();
+        if path.told.is_none_or(|told| told + beat <= now) {
+            path.told = Some(now);
+            effects.push(Effect::Unreachable(node));
+        }
+    }
+}
+
+fn node_of(to: Destination) -> Option<NodeId> {
+    match to {
+        Destination::Here => None,
+        Destination::There(node, _) => Some(node),
+    }
+}

@@ -1,0 +1,251 @@
+//! Hold and resume: what waits for a head, and what lets it go on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::refusals::{self, Why};
+use super::traffic::{Destination, Path, Route, Which};
+use super::{Door, Effect, PARKED, PARKED_BYTES};
+use crate::heartbeat::Adoption;
+use keyval_messages::client::Request;
+use keyval_messages::ownership::Standing;
+use keyval_types::{Instant, NodeId, RangeId, Version};
+
+/// The pauses between two tries, of a range whose head said no and of a node that cannot be reached, grow between these.
+const SHORT: Duration = Duration::from_millis(5);
+const LONG: Duration = Duration::from_millis(80);
+
+/// How long a cluster door waits for the dictionary to settle before it sends a client to a node whose link just broke.
+const SETTLE: Duration = Duration::from_millis(900);
+
+impl Door {
+    /// Holds a command that has just come, or refuses it at once if too much is held. One that comes back is always taken: what waits
+    /// behind it would else be carried out without it.
+    pub(super) fn park_new(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
+        let bytes = refusals::bytes_of(self.request(which));
+        if self.parked.len() >= PARKED || self.parked_bytes > 0 && self.parked_bytes + bytes > PARKED_BYTES {
+            return self.answer(which, refusals::overfull(), effects);
+        }
+        self.park(now, which, why, effects);
+    }
+
+    /// Holds a command until its range can be reached, or refuses it if its time is over.
+    pub(super) fn park(&mut self, now: Instant, which: Which, why: Why, effects: &mut Vec<Effect>) {
+        let Some(batch) = self.batches.get_mut(&which.batch) else { return };
+        let entry = &mut batch.commands[which.place as usize];
+        entry.why = why;
+        let Some(request) = &entry.request else { return };
+        let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
+        if batch.end <= now {
+            return self.answer(which, self.refusal(which), effects);
+        }
+        self.parked.insert(which);
+        self.parked_bytes += bytes;
+        self.standing.insert((range, session));
+        self.lines.of(range, session).parked.insert(which);
+    }
+
+    fn unpark(&mut self, which: Which) {
+        let request = self.request(which);
+        let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
+        self.parked.remove(&which);
+        self.parked_bytes -= bytes;
+        let line = self.lines.of(range, session);
+        line.parked.remove(&which);
+        if line.parked.is_empty() {
+            self.standing.remove(&(range, session));
+            self.eased.push((range, session));
+        }
+    }
+
+    pub(super) fn refuse_parked(&mut self, which: Which, overtaken: bool, effects: &mut Vec<Effect>) {
+        let reply = if overtaken { refusals::overtaken() } else { self.refusal(which) };
+        self.unpark(which);
+        self.answer(which, reply, effects);
+    }
+
+    /// This command was carried out, or may have been: earlier ones of its line that came back must not follow it.
+    pub(super) fn refuse_overtaken(&mut self, by: Which, effects: &mut Vec<Effect>) {
+        let Request { range, session, .. } = *self.request(by);
+        while let Some(which) = self.first_parked(range, session).filter(|which| *which < by) {
+            self.refuse_parked(which, true, effects);
+        }
+    }
+
+    fn first_parked(&self, range: RangeId, session: u64) -> Option<Which> {
+        self.lines.get(range, session)?.parked.first().copied()
+    }
+
+    /// Does not ask the head of this range again at once.
+    pub(super) fn hold_back(&mut self, now: Instant, range: RangeId) {
+        let traffic = self.traffic_of(range);
+        if traffic.not_before.is_some_and(|at| now < at) {
+            return;
+        }
+        traffic.pause = (traffic.pause * 2).clamp(SHORT, LONG);
+        let at = now + traffic.pause;
+        traffic.not_before = Some(at);
+        self.retries.insert((at, range));
+    }
+
+    /// The head of this range may be asked at once. True: it was not to be.
+    pub(super) fn let_go(&mut self, range: RangeId) -> bool {
+        let traffic = self.traffic_of(range);
+        traffic.pause = Duration::ZERO;
+        traffic.not_before.take().is_some_and(|at| self.retries.remove(&(at, range)))
+    }
+
+    /// Whether the head of a range has said no since it last answered.
+    pub(super) fn was_held_back(&self, range: RangeId) -> bool {
+        self.traffic.get(usize::from(range.0)).is_some_and(|traffic| !traffic.pause.is_zero())
+    }
+
+    /// Does not try this node again at once.
+    pub(super) fn block(&mut self, now: Instant, node: NodeId) {
+        let path = self.paths.entry(node).or_default();
+        if path.is_blocked() {
+            return;
+        }
+        path.pause = (path.pause * 2).clamp(SHORT, LONG);
+        path.blocked = Some(now + path.pause);
+    }
+
+    /// Whether a client that is sent to this node would probably find nobody there.
+    pub(super) fn is_unsettled(&self, now: Instant, node: NodeId) -> bool {
+        let broken = self.paths.get(&node).and_then(|path| path.unsettled).is_some_and(|until| now < until);
+        let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
+        let member = roster.and_then(|roster| roster.get(&node));
+        broken || member.is_some_and(|member| member.standing == Standing::Suspect)
+    }
+
+    pub(super) fn unsettle(&mut self, now: Instant, node: NodeId) {
+        let wait = SETTLE.min(self.config.park);
+        self.paths.entry(node).or_default().unsettled = Some(now + wait);
+    }
+
+    pub(super) fn on_link_up(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
+        let told = self.paths.remove(&peer).and_then(|path| path.told);
+        if told.is_some() {
+            self.paths.insert(peer, Path { told, ..Path::default() });
+        }
+        self.resume_all(now, effects);
+    }
+
+    pub(super) fn on_adopt(&mut self, now: Instant, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
+        let known = self.adoption.replace(Arc::clone(&adoption));
+        self.traffic.iter_mut().for_each(|traffic| traffic.route = None);
+        let known = known.as_ref().map(|known| &*known.published.dictionary);
+        let version = known.map_or(Version(0), |known| known.version);
+        let dictionary = &adoption.published.dictionary;
+        if dictionary.version == version {
+            return;
+        }
+        if let Some(known) = known {
+            self.lessons.follow(now, known, dictionary, (self.config.me, self.config.incarnation));
+        }
+        self.paths.retain(|node, _| dictionary.roster.contains_key(node));
+        self.forget_lost(effects, now);
+        for (range, _) in dictionary.news(known).filter(|(_, chain)| chain.changed > version) {
+            self.let_go(range);
+        }
+        self.follow_heads(now, effects);
+        self.resume_all(now, effects);
+    }
+
+    /// Goes on with all that can go on.
+    pub(super) fn resume_all(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.resume_lines(now, self.standing.iter().copied().collect(), effects);
+    }
+
+    /// The same of one range.
+    pub(super) fn resume(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
+        self.resume_lines(now, self.standing.range((range, 0)..=(range, u64::MAX)).copied().collect(), effects);
+    }
+
+    /// The same of the lines that waited for their own flights. Those with nothing left are forgotten.
+    pub(super) fn resume_eased(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let standing = self.eased.iter().filter(|line| self.standing.contains(line));
+        self.resume_lines(now, standing.copied().collect(), effects);
+        self.lines.end(self.eased.drain(..));
+    }
+
+    /// Who has waited longest goes first.
+    fn resume_lines(&mut self, now: Instant, mut lines: Vec<(RangeId, u64)>, effects: &mut Vec<Effect>) {
+        lines.sort_by_cached_key(|(range, session)| self.first_parked(*range, *session));
+        for (range, session) in lines {
+            self.resume_line(now, range, session, effects);
+        }
+    }
+
+    /// Goes on with what is parked of a line, in order, as far as it can.
+    fn resume_line(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
+        let Route::To(to) = self.route(range) else { return };
+        if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.lines.of(range, session).flying > 0 {
+            return;
+        }
+        while let Some(which) = self.first_parked(range, session) {
+            let passes_on = self.batches[&which.batch].passes_on || self.lessons.spares(now, session, range);
+            if !self.go_on(now, which, to, passes_on, effects) {
+                return;
+            }
+        }
+    }
+
+    /// False when the command must stay parked.
+    fn go_on(
+        &mut self,
+        now: Instant,
+        which: Which,
+        to: Destination,
+        passes_on: bool,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        if let Destination::There(node, _) = to {
+            if !passes_on {
+                if self.is_unsettled(now, node) {
+                    return false;
+                }
+                self.unpark(which);
+                self.send_back(now, which, node, effects);
+                return true;
+            }
+            if self.paths.get(&node).is_some_and(Path::is_blocked) {
+                return false;
+            }
+        }
+        let is_sent = self.send(which, to);
+        if is_sent {
+            self.unpark(which);
+        }
+        is_sent
+    }
+
+    pub(super) fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        while let Some(which) = self.parked.first().copied().filter(|which| self.batches[&which.batch].end <= now) {
+            self.refuse_parked(which, false, effects);
+        }
+        self.give_up_waiting(now, effects);
+        while let Some((_, range)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
+            self.retries.pop_first();
+            self.traffic_of(range).not_before = None;
+            self.resume(now, range, effects);
+        }
+        if self.open_paths(now) {
+            self.resume_all(now, effects);
+        }
+    }
+
+    /// Ends the pauses that are over. True when there was one.
+    fn open_paths(&mut self, now: Instant) -> bool {
+        let mut opened = false;
+        for path in self.paths.values_mut() {
+            for end in [&mut path.blocked, &mut path.unsettled] {
+                if end.is_some_and(|at| at <= now) {
+                    *end = None;
+                    opened = true;
+                }
+            }
+        }
+        opened
+    }
+}

@@ -1,0 +1,404 @@
+//! Small facts of holding, sending and refusing. Random worlds stand in `random`.
+
+mod random;
+
+use super::*;
+use crate::dictionary::Dictionary;
+use crate::election::Published;
+use keyval_messages::client::NotApplied;
+use keyval_messages::election::Seats;
+use keyval_messages::ownership::{
+    Addresses, Candidate, Cause, Chain, Holder, HolderState, Member, MeshSettings, Role, Standing,
+};
+use keyval_types::{Epoch, Generation, MeshId, Term, Version};
+
+const ME: NodeId = NodeId(1);
+const TWO: NodeId = NodeId(2);
+const THREE: NodeId = NodeId(3);
+const LIFE: Incarnation = Incarnation(1);
+const RANGES: u16 = 16;
+const PARK: Duration = Duration::from_millis(1_500);
+
+fn ms(ms: u64) -> Instant {
+    Instant(ms * 1_000_000)
+}
+
+fn member(id: NodeId) -> Member {
+    let addresses = Addresses { cluster: format!("10.0.0.{}:7234", id.0), ..Addresses::default() };
+    let node = Candidate {
+        id,
+        incarnation: LIFE,
+        name: format!("drone-{}", id.0),
+        addresses,
+        zone: String::new(),
+        weight: 100,
+        role: Role::Drone,
+        archives: false,
+        shares: false,
+    };
+    Member::new(id.0 as u16, node, Standing::Up)
+}
+
+fn chain(head: Option<NodeId>, changed: u64) -> Arc<Chain> {
+    let holder = |node| Holder { node, incarnation: LIFE, state: HolderState::Serving };
+    Arc::new(Chain {
+        epoch: Epoch(changed),
+        generation: Generation(1),
+        changed: Version(changed),
+        holders: head.map(holder).into_iter().collect(),
+        former: Vec::new(),
+        revived: None,
+        begun: Epoch(0),
+        cause: Cause::Founded,
+    })
+}
+
+/// All ranges at one head.
+fn dictionary(version: u64, head: Option<NodeId>) -> Dictionary {
+    let settings = MeshSettings { ranges: RANGES, ..MeshSettings::default() };
+    let roster = [ME, TWO, THREE].map(|id| (id, member(id))).into();
+    let chains = (0..RANGES).map(|_| chain(head, version)).collect();
+    Dictionary::assembled(MeshId(7), Version(version), settings, roster, chains)
+}
+
+fn adopt(dictionary: Dictionary) -> Input {
+    let published = Published {
+        dictionary: Arc::new(dictionary),
+        term: Term(1),
+        commander: Some(ME),
+        commanding: false,
+        seats: Seats::default(),
+    };
+    Input::Adopt(Arc::new(Adoption { published: Arc::new(published), promises: BTreeMap::new() }))
+}
+
+fn request(key: &str, write: bool) -> Request {
+    let name: &'static [u8] = if write { b"SET" } else { b"GET" };
+    let words = vec![name.into(), key.as_bytes().to_vec().into()];
+    Request { range: RangeId::of_key(key.as_bytes(), RANGES as usize), words: words.into(), write, session: 0 }
+}
+
+/// A write of a value of so many bytes.
+fn set_of(bytes: usize) -> Request {
+    Request { words: vec!["SET".into(), "a".into(), vec![0; bytes].into()].into(), ..request("a", true) }
+}
+
+struct Case {
+    door: Door,
+    now: Instant,
+    ticket: u64,
+}
+
+impl Case {
+    fn new(head: Option<NodeId>) -> Self {
+        let config = Config { me: ME, incarnation: LIFE, park: PARK };
+        let mut case = Self { door: Door::new(config), now: ms(1_000), ticket: 0 };
+        case.step(adopt(dictionary(1, head)));
+        case
+    }
+
+    fn step(&mut self, input: Input) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.door.step(Now { instant: self.now, wall_ms: 0 }, input, &mut effects);
+        effects
+    }
+
+    fn submit(&mut self, session: u64, requests: &[Request]) -> Vec<Effect> {
+        self.submit_at(session, requests, true)
+    }
+
+    fn submit_at(&mut self, session: u64, requests: &[Request], passes_on: bool) -> Vec<Effect> {
+        self.ticket += 1;
+        self.step(Input::Submit {
+            ticket: self.ticket,
+            session,
+            requests: requests.to_vec(),
+            passes_on,
+            reads_here: true,
+        })
+    }
+
+    fn carried(&mut self, peer: NodeId, id: u64, outcomes: Vec<Outcome>) -> Vec<Effect> {
+        self.step(Input::Carried { peer, id, from: 0, outcomes })
+    }
+
+    fn until(&mut self, end: Instant) -> Vec<Effect> {
+        let mut seen = Vec::new();
+        while let Some(at) = self.door.deadline().filter(|at| *at <= end) {
+            self.now = at.max(self.now);
+            seen.extend(self.step(Input::Timer));
+            assert!(self.door.deadline().is_none_or(|next| next > self.now), "a deadline is not met by its timer");
+        }
+        self.now = end;
+        seen
+    }
+}
+
+fn ok() -> Outcome {
+    Outcome::Replied(Reply::ok())
+}
+
+fn not_head() -> Outcome {
+    Outcome::NotApplied(NotApplied::NotHead(Epoch(1)))
+}
+
+/// Ticket, place, and the first word of the reply.
+fn answers(effects: &[Effect]) -> Vec<(u64, u32, String)> {
+    let answer = |effect: &Effect| match effect {
+        Effect::Answer { ticket, place, reply } => Some((*ticket, *place, text(reply).split(' ').next()?.to_owned())),
+        _ => None,
+    };
+    effects.iter().filter_map(answer).collect()
+}
+
+fn text(reply: &Reply) -> &str {
+    match reply {
+        Reply::Simple(text) | Reply::Error(text) => text,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn said(effects: &[Effect]) -> String {
+    let answer = |effect: &Effect| match effect {
+        Effect::Answer { reply, .. } => Some(text(reply).to_owned()),
+        _ => None,
+    };
+    effects.iter().find_map(answer).expect("an answer")
+}
+
+/// Destination (none for here), name, and how many commands.
+fn sent(effects: &[Effect]) -> Vec<(Option<NodeId>, u64, usize)> {
+    let sent = |effect: &Effect| match effect {
+        Effect::Local { ticket, requests } => Some((None, *ticket, requests.len())),
+        Effect::Carry { to, id, requests } => Some((Some(*to), *id, requests.len())),
+        _ => None,
+    };
+    effects.iter().filter_map(sent).collect()
+}
+
+// Where commands go
+
+#[test]
+fn commands_for_this_node_leave_as_one_batch_and_are_answered_by_place() {
+    let mut case = Case::new(Some(ME));
+    let effects = case.submit(1, &[request("a", true), request("b", false), request("c", true)]);
+    let [(None, id, 3)] = sent(&effects)[..] else { panic!("{effects:?}") };
+    assert_eq!(effects.len(), 1);
+    let first = case.step(Input::Outcomes { ticket: id, from: 1, outcomes: vec![ok(), ok()] });
+    assert_eq!(answers(&first), [(1, 1, "OK".into()), (1, 2, "OK".into())]);
+    let last = case.step(Input::Outcomes { ticket: id, from: 0, outcomes: vec![ok()] });
+    assert_eq!(answers(&last), [(1, 0, "OK".into())]);
+    assert!(case.door.batches.is_empty() && case.door.sent.is_empty(), "nothing is kept");
+    assert_eq!(case.door.deadline(), None);
+}
+
+#[test]
+fn the_plain_door_carries_and_the_cluster_door_says_where() {
+    let mut case = Case::new(Some(TWO));
+    let effects = case.submit(1, &[request("foo", true), request("bar", false)]);
+    assert_eq!(sent(&effects), [(Some(TWO), 1, 2)]);
+    let effects = case.submit_at(2, &[request("foo", true)], false);
+    assert_eq!(said(&effects), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(sent(&effects), []);
+}
+
+#[test]
+fn a_long_batch_is_carried_in_parts() {
+    let mut case = Case::new(Some(TWO));
+    let in_range = |range: u16| Request { range: RangeId(range), ..request("k", true) };
+    let many: Vec<Request> = (0..1_200).map(|place| in_range(place / 128)).collect();
+    let parts: Vec<usize> = sent(&case.submit(1, &many)).iter().map(|(_, _, count)| *count).collect();
+    assert_eq!(parts, [512, 512, 176]);
+    let large = |range| Request { range: RangeId(range), ..set_of(700_000) };
+    let parts: Vec<usize> = sent(&case.submit(2, &[large(1), large(2)])).iter().map(|part| part.2).collect();
+    assert_eq!(parts, [1, 1]);
+}
+
+#[test]
+fn an_earlier_life_of_this_node_heads_nothing() {
+    let mut case = Case::new(Some(ME));
+    case.door.config.incarnation = Incarnation(2);
+    let effects = case.submit(1, &[request("a", true)]);
+    assert_eq!(effects, []);
+    assert!(said(&case.until(ms(2_500))).starts_with("CLUSTERDOWN nobody serves slots "));
+}
+
+// Holding
+
+#[test]
+fn commands_are_parked_while_nobody_heads_and_resumed_in_order() {
+    let mut case = Case::new(None);
+    assert_eq!(case.submit(1, &[request("a", true), request("b", true)]), []);
+    assert_eq!(case.submit(2, &[request("a", false)]), []);
+    case.now = ms(2_000);
+    let effects = case.step(adopt(dictionary(2, Some(TWO))));
+    let Some(Effect::Carry { to: TWO, requests, .. }) = effects.first() else { panic!("{effects:?}") };
+    let a = request("a", true).range;
+    let of_a: Vec<bool> = requests.iter().filter(|request| request.range == a).map(|request| request.write).collect();
+    assert_eq!((requests.len(), of_a), (3, vec![true, false]), "one carry, in order");
+}
+
+#[test]
+fn what_is_parked_for_too_long_is_refused_with_a_word_that_says_it_did_not_happen() {
+    let mut case = Case::new(None);
+    case.submit(1, &[request("a", true)]);
+    assert_eq!(case.until(ms(2_499)), []);
+    let refused = said(&case.until(ms(2_500)));
+    assert!(
+        refused.starts_with("CLUSTERDOWN") && refused.ends_with("nothing of this command was carried out"),
+        "{refused}"
+    );
+
+    let mut case = Case::new(Some(TWO));
+    let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
+    case.now = ms(2_450);
+    case.carried(TWO, id, vec![not_head()]);
+    let refused: Vec<_> = case.until(ms(2_454)).into_iter().collect();
+    assert_eq!(refused, []);
+    let [(_, id, _)] = sent(&case.until(ms(2_455)))[..] else { panic!("tried again after a pause") };
+    case.now = ms(2_501);
+    let refused = said(&case.carried(TWO, id, vec![Outcome::NotApplied(NotApplied::Held)]));
+    assert!(refused.starts_with("TRYAGAIN slots ") && refused.contains("could not be answered"), "{refused}");
+}
+
+#[test]
+fn a_no_is_followed_to_the_next_head() {
+    let mut case = Case::new(Some(TWO));
+    let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
+    assert_eq!(sent(&case.step(adopt(dictionary(2, Some(THREE))))), [], "a write is waited for");
+    let [(Some(THREE), next, 1)] = sent(&case.carried(TWO, id, vec![not_head()]))[..] else { panic!() };
+    assert_eq!(answers(&case.carried(THREE, next, vec![ok()])), [(1, 0, "OK".into())]);
+}
+
+#[test]
+fn a_read_follows_its_head_at_once_and_the_late_answer_is_ignored() {
+    let mut case = Case::new(Some(TWO));
+    let [(_, id, _)] = sent(&case.submit(1, &[request("a", false)]))[..] else { panic!() };
+    let [(Some(THREE), next, 1)] = sent(&case.step(adopt(dictionary(2, Some(THREE)))))[..] else { panic!() };
+    assert_eq!(case.carried(TWO, id, vec![ok()]), []);
+    assert_eq!(answers(&case.carried(THREE, next, vec![ok()])).len(), 1);
+}
+
+#[test]
+fn what_may_be_held_is_bounded() {
+    let mut case = Case::new(None);
+    let large = set_of(40 << 20);
+    assert_eq!(case.submit(1, std::slice::from_ref(&large)), []);
+    assert!(said(&case.submit(1, &[large])).starts_with("TRYAGAIN too many commands"));
+    let small: Vec<Request> = (0..PARKED).map(|_| request("b", true)).collect();
+    assert_eq!(answers(&case.submit(2, &small)).len(), 1);
+    case.until(ms(10_000));
+    assert_eq!((case.door.parked_bytes, case.door.parked.len(), case.door.standing.len()), (0, 0, 0));
+}
+
+// Links
+
+#[test]
+fn a_broken_link_makes_writes_uncertain_and_sends_reads_again() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[request("a", true), request("b", false)]);
+    let effects = case.step(Input::LinkDown(TWO));
+    assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into())]);
+    assert!(effects.contains(&Effect::Unreachable(TWO)));
+    assert_eq!(sent(&case.step(Input::LinkUp(TWO))), [(Some(TWO), 2, 1)]);
+}
+
+#[test]
+fn what_was_not_sent_is_tried_again_with_growing_pauses() {
+    let mut case = Case::new(Some(TWO));
+    let mut effects = case.submit(1, &[request("a", true)]);
+    let (mut tries, mut told) = (0, 0);
+    while let [(Some(TWO), id, 1)] = sent(&effects)[..] {
+        tries += 1;
+        let refused = case.step(Input::NotSent { peer: TWO, id });
+        told += refused.iter().filter(|effect| **effect == Effect::Unreachable(TWO)).count();
+        assert_eq!(answers(&refused), []);
+        effects = case.until(case.door.deadline().expect("it is parked"));
+    }
+    assert!(said(&effects).starts_with("TRYAGAIN") && case.now == ms(2_500), "{effects:?}");
+    assert!((10..40).contains(&tries) && told <= 16, "{tries} tries, told {told} times");
+}
+
+#[test]
+fn silence_after_sending_ends_at_the_bound() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[request("a", true), request("b", false)]);
+    assert_eq!(case.until(ms(3_499)), []);
+    let effects = case.until(ms(3_500));
+    assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into()), (1, 1, "TRYAGAIN".into())]);
+    assert!(effects.contains(&Effect::Unreachable(TWO)));
+}
+
+#[test]
+fn a_life_that_is_known_to_have_ended_is_not_waited_for() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[request("a", true), request("b", false)]);
+    let mut next = dictionary(2, Some(THREE));
+    next.roster.get_mut(&TWO).expect("two").dead = Some(LIFE);
+    let effects = case.step(adopt(next));
+    assert_eq!(answers(&effects), [(1, 0, "UNCERTAIN".into())]);
+    assert_eq!(sent(&effects), [(Some(THREE), 2, 1)]);
+}
+
+#[test]
+fn who_was_told_where_one_range_went_is_passed_on_for_the_others() {
+    let mut case = Case::new(Some(ME));
+    case.step(adopt(dictionary(2, Some(TWO))));
+    assert_eq!(said(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    assert_eq!(sent(&case.submit_at(1, &[request("bar", true)], false)), [(Some(TWO), 1, 1)]);
+    assert_eq!(said(&case.submit_at(2, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+    case.now = ms(2_000);
+    assert_eq!(said(&case.submit_at(1, &[request("foo", true)], false)), "MOVED 12182 10.0.0.2:7234");
+}
+
+#[test]
+fn the_cluster_door_sends_nobody_to_a_node_whose_link_just_broke() {
+    let mut case = Case::new(Some(TWO));
+    case.step(Input::LinkDown(TWO));
+    assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
+    assert_eq!(said(&case.step(adopt(dictionary(2, Some(THREE))))), "MOVED 12182 10.0.0.3:7234");
+    // Where nothing settles it, the client is sent where the dictionary says.
+    case.step(Input::LinkDown(THREE));
+    assert_eq!(answers(&case.submit_at(1, &[request("foo", true)], false)), []);
+    assert_eq!(said(&case.until(ms(1_900))), "MOVED 12182 10.0.0.3:7234");
+}
+
+// Order
+
+#[test]
+fn a_session_does_not_overtake_itself_but_others_go_on() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(1, &[request("a", true)]);
+    case.step(adopt(dictionary(2, Some(THREE))));
+    assert_eq!(sent(&case.submit(1, &[request("a", true)])), [], "its first write is still at two");
+    assert_eq!(sent(&case.submit(2, &[request("a", true)])), [(Some(THREE), 2, 1)]);
+    let effects = case.carried(TWO, 1, vec![ok()]);
+    assert_eq!(sent(&effects), [(Some(THREE), 3, 1)]);
+}
+
+/// The head may have no room for the first message, and room for the second.
+#[test]
+fn what_does_not_fit_behind_a_command_of_its_line_waits_for_that_and_is_not_refused() {
+    let mut case = Case::new(Some(TWO));
+    let effects = case.submit(1, &[set_of(PARKED_BYTES), request("a", false), request("b", false)]);
+    let [(_, large, 1), (_, _, 1)] = sent(&effects)[..] else { panic!("another range goes on: {:?}", sent(&effects)) };
+    assert_eq!(case.carried(TWO, large, vec![Outcome::NotApplied(NotApplied::Busy)]), []);
+    let [(_, large, 1)] = sent(&case.until(ms(1_010)))[..] else { panic!("it is asked again, alone") };
+    let effects = case.carried(TWO, large, vec![ok()]);
+    assert_eq!(answers(&effects), [(1, 0, "OK".into())]);
+    let [(_, read, 1)] = sent(&effects)[..] else { panic!("{effects:?}") };
+    assert_eq!(answers(&case.carried(TWO, read, vec![ok()])), [(1, 1, "OK".into())]);
+}
+
+#[test]
+fn what_comes_back_after_a_later_one_was_carried_out_is_refused() {
+    let mut case = Case::new(Some(TWO));
+    let [(_, id, 2)] = sent(&case.submit(1, &[request("a", true), request("a", true)]))[..] else { panic!() };
+    let effects = case.step(Input::Carried { peer: TWO, id, from: 0, outcomes: vec![not_head()] });
+    assert_eq!(effects, []);
+    assert_eq!(sent(&case.until(ms(1_200))), [], "the second is still at two");
+    assert_eq!(sent(&case.submit(1, &[request("a", true)])), [], "a third would keep the first waiting");
+    let effects = case.step(Input::Carried { peer: TWO, id, from: 1, outcomes: vec![ok()] });
+    assert_eq!(answers(&effects), [(1, 0, "TRYAGAIN".into()), (1, 1, "OK".into())]);
+    assert_eq!(sent(&effects), [(Some(TWO), 2, 1)]);
+}

@@ -1,0 +1,61 @@
+//! The way out when a majority of the voters is lost for good, with what they kept: nobody can be elected any more, and no rule of
+//! consensus helps. An operator vouches for the loss, and one node that is left goes on alone with the dictionary it knows.
+//!
+//! What only the lost ones had agreed on is gone. Those who are left follow the new commander as soon as they hear it: its log, its versions and
+//! its epochs go on behind anything that they may know.
+
+use super::storage::Mirror;
+use super::{Election, library};
+use crate::dictionary::LEAP;
+use crate::election::Effect;
+use keyval_messages::election::{HardState, Recovered, Seats};
+use keyval_messages::events::EventKind;
+use keyval_messages::ownership::Role;
+use keyval_types::{Instant, NodeId, Term, Version};
+use keyval_wire::codec;
+
+impl Election {
+    /// This node alone counts from now on, if it knows just this version of the dictionary.
+    pub(super) fn take_over(&mut self, now: Instant, version: Version, effects: &mut Vec<Effect>) {
+        if let Some(why) = self.need_not_take_over(now, version) {
+            return self.note(EventKind::Noticed, None, format!("this node does not take over: {why}"), effects);
+        }
+        let (last, term) = (self.mirror().last(), Term(self.node.raft.term + 1));
+        let Some(mut snapshot) = self.mirror().take_snapshot() else { return };
+        let Some(mut dictionary) = self.dictionary().map(|known| (**known).clone()) else { return };
+        dictionary.leap();
+        (snapshot.index, snapshot.term) = (last.index + LEAP, term);
+        snapshot.data = codec::encode(&dictionary);
+        snapshot.seats = Seats { voters: vec![self.me()], ..Seats::default() };
+        let hard = HardState { term, vote: None, commit: snapshot.index };
+        let mirror = Mirror::new(Recovered { hard, snapshot: Some(snapshot.clone()), entries: Vec::new() });
+        self.node = library(&self.config, mirror.expect("a snapshot alone contradicts nothing"));
+        let mut save = self.desk.begin_anew(now, self.node.raft.hard_state());
+        save.snapshot = Some(snapshot);
+        effects.push(Effect::Persist(save));
+        let text = format!("by order of an operator this node alone votes now, and goes on from version {version}");
+        self.note(EventKind::Noticed, Some(self.me()), text, effects);
+    }
+
+    /// Why it would be wrong, if it would be.
+    fn need_not_take_over(&self, now: Instant, version: Version) -> Option<String> {
+        let patience = self.timing().failure_timeout * 2;
+        let is_abandoned = self.unled_since.is_some_and(|since| now.since(since) >= patience);
+        let seats = self.mirror().seats();
+        let heard = |voters: &[NodeId]| {
+            voters.iter().filter(|voter| **voter == self.me() || self.patience.hears(**voter)).count()
+        };
+        let is_enough = |voters: &[NodeId]| voters.is_empty() || heard(voters) > voters.len() / 2;
+        match () {
+            () if self.config.role == Role::Witness => Some("it is a witness, which never commands".into()),
+            () if self.version() != version => Some(format!("it knows version {}, not {version}", self.version())),
+            () if self.desk.is_deaf() || !is_abandoned => Some("somebody commands, or did a moment ago".into()),
+            // While voters change both sets have to agree.
+            () if is_enough(&seats.voters) && is_enough(&seats.outgoing) => {
+                let (heard, all) = (heard(&seats.voters), seats.voters.len());
+                Some(format!("{heard} of {all} voters are heard, enough to elect one of them"))
+            }
+            () => None,
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! Operators change settings of the mesh: one after the other, each answered once it is agreed.
+
+use std::collections::VecDeque;
+
+use crate::dictionary::Dictionary;
+use keyval_messages::ownership::Command;
+
+use super::roster::{Asker, Reply};
+
+/// What may be changed while a mesh runs: for what, and for how long, a commander waits. No chain and no lease rests on these.
+const CHANGEABLE: [&str; 4] =
+    ["archive.wait_for_members", "node_expiry", "replication.on_total_loss", "replication.repair_after"];
+
+/// Changes that are not agreed yet, the oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Settings(VecDeque<Change>);
+
+#[derive(Debug)]
+struct Change {
+    asker: Asker,
+    key: String,
+    value: String,
+}
+
+impl Change {
+    /// What its operator is told, unless it is still to be agreed.
+    fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
+        let Self { key, value, .. } = self;
+        if !CHANGEABLE.contains(&key.as_str()) {
+            return Some(Err(format!("{key} cannot be changed while a mesh runs; {} can", CHANGEABLE.join(", "))));
+        }
+        let changes = dictionary.would_configure(key, value);
+        changes.map(|changes| (!changes).then(|| vec![format!("{key} is {value}")])).transpose()
+    }
+}
+
+impl Settings {
+    /// An operator's word. One that comes again is not carried out again: another may have followed it.
+    pub fn hear(
+        &mut self,
+        asker: Asker,
+        is_first: bool,
+        (key, value): (String, String),
+        dictionary: &Dictionary,
+    ) -> Option<Reply> {
+        let change = Change { asker, key, value };
+        if is_first {
+            self.0.push_back(change);
+        } else if self.0.iter().all(|waiting| waiting.asker != asker) {
+            let overruled = || Err(format!("{} was changed again since", change.key));
+            return Some((asker, change.outcome(dictionary).unwrap_or_else(overruled)));
+        }
+        None
+    }
+
+    /// Answers those whose turn is over. Nothing of it may be on its way into the log.
+    pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
+        let over = |change: &Change| Some((change.asker, change.outcome(dictionary)?));
+        let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
+        self.0.drain(..replies.len());
+        replies
+    }
+
+    /// What is to be agreed next.
+    pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
+        let Change { key, value, .. } = self.0.front().filter(|change| change.outcome(dictionary).is_none())?;
+        Some(Command::Configure { key: key.clone(), value: value.clone() })
+    }
+}

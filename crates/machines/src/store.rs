@@ -1,0 +1,592 @@
+//! A worker's set of ranges: hands each input to the ranges it concerns, and settles them once in a step.
+//!
+//! A batch of commands is carried out in one go, and what can be answered leaves in one effect. After it each range that was
+//! touched is settled: forwards, acknowledgements and answers for all that came together leave then, so that batches form
+//! by what is at hand and no timer is waited for. A store at rest, with nothing that waits or ends, has no deadline.
+//!
+//! The clock: `now` is to be read after the input was taken from the mailbox. A value read in a step is the value at that
+//! instant, since nothing else changes the store; so leases that are valid at `now` are valid for it (G11), however long
+//! the step or the way of the answer takes.
+//!
+//! What sessions of this thread ask without a step stands in `at_once`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
+//! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range
+//! ([`RangeId::worker`]).
+
+mod approach;
+mod at_once;
+mod recall;
+mod relief;
+mod terms;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use fixedbitset::FixedBitSet;
+
+use crate::Machine;
+use crate::chain::{Around, Asked, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, Window, place_in};
+use crate::heartbeat::{Adoption, Leases};
+pub use approach::{GROUP, Group, Way};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::archive::Record;
+use keyval_messages::chain::Change;
+use keyval_messages::changes::Changes;
+use keyval_messages::client::Request;
+use keyval_messages::ownership::{Chain, ReplicationMode};
+use keyval_messages::pool::Pool;
+use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
+pub use recall::Lookup;
+use recall::{Salvage, Unread};
+use relief::Relief;
+pub use terms::{Config, Effect, Input, Outcomes};
+
+pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, Told, Transfers, Written};
+
+/// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
+const BACKLOG_BYTES: usize = 256 << 20;
+
+/// Bytes of a piece of the memory in which the archive is told, at least.
+const TOLD_PIECE: usize = 64 << 10;
+
+/// The same for writes that are sent: little enough to be near when it is used again.
+const SENT_PIECE: usize = 8 << 10;
+
+/// The ranges of one worker.
+#[derive(Clone, Debug)]
+pub struct Store {
+    config: Config,
+    /// By range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
+    holdings: Vec<Option<Box<Holding>>>,
+    adoption: Option<Arc<Adoption>>,
+    /// How many ranges the mesh has by that: each key is asked for it.
+    ranges: Option<usize>,
+    around: Around,
+    limits: Limits,
+    relief: Relief,
+    /// Ranges touched in this step.
+    touched: Vec<RangeId>,
+    /// Ranges in which a command or an answer waits, by their numbers: each write that others hear of enters its range, and takes it out.
+    stalled: FixedBitSet,
+    alarms: BTreeSet<(Instant, RangeId)>,
+    /// Ranges of which the archive has copies that are still to be read.
+    unread: Unread,
+    /// Ranges that nobody holds any more, which a shared archive was asked for.
+    salvages: BTreeMap<RangeId, Salvage>,
+    /// Memory for the changes that the archive is told next.
+    told: Pool,
+}
+
+impl Machine for Store {
+    type Input = Input;
+    type Effect = Effect;
+
+    fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        self.around.read_bytes = 0;
+        self.around.refused.clear();
+        match input {
+            Input::Timer => {}
+            Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
+            Input::Leases(leases) => self.on_leases(leases),
+            Input::Batch { ticket, from, requests } => self.on_batch(now, (ticket, from), requests, effects),
+            Input::Peer { from, incarnation, frame } => {
+                let range = frame.range;
+                self.with(now, range, effects, |holding, ctx| holding.hear(from, incarnation, frame, ctx));
+            }
+            Input::LinkUp(node) => self.at_neighbours(now, node, effects, Holding::link_up),
+            Input::LinkDown(node) => self.at_neighbours(now, node, effects, Holding::link_down),
+            Input::Park { range, epoch } => self.with(now, range, effects, |holding, _| {
+                // G20: an order for another epoch has been overtaken.
+                if holding.chain().epoch == epoch {
+                    holding.park();
+                }
+            }),
+            Input::Full(full) => self.around.memory.on_full(full, self.config.me),
+            Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
+            Input::Archived(number) => self.on_archived(number),
+            Input::KeepNow => self.keep_now(now),
+            Input::KeepAnew(range) => self.with(now, range, effects, Holding::keep_anew),
+            Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
+            Input::Recalled { range, copy } => self.on_recalled(now, range, copy.map(|copy| *copy), effects),
+            Input::Salvaged { range, epoch, copy } => {
+                self.on_salvaged(now, (range, epoch), copy.map(|copy| *copy), effects);
+            }
+            Input::Count { asker, id, range, epoch, from } => {
+                self.with(now, range, effects, |holding, ctx| holding.count(asker, id, epoch, from, ctx));
+            }
+        }
+        self.read_archive(effects);
+        self.ring(now);
+        self.forget_recalled(now, effects);
+        self.relieve(now, effects);
+        self.settle(now, effects);
+        self.tell_filled(now, effects);
+        self.tell_archive(now, effects);
+        self.around.garbage.free_some(now.instant, self.limits.freed_a_step);
+        #[cfg(feature = "planted")]
+        {
+            self.around.step_before = now.instant;
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let alarm = self.alarms.first().map(|(alarm, _)| *alarm);
+        let Around { garbage, budget, keeping, recall_until, .. } = &self.around;
+        let relief = self.relief.deadline();
+        let others = [garbage.deadline(), budget.deadline(), keeping.deadline(), *recall_until, self.unread.deadline()];
+        others.into_iter().chain([alarm, relief]).flatten().min()
+    }
+}
+
+impl Store {
+    /// A store that holds nothing yet, and knows no dictionary.
+    pub fn new(config: Config) -> Self {
+        Self::with_limits(config, Limits::default())
+    }
+
+    /// The same, with other bounds.
+    pub fn with_limits(config: Config, limits: Limits) -> Self {
+        assert!(config.worker < config.workers, "{config:?}");
+        Self {
+            config,
+            holdings: Vec::new(),
+            adoption: None,
+            ranges: None,
+            around: Around {
+                me: config.me,
+                incarnation: config.incarnation,
+                park: config.park,
+                limits,
+                timing: Timing::default(),
+                min_copies: 1,
+                factor: 1,
+                leavers: BTreeSet::new(),
+                mode: ReplicationMode::Value,
+                read_any: None,
+                read_any_until: None,
+                read_until: Instant(0),
+                paused: None,
+                version: Version(0),
+                leases: Arc::default(),
+                round: 0,
+                window: Window::default(),
+                budget: Budget::default(),
+                expiry: Expiry::default(),
+                waiting: (0, 0),
+                read_bytes: 0,
+                refused: BTreeSet::new(),
+                memory: Memory::default(),
+                dictionary: None,
+                transfers: Transfers::default(),
+                sent: Pool::new(SENT_PIECE),
+                garbage: Garbage::default(),
+                #[cfg(test)]
+                long_way: false,
+                keeping: Keeping::default(),
+                recall_until: None,
+                #[cfg(feature = "planted")]
+                step_before: Instant(0),
+            },
+            limits,
+            relief: Relief::default(),
+            touched: Vec::new(),
+            stalled: FixedBitSet::new(),
+            alarms: BTreeSet::new(),
+            unread: Unread::default(),
+            salvages: BTreeMap::new(),
+            told: Pool::new(TOLD_PIECE),
+        }
+    }
+
+    /// What decides of a range, for a search that has to know equal states.
+    #[cfg(test)]
+    pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&Holding>) {
+        (&self.around, self.holding(range))
+    }
+
+    /// The range of a key, by the dictionary adopted.
+    #[inline]
+    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
+        self.ranges.map(|ranges| RangeId::of_key(key, ranges))
+    }
+
+    /// What can be seen of a range; none where this node neither is a member nor keeps a copy.
+    pub fn inspect(&self, range: RangeId, now: Now) -> Option<Inspect> {
+        self.holding(range).map(|holding| holding.inspect(now, &self.around))
+    }
+
+    /// The chain of a range as this store knows it; none where this node neither is a member nor keeps a copy.
+    pub fn chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
+        self.holding(range).map(Holding::chain)
+    }
+
+    /// How far the copy of a range has come; none where this node neither is a member nor keeps one.
+    pub fn progress(&self, range: RangeId) -> Option<Progress> {
+        self.holding(range).map(Holding::progress)
+    }
+
+    /// The bytes of recent writes that are kept for the range that keeps the most.
+    pub fn largest_backlog(&self) -> usize {
+        self.holdings.iter().flatten().map(|holding| holding.progress().backlog).max().unwrap_or(0)
+    }
+
+    /// Whether this node would answer for a range at this instant. At most one node of the mesh may say so.
+    pub fn answers(&self, range: RangeId, now: Now) -> bool {
+        self.holding(range).is_some_and(|holding| holding.would_answer(now.instant, &self.around))
+    }
+
+    /// Whether this node would be read for a range at this instant, though another heads it.
+    pub fn is_read(&self, range: RangeId, now: Now) -> bool {
+        self.holding(range).is_some_and(|holding| holding.would_be_read(now.instant, &self.around))
+    }
+
+    /// A digest of all keys and values of a range.
+    pub fn digest(&self, range: RangeId) -> Option<u64> {
+        self.holding(range).map(Holding::digest)
+    }
+
+    /// How many keys this node holds of a range, read or not.
+    pub fn keys(&self, range: RangeId) -> usize {
+        self.holding(range).map_or(0, Holding::keys)
+    }
+
+    /// The ranges of which this node holds anything.
+    pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
+        self.holdings
+            .iter()
+            .enumerate()
+            .filter(|(_, holding)| holding.is_some())
+            .map(|(range, _)| RangeId(range as u16))
+    }
+
+    /// What a holder keeps of a range, key by key: for checkers.
+    pub fn keyspace(&self, range: RangeId) -> Option<&Keyspace> {
+        self.holding(range).map(Holding::keyspace)
+    }
+
+    /// Changes a copy behind everybody's back, as a flipped bit or a fault of ours would: for stories that show it found out.
+    pub fn tamper(&mut self, range: RangeId, change: &Change) {
+        self.holding_mut(range).into_iter().for_each(|holding| holding.tamper(change));
+    }
+
+    /// Counters of what was sent to other members.
+    pub fn transfers(&self) -> Transfers {
+        self.around.transfers
+    }
+
+    /// Bytes of changes that the archive does not have yet.
+    pub fn unarchived(&self) -> usize {
+        self.around.keeping.bytes()
+    }
+
+    /// Keys that went by themselves.
+    pub fn gone(&self) -> Gone {
+        self.around.memory.gone
+    }
+
+    /// What counts toward the bound on memory: all keys and values that are held.
+    pub fn held(&self) -> usize {
+        self.around.memory.held()
+    }
+
+    /// About how much memory keys and values take, without recent writes, with what is still to be freed.
+    pub fn dataset(&self) -> usize {
+        let held = self.holdings.iter().flatten().map(|holding| holding.keyspace().bytes()).sum::<usize>();
+        held + self.around.garbage.bytes()
+    }
+
+    /// About how much memory all ranges take, with what is still to be freed.
+    pub fn memory(&self) -> usize {
+        let held = self.holdings.iter().flatten().map(|holding| holding.bytes()).sum::<usize>();
+        held + self.around.garbage.bytes()
+    }
+
+    /// The dictionary version adopted.
+    pub fn version(&self) -> Version {
+        self.around.version
+    }
+
+    /// How many commands and answers wait.
+    pub fn waiting(&self) -> usize {
+        self.around.waiting.0
+    }
+
+    #[inline]
+    fn holding(&self, range: RangeId) -> Option<&Holding> {
+        self.holdings.get(usize::from(range.0))?.as_deref()
+    }
+
+    fn holding_mut(&mut self, range: RangeId) -> Option<&mut Holding> {
+        held(&mut self.holdings, range)
+    }
+
+    /// Whether a range is this worker's.
+    fn owns(&self, range: RangeId) -> bool {
+        range.worker(self.config.workers) == self.config.worker
+    }
+
+    fn with(
+        &mut self,
+        now: Now,
+        range: RangeId,
+        effects: &mut Vec<Effect>,
+        act: impl FnOnce(&mut Holding, &mut Context),
+    ) {
+        let Some(holding) = held(&mut self.holdings, range) else { return };
+        act(holding, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        self.touched.push(range);
+    }
+
+    fn at_neighbours(
+        &mut self,
+        now: Now,
+        node: NodeId,
+        effects: &mut Vec<Effect>,
+        act: impl Fn(&mut Holding, NodeId, &mut Context),
+    ) {
+        for holding in self.holdings.iter_mut().flatten().filter(|holding| holding.is_neighbour(node)) {
+            act(holding, node, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+            self.touched.push(holding.range());
+        }
+    }
+
+    fn on_batch(&mut self, now: Now, (ticket, from): (u64, NodeId), requests: Vec<Request>, effects: &mut Vec<Effect>) {
+        let count = requests.len();
+        // What a session asks of a range behind a command that was refused must not overtake it.
+        let mut refused: Vec<(u64, RangeId)> = Vec::new();
+        let mut requests = requests.into_iter();
+        for place in 0..count {
+            if place % GROUP == 0 {
+                self.approach_requests(requests.as_slice());
+            }
+            let request = requests.next().expect("they were counted");
+            let range = request.range;
+            let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
+            let asked = Asked { ticket, place: place as u32, since: now.instant, from, request };
+            if asked.is_too_much(ctx.around) {
+                asked.refuse_busy(&mut ctx);
+                continue;
+            }
+            let Some(holding) = held(&mut self.holdings, range) else {
+                let epoch =
+                    self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
+                asked.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
+                continue;
+            };
+            if !holding.heads() {
+                let session = (asked.request.session, range);
+                if !refused.contains(&session) {
+                    if let Some(reply) = holding.read_as_member(&asked.request, &ctx) {
+                        asked.answer(reply, &mut ctx);
+                        continue;
+                    }
+                    refused.push(session);
+                }
+            }
+            if holding.submit(asked, &mut ctx) && self.touched.last() != Some(&range) {
+                self.touched.push(range);
+            }
+        }
+    }
+
+    /// What changed since the version adopted before: ranges whose chain is the same record need no look.
+    fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
+        let dictionary = Arc::clone(&adoption.published.dictionary);
+        // Stores hear adoptions in the order of versions; the same version comes again when only the commander changed.
+        if dictionary.version < self.around.version {
+            return;
+        }
+        let before = self.adoption.replace(Arc::clone(&adoption));
+        if before.is_none() && self.holdings.iter().any(Option::is_some) {
+            self.expect_recall(now, &dictionary);
+        }
+        let ranges = *self.ranges.insert(dictionary.chains.len());
+        let owned = (self.config.worker..ranges).step_by(self.config.workers);
+        self.holdings.resize_with(ranges.max(self.holdings.len()), || None);
+        self.around.version = dictionary.version;
+        self.around.dictionary = Some(dictionary.clone());
+        self.around.timing = dictionary.settings.timing;
+        self.around.min_copies = dictionary.settings.min_copies as usize;
+        self.around.factor = dictionary.settings.factor as usize;
+        self.around.leavers = dictionary.leavers().collect();
+        self.around.mode = dictionary.settings.mode;
+        self.around.read_by(now.instant, &dictionary.settings);
+        self.around.paused = dictionary.paused;
+        let recent = BACKLOG_BYTES.min(self.limits.memory / 8);
+        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(recent / owned.len().max(1));
+        self.around.round += 1;
+        for range in owned.map(|range| RangeId(range as u16)) {
+            let chain = dictionary.chain(range);
+            let known = before.as_ref().and_then(|before| chain_of(before, range));
+            if known.is_none_or(|known| !Arc::ptr_eq(known, chain)) {
+                self.adopt_chain(now, range, chain, &adoption.promises, effects);
+            }
+        }
+        self.touch_stalled();
+    }
+
+    fn adopt_chain(
+        &mut self,
+        now: Now,
+        range: RangeId,
+        chain: &Arc<Chain>,
+        promises: &BTreeMap<NodeId, Instant>,
+        effects: &mut Vec<Effect>,
+    ) {
+        // It is adopted with what the archive has of it.
+        if self.unread.contains(range) {
+            return;
+        }
+        let slot = &mut self.holdings[usize::from(range.0)];
+        if slot.is_none() && place_in(chain, self.config.me, self.config.incarnation).is_none() {
+            return;
+        }
+        let mut ctx = Context { now, around: &mut self.around, effects, expected: 1 };
+        let holding = slot.get_or_insert_with(|| {
+            let mut holding = Box::new(Holding::new(range));
+            holding.begin_tape(&mut ctx);
+            holding
+        });
+        if holding.adopt(chain, promises, &mut ctx) {
+            self.touched.push(range);
+        } else {
+            self.free(now, range, effects);
+        }
+    }
+
+    /// Gives up what this node holds of a range.
+    fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
+        let Some(holding) = self.holdings[usize::from(range.0)].take() else { return };
+        if let Some(alarm) = holding.alarm {
+            self.alarms.remove(&(alarm, range));
+        }
+        mark(&mut self.stalled, range, false);
+        holding.free(&mut Context { now, around: &mut self.around, effects, expected: 1 });
+    }
+
+    fn on_leases(&mut self, leases: Arc<Leases>) {
+        self.around.leases = leases;
+        self.around.round += 1;
+        self.touch_stalled();
+    }
+
+    /// What they wait for may have come.
+    fn touch_stalled(&mut self) {
+        self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
+    }
+
+    /// G19: which of these ranges this incarnation serves, in exactly the epoch asked for.
+    fn on_vouch(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
+        let serves = |(range, epoch): &&(RangeId, Epoch)| {
+            self.holding(*range).is_some_and(|holding| holding.serves() && holding.chain().epoch == *epoch)
+        };
+        let ranges = ranges.iter().filter(serves).map(|(range, _)| *range).collect();
+        effects.push(Effect::Vouched { id, ranges });
+    }
+
+    fn keep_now(&mut self, now: Now) {
+        if self.limits.archiving != Archiving::Off {
+            (self.limits.archiving, self.around.limits.archiving) = (Archiving::Through, Archiving::Through);
+        }
+        self.around.keeping.hurry(now.instant);
+    }
+
+    fn on_archived(&mut self, number: u64) {
+        let limits = &self.limits.clone();
+        let was_full = self.around.keeping.is_full(&self.limits);
+        let settled = self.around.keeping.settle(number);
+        for (turn, (range, place)) in settled.iter().copied().enumerate() {
+            let ahead = settled.get(turn + 4).and_then(|(range, _)| self.holding(*range));
+            ahead.into_iter().for_each(Holding::approach_archived);
+            let Some(holding) = self.holding_mut(range) else { continue };
+            holding.on_archived(place);
+            if holding.is_awaited(limits) {
+                self.touched.push(range);
+            }
+        }
+        if was_full && !self.around.keeping.is_full(&self.limits) {
+            let held: Vec<RangeId> = self.ranges().collect();
+            self.touched.extend(held);
+        }
+    }
+
+    /// Hands over what the archive has to know, if it is time to.
+    fn tell_archive(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let Some((gone, changed)) = self.around.keeping.take(now.instant) else { return };
+        let mut records: Vec<Record> =
+            gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
+        let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
+        self.told.make_room(self.around.keeping.gathered());
+        records.reserve(changed.len());
+        for (place, range) in changed.iter().copied().enumerate() {
+            let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
+            ahead(3).into_iter().for_each(near::all);
+            ahead(2).into_iter().for_each(Holding::approach_tape);
+            ahead(1).into_iter().for_each(Holding::approach_untold);
+            // What was given up since is told of as gone.
+            let Some(holding) = held(&mut self.holdings, range) else { continue };
+            let (record, place, more) = holding.tell_archive(&self.limits, &mut self.told);
+            summed += more;
+            copies.push((range, place));
+            records.push(record);
+        }
+        let number = self.around.keeping.hand_over(copies, summed);
+        effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
+    }
+
+    /// Ranges whose time has come.
+    fn ring(&mut self, now: Now) {
+        while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
+            self.alarms.remove(&(alarm, range));
+            if let Some(holding) = self.holding_mut(range) {
+                holding.alarm = None;
+            }
+            self.touched.push(range);
+        }
+    }
+
+    fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        self.settle_touched(now, effects);
+        // Parts that were received make room for ranges that had to wait for it.
+        while let Some(range) = self.around.window.call(&self.around.limits) {
+            self.touched.push(range);
+            self.settle_touched(now, effects);
+        }
+        while let Some(range) = self.around.budget.call(now.instant) {
+            self.touched.push(range);
+            self.settle_touched(now, effects);
+        }
+    }
+
+    fn settle_touched(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let mut touched = std::mem::take(&mut self.touched);
+        touched.sort_unstable();
+        touched.dedup();
+        for range in touched.drain(..) {
+            let Some(holding) = held(&mut self.holdings, range) else { continue };
+            let next = holding.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
+            mark(&mut self.stalled, range, holding.waits_for_right());
+            // An alarm that stands earlier is left: it rings once for nothing, which is cheaper than to move it each step.
+            let Some(next) = next.filter(|next| holding.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
+            if let Some(alarm) = holding.alarm.replace(next) {
+                self.alarms.remove(&(alarm, range));
+            }
+            self.alarms.insert((next, range));
+        }
+        self.touched = touched;
+    }
+}
+
+/// For who needs other parts of the store beside it.
+#[inline]
+fn held(holdings: &mut [Option<Box<Holding>>], range: RangeId) -> Option<&mut Holding> {
+    holdings.get_mut(usize::from(range.0))?.as_deref_mut()
+}
+
+fn mark(ranges: &mut FixedBitSet, range: RangeId, is_among: bool) {
+    ranges.grow(usize::from(range.0) + 1);
+    ranges.set(usize::from(range.0), is_among);
+}
+
+fn chain_of(adoption: &Adoption, range: RangeId) -> Option<&Arc<Chain>> {
+    adoption.published.dictionary.chains.get(range.0 as usize)
+}

@@ -1,0 +1,132 @@
+//! Keys that will be asked for next are approached together: all that lies on the way to them is near when it is needed.
+//!
+//! The way to a key is a handful of reads. Each depends on the one before, and most of them wait for memory. But the reads for one key do not depend
+//! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
+//! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
+
+use crate::chain::{Archiving, Holding, Touch};
+use crate::commands::{Brief, brief_at};
+use crate::store::Store;
+use keyval_engine::keyspace::{Approach, Hint};
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::client::Request;
+use keyval_types::{Now, RangeId};
+
+/// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
+pub const GROUP: usize = 16;
+
+/// The way to a key: which range, and where to look for it there first. The default leads nowhere.
+#[derive(Clone, Copy, Debug)]
+pub struct Way {
+    pub(super) range: RangeId,
+    pub(super) hint: Hint,
+    touch: Touch,
+}
+
+impl Default for Way {
+    fn default() -> Self {
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: Touch::Read }
+    }
+}
+
+/// The next few commands, seen together so that the store can approach their keys together.
+#[derive(Default)]
+pub struct Group<'a> {
+    /// With how many bytes of the input each takes.
+    seen: [Option<(Brief<'a>, usize)>; GROUP],
+    ways: [Way; GROUP],
+}
+
+impl<'a> Group<'a> {
+    /// Sees commands up to the first that is not to be answered here, and says how many. `is_near`: they were approached with those of other sessions.
+    #[inline]
+    pub fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
+        let mut count = 0;
+        while count < GROUP
+            && let Some((brief, length)) = brief_at(input, now.wall_ms)
+            && let Some(way) = store.way(brief.key, brief.ask.writes())
+        {
+            (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
+            input = &input[length..];
+            count += 1;
+        }
+        if !is_near {
+            store.approach(&mut self.ways[..count]);
+        }
+        count
+    }
+
+    /// The first of them, so many.
+    #[inline]
+    pub fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
+        self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
+    }
+}
+
+impl Store {
+    /// The way to a key, which is to be written or not; none if this store does not hold its range.
+    #[inline(always)]
+    pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
+        self.way_in(self.range_of(key)?, key, writes)
+    }
+
+    #[inline(always)]
+    fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
+        let touch = match writes {
+            false => Touch::Read,
+            true if self.around.factor > 1 || self.limits.archiving != Archiving::Off => Touch::SharedWrite,
+            true => Touch::Write,
+        };
+        self.holding(range)?.approach(touch);
+        Some(Way { range, hint: Hint::of(key), touch })
+    }
+
+    /// These will be gone next, [`GROUP`] at most: brings near what lies on them, and notes in each where its key was found.
+    pub fn approach(&self, ways: &mut [Way]) {
+        let keys = &mut [None; GROUP][..ways.len()];
+        for (key, way) in keys.iter_mut().zip(&*ways) {
+            *key = self.holding(way.range).map(|holding| Approach::new(holding.keyspace(), way.hint));
+        }
+        let shared =
+            ways.iter().filter(|way| way.touch == Touch::SharedWrite).filter_map(|way| self.holding(way.range));
+        shared.clone().for_each(Holding::approach_lists);
+        Approach::go(keys);
+        shared.for_each(Holding::approach_end);
+        for (way, key) in ways.iter_mut().zip(keys) {
+            way.hint = key.map_or(way.hint, |key| key.hint());
+        }
+    }
+
+    /// A batch goes on with these: the same for the first key of each, as far as they go together. One alone has nobody to wait with.
+    pub(super) fn approach_requests(&self, requests: &[Request]) {
+        if requests.len() < 2 {
+            return;
+        }
+        let ways = &mut [Way::default(); GROUP][..requests.len().min(GROUP)];
+        for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
+            *way = words.get(1).and_then(|key| self.way_in(*range, key, *write)).unwrap_or_default();
+        }
+        self.approach(ways);
+    }
+
+    /// Members of chains say these next: the same for what that takes, as far as they go together.
+    pub fn approach_frames(&self, frames: &[ChainFrame]) {
+        let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
+        for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
+            self.holding(*range).into_iter().for_each(|holding| holding.approach(Touch::SharedWrite));
+            if let Some(key) = first_key(message) {
+                *way = Way { range: *range, hint: Hint::of(key), touch: Touch::SharedWrite };
+            }
+        }
+        let acks = frames.iter().take(GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
+        acks.filter_map(|ack| self.holding(ack.range)).for_each(Holding::approach_unclean);
+        self.approach(ways);
+    }
+}
+
+/// The first key that is written by what a member says.
+fn first_key(message: &ChainMessage) -> Option<&[u8]> {
+    let ChainMessage::Forward { previous, writes } = message else { return None };
+    let (_, first) = writes.behind(*previous).next()?;
+    first.changes().next()?.key()
+}

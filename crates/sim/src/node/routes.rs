@@ -1,0 +1,243 @@
+//! Who hears of what each machine asks for: another machine of the process, another node, or whoever waits outside. The postmen
+//! in `actors` follow the same table.
+
+use std::collections::BTreeMap;
+
+use super::{Asked, Asker, Mail, Node, Out, Part};
+use keyval_machines::{door, election, heartbeat, joining, ownership, store};
+use keyval_messages::client::{Outcome, RelayMessage, Request};
+use keyval_messages::heartbeat::Silence;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{NodeId, RangeId};
+
+impl Node {
+    pub(super) fn route_joining(&mut self, effect: joining::Effect, out: &mut Vec<Out>) {
+        match effect {
+            joining::Effect::Ask(address) => out.push(Out::Ask(address)),
+            joining::Effect::Found => out.push(Out::Found),
+            joining::Effect::Joined { mesh, settings } => out.push(Out::Joined(mesh, settings)),
+            joining::Effect::Note(text) => out.push(Out::Say(text)),
+            joining::Effect::End(reason) => out.push(Out::End(reason)),
+        }
+    }
+
+    pub(super) fn route_election(&mut self, effect: election::Effect, out: &mut Vec<Out>) {
+        match effect {
+            election::Effect::Persist(save) => out.push(Out::Persist(save)),
+            election::Effect::Send { to, message } => self.send(to, PeerMessage::Election(message), out),
+            election::Effect::Publish(published) => {
+                self.published = Some(published.clone());
+                out.push(Out::Published(published.clone()));
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Published(published)));
+            }
+            election::Effect::Proposed { request, outcome } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Proposed { request, outcome }));
+            }
+            election::Effect::Confirmed { ask, term, version } => {
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Confirmed { ask, term, version }));
+            }
+            election::Effect::Again { ask } => {
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Again { ask }));
+            }
+            election::Effect::Note(event) => out.push(Out::Note(event)),
+            election::Effect::End(reason) | election::Effect::Removed(reason) => out.push(Out::End(reason)),
+        }
+    }
+
+    pub(super) fn route_heartbeat(&mut self, effect: heartbeat::Effect, out: &mut Vec<Out>) {
+        match effect {
+            heartbeat::Effect::Send { to, message } => self.send(to, PeerMessage::Heartbeat(message), out),
+            heartbeat::Effect::Confirm { ask } => {
+                self.mail.push_back(Mail::Election(election::Input::Confirm { ask }));
+            }
+            heartbeat::Effect::Adopt(adoption) => {
+                self.tell_stores(|| store::Input::Adopt(adoption.clone()));
+                self.mail.push_back(Mail::Door(door::Input::Adopt(adoption.clone())));
+                self.mail.push_back(Mail::Ownership(ownership::Input::Adopt(adoption)));
+            }
+            heartbeat::Effect::Leases(leases) => self.tell_stores(|| store::Input::Leases(leases.clone())),
+            heartbeat::Effect::Hears(nodes) => {
+                self.mail.push_back(Mail::Election(election::Input::Hears(nodes)));
+            }
+            heartbeat::Effect::Suspect { node, incarnation, evidence, gone, heard } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Suspect {
+                    node,
+                    incarnation,
+                    evidence,
+                    gone,
+                    heard,
+                }));
+            }
+            heartbeat::Effect::Alive { node, incarnation, ailing } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Alive { node, incarnation, ailing }));
+            }
+            heartbeat::Effect::Apart { by, about, lasting } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Apart { by, about, lasting }));
+            }
+            heartbeat::Effect::Expired { node, incarnation, silent_for } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Expired { node, incarnation, silent_for }));
+            }
+            heartbeat::Effect::Full(full) => self.tell_stores(|| store::Input::Full(full.clone())),
+            // Nobody looks at it here; at the end of long moves there is a note.
+            heartbeat::Effect::Progress(_) => {}
+            heartbeat::Effect::Note(event) => out.push(Out::Note(event)),
+        }
+    }
+
+    pub(super) fn route_ownership(&mut self, effect: ownership::Effect, out: &mut Vec<Out>) {
+        match effect {
+            ownership::Effect::Send { to, message } => self.send(to, PeerMessage::Ownership(message), out),
+            ownership::Effect::Propose { request, command } => {
+                out.push(Out::Proposed(command.clone()));
+                self.mail.push_back(Mail::Election(election::Input::Propose { request, command }));
+            }
+            ownership::Effect::TakeOver(version) => {
+                self.mail.push_back(Mail::Election(election::Input::TakeOver(version)));
+            }
+            ownership::Effect::StepDown { to } => self.mail.push_back(Mail::Election(election::Input::StepDown { to })),
+            ownership::Effect::Answer { connection, answer } => out.push(Out::JoinAnswer(connection, answer)),
+            ownership::Effect::Ordered { id, result } => out.push(Out::Ordered(id, result)),
+            ownership::Effect::Park { range, epoch } => {
+                self.mail.push_back(Mail::Store(self.worker(range), store::Input::Park { range, epoch }));
+            }
+            ownership::Effect::Vouch { id, ranges } => {
+                self.tell_stores(|| store::Input::Vouch { id, ranges: ranges.clone() });
+            }
+            ownership::Effect::Recollect { id, ranges } => {
+                self.tell_stores(|| store::Input::Recollect { id, ranges: ranges.clone() });
+            }
+            ownership::Effect::Count { asker, id, range, epoch, from } => {
+                let input = store::Input::Count { asker, id, range, epoch, from };
+                self.mail.push_back(Mail::Store(self.worker(range), input));
+            }
+            ownership::Effect::Verified { id, result } => out.push(Out::Verified(id, result)),
+            ownership::Effect::Moves { done, left } => {
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Moves { done, left }));
+            }
+            ownership::Effect::Note(event) => out.push(Out::Note(event)),
+            ownership::Effect::BeginAgain(reason) => out.push(Out::BeginAgain(reason)),
+        }
+    }
+
+    pub(super) fn route_store(&mut self, worker: usize, effect: store::Effect, out: &mut Vec<Out>) {
+        match effect {
+            store::Effect::Outcomes { ticket, from, outcomes } => {
+                self.on_outcomes(ticket, from, outcomes.into_vec(), out)
+            }
+            store::Effect::Send { to, frame } => self.send(to, PeerMessage::Chain(frame), out),
+            store::Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
+                let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
+                self.mail.push_back(Mail::Ownership(input));
+            }
+            store::Effect::Filled(level) => {
+                let workers = self.stores.len();
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
+            }
+            store::Effect::Parked { range, epoch } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Parked { range, epoch }));
+            }
+            store::Effect::Vouched { id, ranges } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Vouched { id, ranges }));
+            }
+            store::Effect::Recollected { id, copies } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Recollected { id, copies }));
+            }
+            store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
+            store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
+            store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
+            store::Effect::Counted { asker, id, counted } => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::Counted { asker, id, counted }));
+            }
+        }
+    }
+
+    pub(super) fn route_door(&mut self, effect: door::Effect, out: &mut Vec<Out>) {
+        match effect {
+            door::Effect::Local { ticket, requests } => self.ask_stores(Asker::Door { ticket }, requests),
+            door::Effect::Carry { to, id, requests } => {
+                self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
+            }
+            door::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
+            door::Effect::Unreachable(peer) => {
+                self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Unreachable(peer, Silence::Unreachable)));
+            }
+        }
+    }
+
+    pub(super) fn tell_stores(&mut self, input: impl Fn() -> store::Input) {
+        self.mail.extend((0..self.stores.len()).map(|worker| Mail::Store(worker, input())));
+    }
+
+    /// What a node says to itself does not leave it.
+    fn send(&mut self, to: NodeId, message: PeerMessage, out: &mut Vec<Out>) {
+        let (me, incarnation) = self.me();
+        if to != me {
+            return out.push(Out::Send(to, message));
+        }
+        let mail = match message {
+            PeerMessage::Election(message) => Mail::Election(election::Input::Peer { from: me, message }),
+            PeerMessage::Heartbeat(message) => {
+                Mail::Heartbeat(heartbeat::Input::Peer { from: me, incarnation, message })
+            }
+            PeerMessage::Ownership(message) => {
+                Mail::Ownership(ownership::Input::Peer { from: me, incarnation, message })
+            }
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) => panic!("{me:?} forwards to itself: {message:?}"),
+        };
+        self.mail.push_back(mail);
+    }
+
+    /// A batch goes to the stores in parts, each its own.
+    pub(super) fn ask_stores(&mut self, asker: Asker, requests: Vec<Request>) {
+        let from = match asker {
+            Asker::Door { .. } => self.me().0,
+            Asker::Peer { node, .. } => node,
+        };
+        let mut parts: BTreeMap<usize, (Vec<Part>, Vec<Request>)> = BTreeMap::new();
+        for (place, request) in requests.into_iter().enumerate() {
+            let part = parts.entry(self.worker(request.range)).or_default();
+            part.0.push(Part { place: place as u32, range: request.range, write: request.write });
+            part.1.push(request);
+        }
+        for (worker, (commands, requests)) in parts {
+            self.tickets += 1;
+            let ticket = self.tickets;
+            self.asked.insert(ticket, Asked { asker, left: commands.len(), commands });
+            self.mail.push_back(Mail::Store(worker, store::Input::Batch { ticket, from, requests }));
+        }
+    }
+
+    /// A store has answered a command of this range.
+    fn told_of(&self, range: RangeId, write: bool) -> Option<Out> {
+        let chain = self.store_of(range).chain(range)?.clone();
+        let heads = chain.head().is_some_and(|head| head.node == self.me().0);
+        let anywhere = self.adopted.as_ref()?.published.dictionary.settings.read_any.is_some();
+        Some(if write || heads || !anywhere { Out::Executed(range, chain) } else { Out::Read(range, chain) })
+    }
+
+    fn on_outcomes(&mut self, ticket: u64, from: u32, outcomes: Vec<Outcome>, out: &mut Vec<Out>) {
+        let asked = self.asked.get_mut(&ticket).expect("outcomes belong to a batch, each to one command");
+        asked.left = asked.left.checked_sub(outcomes.len()).expect("every command has one outcome");
+        let asker = asked.asker;
+        let commands: Vec<Part> = asked.commands[from as usize..][..outcomes.len()].to_vec();
+        if asked.left == 0 {
+            self.asked.remove(&ticket);
+        }
+        for (Part { place, range, write }, outcome) in commands.into_iter().zip(outcomes) {
+            if matches!(outcome, Outcome::Replied(_)) {
+                // Now, for it may hear of another before what it has said is looked at.
+                out.extend(self.told_of(range, write));
+            }
+            let outcomes = vec![outcome];
+            match asker {
+                Asker::Door { ticket } => {
+                    self.mail.push_back(Mail::Door(door::Input::Outcomes { ticket, from: place, outcomes }));
+                }
+                Asker::Peer { connection, id, .. } => {
+                    let carried = RelayMessage::Carried { id, from: place, outcomes };
+                    out.push(Out::SendBack(connection, PeerMessage::Relay(carried)));
+                }
+            }
+        }
+    }
+}

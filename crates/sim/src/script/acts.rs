@@ -1,0 +1,535 @@
+//! What a story can do to a mesh.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::time::Duration;
+
+use super::{Answer, Arguments, PATIENCE, place, span};
+use bytes::Bytes;
+
+use crate::client::Habits;
+use crate::disk::Health;
+use crate::network::Host;
+use crate::node::{Mail, Room};
+use crate::world::{Asker, Spec, World};
+use keyval_machines::heartbeat;
+use keyval_machines::store::{Archiving, Limits};
+use keyval_messages::chain::{Change, Value};
+use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
+use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
+use keyval_messages::peer::Lane;
+use keyval_types::{Eviction, NodeId, RangeId, SLOTS, Timing, Version};
+
+/// No wall clock is further from the truth.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// A world for the mesh that the arguments describe.
+pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
+    let factor = arguments.number("copies", 1)?;
+    let failure_timeout = arguments.key_span("timeout")?.unwrap_or(Duration::from_millis(500));
+    let give_up = match arguments.key("give_up").as_deref() {
+        None => GiveUp::ByCopies,
+        Some("never") => GiveUp::Never,
+        Some(text) => GiveUp::After(span(text)?),
+    };
+    let settings = lawful(MeshSettings {
+        ranges: arguments.number("ranges", 16)?,
+        timing: Timing { failure_timeout, ..Timing::default() },
+        factor,
+        min_copies: arguments.number("min_copies", 1)?,
+        give_up,
+        mode: match arguments.key("mode").as_deref() {
+            None | Some("value") => ReplicationMode::Value,
+            Some("command") => ReplicationMode::Command,
+            Some(other) => return Err(format!("mode={other}: value or command").into()),
+        },
+        read_any: match arguments.key("reads").as_deref() {
+            None | Some("head") => None,
+            Some("anywhere") => Some(Version(0)),
+            Some(other) => return Err(format!("reads={other}: head or anywhere").into()),
+        },
+        voters: arguments.number("voters", 5)?,
+        node_expiry: arguments.key_span("expiry")?.unwrap_or(Duration::from_secs(900)),
+        ..MeshSettings::default()
+    })?;
+    Ok(World::new(arguments.number("seed", 1)?, settings))
+}
+
+/// What no settings of a node may say, no story may: machines believe that somebody has looked.
+fn lawful(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
+    let MeshSettings { ranges, factor, min_copies, voters, timing, .. } = &settings;
+    let timeouts = Duration::from_millis(100)..=Duration::from_secs(60);
+    let rules = [
+        (ranges.is_power_of_two() && (16..=SLOTS).contains(ranges), "ranges= takes a power of two from 16 to 16384"),
+        ((1..=9).contains(factor), "copies= takes 1 to 9"),
+        ((1..=*factor).contains(min_copies), "min_copies= takes 1 to what copies= says"),
+        ((1..=15).contains(voters), "voters= takes 1 to 15"),
+        (timeouts.contains(&timing.failure_timeout), "timeout= takes 100ms to 60s"),
+    ];
+    match rules.iter().find(|(holds, _)| !holds) {
+        Some((_, rule)) => Err((*rule).into()),
+        None => Ok(settings),
+    }
+}
+
+/// Adds places and starts what the arguments say, without the last ones, which come later. How many nodes should come to be
+/// a mesh, if it is to be waited for.
+pub(super) fn start_mesh(
+    world: &mut World,
+    arguments: &mut Arguments,
+    later: usize,
+) -> Result<Option<usize>, Box<dyn Error>> {
+    let nodes = arguments.number("nodes", 3usize)?.saturating_sub(later);
+    let witnesses: usize = arguments.number("witness", 0)?;
+    if witnesses >= nodes {
+        return Err("a mesh is founded by a drone: nodes= has to be more than witness=".into());
+    }
+    let workers = workers(arguments)?;
+    let start = arguments.key("start").unwrap_or("founder".into());
+    let limits = match arguments.key("parts").as_deref() {
+        None => Limits::default(),
+        // Each byte of a copy travels by itself, and the next when it has arrived. One recent write is kept, so that who
+        // has missed more, or comes anew, is streamed.
+        Some("small") => Limits { chunk_bytes: 1, parts_a_range: 1, backlog_writes: 1, ..Limits::default() },
+        Some(other) => return Err(format!("parts={other}: small").into()),
+    };
+    let archiving = match arguments.key("archive").as_deref() {
+        None => Archiving::Off,
+        Some("behind") => Archiving::within(Duration::from_millis(200)),
+        Some("through") => Archiving::Through,
+        Some(other) => return Err(format!("archive={other}: behind or through").into()),
+    };
+    let shared = match arguments.key("shared").as_deref() {
+        None => false,
+        Some("yes") if archiving != Archiving::Off => true,
+        Some(other) => return Err(format!("shared={other}: yes, with archive=").into()),
+    };
+    let limits = bounded(Limits { archiving, shared, ..limits }, arguments)?;
+    let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
+    for index in 0..nodes {
+        let role = if index >= nodes - witnesses { Role::Witness } else { Role::Drone };
+        let others = || names.iter().filter(|name| **name != names[index]).cloned().collect();
+        // Started together, the first lists the others too, and founds a mesh when nobody it asked knows one.
+        let (join, found) = match (start.as_str(), index) {
+            ("together", 0) => (others(), true),
+            ("together", _) => (others(), false),
+            (_, 0) => (vec![], false),
+            _ => (vec![names[0].clone()], false),
+        };
+        world.add_place(Spec { role, workers, join, found, limits, ..Spec::default() });
+    }
+    match start.as_str() {
+        "none" => return Ok(None),
+        "founder" => {
+            world.start(Host(0));
+            world.until(PATIENCE, |world| world.commander().is_some());
+            (1..nodes).for_each(|index| world.start(Host(index)));
+        }
+        "together" => (0..nodes).for_each(|index| world.start(Host(index))),
+        other => return Err(format!("start={other}: founder, together or none").into()),
+    }
+    Ok(arguments.key("wait").is_none_or(|wait| wait != "no").then_some(nodes))
+}
+
+fn workers(arguments: &mut Arguments) -> Result<usize, Box<dyn Error>> {
+    match arguments.number("workers", 1)? {
+        0 => Err("workers= takes 1 or more".into()),
+        workers => Ok(workers),
+    }
+}
+
+/// The limits with `memory=` and `policy=`.
+fn bounded(limits: Limits, arguments: &mut Arguments) -> Result<Limits, Box<dyn Error>> {
+    let eviction = match arguments.key("policy") {
+        None => limits.eviction,
+        Some(name) => {
+            Eviction::ALL.into_iter().find(|(known, _)| *known == name).ok_or("policy= takes a memory.policy")?.1
+        }
+    };
+    match arguments.number("memory", limits.memory)? {
+        0 => Err("memory= takes 1 or more".into()),
+        memory => Ok(Limits { memory, eviction, ..limits }),
+    }
+}
+
+/// Adds a drone that weighs next to nothing. It comes when all ranges have their places, so that it holds none.
+pub(super) fn add_bare(world: &mut World) -> Host {
+    let first = &world.places[0];
+    let join = vec![format!("{}:16234", first.name)];
+    let host = world.add_place(Spec { weight: 1, join, found: false, ..first.spec.clone() });
+    world.start(host);
+    host
+}
+
+/// Has the commander hand over to a node, and waits until that commands.
+pub(super) fn instate(world: &mut World, host: Host) -> Result<(), Box<dyn Error>> {
+    let to = node(world, &world.places[host.0].name)?;
+    let commander = world.commander().ok_or("nobody commands")?.host;
+    let ask = world.order(commander, Order::StepDown { to: Some(to) }, PATIENCE);
+    let answer = told(world, ask);
+    match world.until(PATIENCE, |world| world.commander().is_some_and(|it| it.host == host)) {
+        true => Ok(()),
+        false => Err(format!("{} does not take over: {answer}", world.places[host.0].name).into()),
+    }
+}
+
+/// Does what a line says.
+pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> Answer {
+    match name {
+        "new" => new(world, arguments)?,
+        "start" => {
+            let mut running = Vec::new();
+            each(world, arguments, |world, host| match world.places[host.0].node {
+                None => world.start(host),
+                Some(_) => running.push(world.places[host.0].name.clone()),
+            })?;
+            if !running.is_empty() {
+                return Err(format!("{} runs already", running.join(", ")).into());
+            }
+        }
+        "kill" => {
+            let silently = arguments.key("power").is_some_and(|power| power == "off");
+            each(world, arguments, |world, host| world.kill(host, silently))?;
+        }
+        "pause" => each(world, arguments, |world, host| world.pause(host))?,
+        "resume" => each(world, arguments, |world, host| world.resume(host))?,
+        "restart" => restart(world, arguments)?,
+        "cut" | "isolate" | "partition" | "heal" => network(world, name, arguments)?,
+        "hold" | "release" | "reset" => between_two(world, name, arguments)?,
+        "weather" => weather(world, arguments)?,
+        "disk" => disk(world, arguments)?,
+        "clock" => clock(world, arguments)?,
+        "timeout" => each(world, arguments, |world, host| world.time_out(host))?,
+        "stall" => stall(world, arguments)?,
+        "rumour" => rumour(world, arguments)?,
+        "clients" => clients(world, arguments)?,
+        "fill" => return fill(world, arguments),
+        "rest" => {
+            world.rest_clients();
+            if !world.until(PATIENCE, |world| world.clients.iter().all(|client| !client.is_busy())) {
+                return Err("a client waits for ever".into());
+            }
+            let answered: u64 = world.clients.iter().map(|client| client.answered).sum();
+            if answered == 0 {
+                return Err("no client had an answer".into());
+            }
+        }
+        "stepdown" => {
+            let to = arguments.word().map(|name| node(world, &name)).transpose()?;
+            return order(world, Order::StepDown { to }, arguments);
+        }
+        "takeover" => {
+            let host = place(world, &arguments.word().ok_or("who?")?)?;
+            let version = world.dictionary(host).ok_or("it knows no dictionary")?.version;
+            let ask = world.order(host, Order::TakeOver { version }, PATIENCE);
+            return Ok(told(world, ask));
+        }
+        "drop" => return order_about(world, arguments, |node| Order::Drop { node }),
+        "drain" => {
+            let dry_run = arguments.key("only").is_some_and(|only| only == "preview");
+            let preview = |node| Order::Preview { drain: Some(node) };
+            return order_about(world, arguments, |node| if dry_run { preview(node) } else { Order::Drain { node } });
+        }
+        "abort" => return order_about(world, arguments, |node| Order::Abort { node }),
+        "promote" => return order_about(world, arguments, |node| Order::Promote { node }),
+        "demote" => return order_about(world, arguments, |node| Order::Demote { node }),
+        "weight" => {
+            let weight = arguments.key("to").map(|to| to.parse()).transpose().map_err(|_| "to= takes a number")?;
+            return order_about(world, arguments, |node| Order::Weigh { node, weight });
+        }
+        "zone" => {
+            let zone = arguments.key("to");
+            return order_about(world, arguments, |node| Order::Zone { node, zone });
+        }
+        "config" => {
+            let (key, value) = arguments.word().zip(arguments.word()).ok_or("which setting, and its value?")?;
+            return order(world, Order::Configure { key, value }, arguments);
+        }
+        "rebalance" => return order(world, Order::Rebalance, arguments),
+        "pausewrites" => {
+            let since_ms = world.clock(Host(0)).wall_ms;
+            let for_ms =
+                arguments.key("for").map(|ms| ms.parse()).transpose().map_err(|_| "for= takes milliseconds")?;
+            return order(world, Order::Pause { since_ms, for_ms }, arguments);
+        }
+        "resumewrites" => return order(world, Order::Resume, arguments),
+        "verify" => return verify(world, arguments),
+        "tamper" => tamper(world, arguments)?,
+        _ => return Err(format!("{name} is no command of stories").into()),
+    }
+    Ok(String::new())
+}
+
+fn each(
+    world: &mut World,
+    arguments: &mut Arguments,
+    mut act: impl FnMut(&mut World, Host),
+) -> Result<(), Box<dyn Error>> {
+    let names = arguments.rest();
+    if names.is_empty() {
+        return Err("whom?".into());
+    }
+    let mut hosts = match names[0].as_str() {
+        "all" => world.hosts().collect(),
+        _ => names.iter().map(|name| place(world, name)).collect::<Result<Vec<_>, _>>()?,
+    };
+    let mut known = BTreeSet::new();
+    hosts.retain(|host| known.insert(*host));
+    hosts.into_iter().for_each(|host| act(world, host));
+    Ok(())
+}
+
+fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let role = match arguments.key("role").as_deref() {
+        None | Some("drone") => Role::Drone,
+        Some("witness") => Role::Witness,
+        Some(other) => return Err(format!("role={other}: drone or witness").into()),
+    };
+    let join = arguments.key("join").unwrap_or("n1".into());
+    let limits = bounded(world.places[0].spec.limits, arguments)?;
+    let spec = Spec {
+        role,
+        zone: arguments.key("zone").unwrap_or_default(),
+        weight: arguments.number("weight", 100)?,
+        workers: workers(arguments)?,
+        limits,
+        join: vec![format!("{join}:16234")],
+        ..Spec::default()
+    };
+    let mut names = arguments.rest();
+    if names.is_empty() {
+        names.push(format!("n{}", world.places.len() + 1));
+    }
+    for name in names {
+        let host = world.add_place(spec.clone());
+        if world.places[host.0].name != name {
+            return Err(format!("the next node is called {}", world.places[host.0].name).into());
+        }
+        world.start(host);
+    }
+    Ok(())
+}
+
+fn restart(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let lost = arguments.key("disk").is_some_and(|disk| disk == "lost");
+    let mut named = Vec::new();
+    each(world, arguments, |world, host| {
+        world.kill(host, false);
+        if lost {
+            world.lose_disk(host);
+        }
+        named.push(host);
+    })?;
+    // All are down before the first is up again.
+    named.into_iter().for_each(|host| world.start(host));
+    Ok(())
+}
+
+fn network(world: &mut World, name: &str, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let way = arguments.key("way");
+    let hosts = arguments.rest().iter().map(|name| place(world, name)).collect::<Result<Vec<_>, _>>()?;
+    let others: Vec<Host> = world.hosts().filter(|host| !hosts.contains(host)).collect();
+    match (name, hosts.as_slice()) {
+        ("heal", []) => world.heal_all(),
+        ("heal", [one, other]) => {
+            world.heal(*one, *other);
+            world.heal(*other, *one);
+        }
+        ("cut", [one, other]) => {
+            world.cut(*one, *other);
+            if way.is_none() {
+                world.cut(*other, *one);
+            }
+        }
+        ("isolate" | "partition", [_, ..]) => {
+            for (host, other) in hosts.iter().flat_map(|host| others.iter().map(move |other| (*host, *other))) {
+                world.cut(host, other);
+                if way.is_none() {
+                    world.cut(other, host);
+                }
+            }
+        }
+        _ => return Err(format!("{name} between whom?").into()),
+    }
+    Ok(())
+}
+
+fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let lane = match arguments.key("lane").as_deref() {
+        Some("control") => Lane::Control,
+        None | Some("data") => Lane::Data,
+        Some("bulk") => Lane::Bulk,
+        Some(other) => return Err(format!("lane={other}: control, data or bulk").into()),
+    };
+    let (from, to) = (arguments.word().ok_or("from whom?")?, arguments.word().ok_or("to whom?")?);
+    let (from, to) = (one_or_all(world, &from)?, one_or_all(world, &to)?);
+    for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))).filter(|(from, to)| from != to)
+    {
+        match name {
+            "hold" => world.hold(from, to, lane),
+            "release" => world.let_go(from, to),
+            _ => world.reset(from, to),
+        }
+    }
+    Ok(())
+}
+
+fn one_or_all(world: &World, name: &str) -> Result<Vec<Host>, Box<dyn Error>> {
+    if name == "all" { Ok(world.hosts().collect()) } else { Ok(vec![place(world, name)?]) }
+}
+
+fn weather(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let weather = &mut world.network.weather;
+    if let Some(delay) = arguments.key_span("delay")? {
+        weather.delay = (delay / 2, delay);
+    }
+    weather.late = arguments.number("late", weather.late)?;
+    weather.late_by = arguments.key_span("late_by")?.unwrap_or(weather.late_by);
+    weather.breaks = arguments.number("breaks", weather.breaks)?;
+    Ok(())
+}
+
+fn disk(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let host = place(world, &arguments.word().ok_or("whose disk?")?)?;
+    let health = match (arguments.word().as_deref(), arguments.key_span("slow")?) {
+        (None, Some(span)) => Health::Slow(span),
+        (Some("ok"), None) => Health::Well,
+        (Some("full"), None) => Health::Full,
+        (Some("fails"), None) => Health::Fails,
+        _ => return Err("a disk is ok, full, fails, or slow=SPAN".into()),
+    };
+    world.places[host.0].disk.health = health;
+    Ok(())
+}
+
+fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let host = place(world, &arguments.word().ok_or("whose clock?")?)?;
+    let now = world.now();
+    if let Some(text) = arguments.key("drift") {
+        let percent = text.trim_end_matches('%').parse().ok().filter(|percent: &f64| percent.abs() < 50.0);
+        let percent = percent.ok_or("drift= takes so many percent, less than 50 either way")?;
+        world.places[host.0].clock.set_drift(now, (percent * 10_000.0) as i64);
+    }
+    if let Some(text) = arguments.key("wall") {
+        let by = span(text.trim_start_matches(['-', '+']))?;
+        if by > CENTURY {
+            return Err("wall= takes a hundred years at most".into());
+        }
+        let by = by.as_millis() as i64;
+        world.places[host.0].clock.jump_wall(if text.starts_with('-') { -by } else { by });
+    }
+    Ok(())
+}
+
+fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let host = place(world, &arguments.word().ok_or("who stalls?")?)?;
+    let room = match arguments.word().as_deref() {
+        Some("election") => Room::Election,
+        Some("heartbeat") => Room::Heartbeat,
+        Some("ownership") => Room::Ownership,
+        Some("door") => Room::Door,
+        Some("store") => Room::Store(0),
+        _ => return Err("election, heartbeat, ownership, store or door?".into()),
+    };
+    let span = arguments.span()?;
+    world.stall(host, room, span);
+    Ok(())
+}
+
+/// One node tells the commander that it does not hear another, true or not.
+fn rumour(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let from = place(world, &arguments.word().ok_or("who says so?")?)?;
+    let about = place(world, &arguments.word().ok_or("about whom?")?)?;
+    let commander = world.commander().ok_or("nobody commands")?.host;
+    let life = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
+    let ((from, incarnation), (about, its)) = (life(from).ok_or("no node")?, life(about).ok_or("no node")?);
+    for _ in 0..arguments.number("times", 1)? {
+        let message = HeartbeatMessage::Report { about, incarnation: its, why: Silence::Unreachable };
+        world.tell(commander, Mail::Heartbeat(heartbeat::Input::Peer { from, incarnation, message }));
+    }
+    Ok(())
+}
+
+fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let count: usize = arguments.word().ok_or("how many clients?")?.parse().map_err(|_| "how many clients?")?;
+    let keys = arguments.number("keys", Habits::default().keys)?;
+    let others = arguments.number("others", 0)?;
+    let places = world.places.len();
+    for index in 0..count {
+        world.add_client(Habits { keys, others, ..Habits::default() }, Host(index % places));
+    }
+    Ok(())
+}
+
+/// Writes so many keys of 100 bytes at a node, one after the other, and counts the answers by their first words.
+fn fill(world: &mut World, arguments: &mut Arguments) -> Answer {
+    let host = place(world, &arguments.word().ok_or("at which node?")?)?;
+    let (count, from): (usize, usize) = (arguments.number("keys", 100)?, arguments.number("from", 0)?);
+    let mut answers: BTreeMap<String, usize> = BTreeMap::new();
+    for number in (from..).take(count) {
+        let words = vec!["SET".into(), format!("fill{number}").into(), "v".repeat(100).into()];
+        let ask = world.ask(host, words, Asker::Story, PATIENCE);
+        let answer = told(world, ask);
+        *answers
+            .entry(answer.split([' ', '(', '\n']).find(|word| !word.is_empty()).unwrap_or_default().to_owned())
+            .or_default() += 1;
+    }
+    let answers: Vec<String> = answers.into_iter().map(|(answer, count)| format!("{count} {answer}")).collect();
+    Ok(answers.join(", ") + "\n")
+}
+
+fn node(world: &World, name: &str) -> Result<NodeId, Box<dyn Error>> {
+    let host = place(world, name)?;
+    let identity = world.places[host.0].disk.identity();
+    identity.map(|identity| identity.node).ok_or_else(|| format!("{name} was never started").into())
+}
+
+fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> Answer {
+    let at = match arguments.key("at") {
+        Some(name) => place(world, &name)?,
+        None => world.commander().ok_or("nobody commands: say at=")?.host,
+    };
+    let ask = world.order(at, order, PATIENCE);
+    Ok(told(world, ask))
+}
+
+/// An order about the node that is named next.
+fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce(NodeId) -> Order) -> Answer {
+    let node = node(world, &arguments.word().ok_or("whom?")?)?;
+    order(world, wanted(node), arguments)
+}
+
+/// Asks a node how copies compare: the commander, unless another is named.
+fn verify(world: &mut World, arguments: &mut Arguments) -> Answer {
+    let at = match arguments.key("at") {
+        Some(name) => place(world, &name)?,
+        None => world.commander().ok_or("nobody commands: say at=")?.host,
+    };
+    let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
+    let range = arguments.word().map(|key| RangeId::of_key(key.as_bytes(), ranges));
+    let ask = world.verify(at, range, PATIENCE);
+    Ok(told(world, ask))
+}
+
+fn told(world: &mut World, ask: u64) -> String {
+    let mut told = None;
+    world.until(PATIENCE * 2, |world| {
+        told = told.take().or_else(|| world.told(ask));
+        told.is_some()
+    });
+    let words = told.map_or("no answer".into(), |(_, told)| super::told_words(&told));
+    world.named(&words) + "\n"
+}
+
+fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
+    let host = place(world, &arguments.word().ok_or("whose copy?")?)?;
+    let key = Bytes::from(arguments.word().ok_or("of which key?")?);
+    let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
+    let range = RangeId::of_key(&key, ranges);
+    let change = match arguments.word() {
+        Some(value) => Change::Put(key, Value { data: Bytes::from(value), expires_ms: None }),
+        None => Change::Delete(key),
+    };
+    world.tamper(host, range, &change);
+    Ok(())
+}

@@ -1,0 +1,339 @@
+//! What is promised once nothing is done to a mesh any more: it becomes whole by itself, in time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::nemesis::Nemesis;
+use super::{EVEN_WITHIN, HEALED_WITHIN, PEACE, READING, World};
+use crate::checker::{unequal, uneven};
+use crate::disk::Health;
+use crate::network::{Host, Weather};
+use crate::world::{Asker, Told};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::{Chain, HolderState, Role, Standing};
+use keyval_types::{NodeId, RangeId};
+
+/// How often is looked whether a mesh is whole.
+const LOOK: Duration = Duration::from_millis(20);
+
+/// Heals everything, and waits until the mesh is whole; clients come to rest meanwhile.
+pub(super) fn heal(world: &mut World, nemesis: &mut Nemesis) {
+    world.heal_all();
+    world.calm_sites();
+    world.network.weather = Weather::default();
+    for host in world.hosts().collect::<Vec<_>>() {
+        world.places[host.0].disk.health = Health::Well;
+        world.resume(host);
+        nemesis.start(world, host);
+    }
+    become_whole(world, nemesis);
+}
+
+/// What a mesh that is left alone comes to within the stated times, or breaks a promise.
+fn become_whole(world: &mut World, nemesis: &mut Nemesis) {
+    let healed = world.until_each(LOOK, HEALED_WITHIN, |world| {
+        // Who learns only now that it was removed meanwhile comes back as a new node.
+        for host in world.hosts().collect::<Vec<_>>() {
+            nemesis.start(world, host);
+        }
+        nemesis.vouch(world);
+        nemesis.keep_some(world);
+        world.checkers.violation().is_some() || lacks(world).is_none()
+    });
+    let now = world.now();
+    if let (false, Some(lack)) = (healed, lacks(world)) {
+        world.checkers.violate(now, "healed_in_time", lack);
+        return;
+    }
+    if !become_even(world, nemesis) {
+        return;
+    }
+    read_all(world);
+    world.rest_clients();
+    if !world.until(HEALED_WITHIN, |world| world.clients.iter().all(|client| !client.is_busy())) {
+        world.checkers.violate(now, "healed_in_time", "a client waits for ever".into());
+    }
+}
+
+/// Waits until each drone has its share and each range its holders. False if that takes longer than is promised.
+fn become_even(world: &mut World, nemesis: &mut Nemesis) -> bool {
+    let within = world.settings.timing.failure_timeout * EVEN_WITHIN;
+    let lacking = |world: &World| {
+        let newest = world.newest_dictionary()?;
+        uneven(newest).or_else(|| thin(newest)).or_else(|| leaving(newest))
+    };
+    let is_over = |world: &mut World| {
+        // An order to leave may have been on its way when the last fault ended.
+        nemesis.keep_some(world);
+        world.checkers.violation().is_some() || lacking(world).is_none()
+    };
+    let is_even = world.until_each(LOOK, within, is_over);
+    if !is_even {
+        let now = world.now();
+        world.checkers.violate(now, "even_in_time", lacking(world).unwrap_or_default());
+    }
+    is_even
+}
+
+/// Nothing happens for a while. Moves may have gone on: a mesh that was even can be uneven for the time that one of two steps
+/// waits for nodes that did not reach each other.
+pub(super) fn rest(world: &mut World, nemesis: &mut Nemesis) {
+    world.advance(PEACE);
+    judge_rest(world, nemesis);
+}
+
+/// Who has just joined a chain calls what it has clean a lease late, where members are read (G26).
+fn judge_rest(world: &mut World, nemesis: &mut Nemesis) {
+    let until = world.now() + world.settings.timing.failure_timeout * 4;
+    while become_even(world, nemesis) && unequal(&world.whole_views()).is_some() && world.now() < until {
+        world.advance(LOOK);
+    }
+    world.look_quietly();
+}
+
+/// Where nodes may be full every range takes writes again as soon as somebody has deleted enough. The histories of clients have ended
+/// before. Where fewer drones are left than have to have a write nobody can write, room or not.
+pub(super) fn make_room(world: &mut World) {
+    let drones = world.newest_dictionary().map_or(0, drones);
+    let is_bounded = world.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
+    if !is_bounded || drones < usize::from(world.settings.min_copies) {
+        return;
+    }
+    let ranges = usize::from(world.settings.ranges);
+    let mut keys: BTreeMap<RangeId, String> = BTreeMap::new();
+    for name in (0..).map(|number| format!("room:{number}")) {
+        keys.entry(RangeId::of_key(name.as_bytes(), ranges)).or_insert(name);
+        if keys.len() == ranges {
+            break;
+        }
+    }
+    for (range, key) in keys {
+        if let Err(last) = insist(world, &["SET", &key, "taken"]) {
+            let now = world.now();
+            return world.checkers.violate(now, "room_in_time", format!("range {range} takes no write: {last}"));
+        }
+    }
+}
+
+/// Asks until it is done, and deletes all keys whenever it is not; or says what came of it last.
+fn insist(world: &mut World, command: &[&str]) -> Result<(), String> {
+    let until = world.now() + HEALED_WITHIN;
+    loop {
+        match ask(world, command) {
+            Some(Told::Reply(Reply::Simple(_))) => return Ok(()),
+            last if world.now() >= until => return Err(format!("{last:?}")),
+            _ => drop(ask(world, &["FLUSHALL"])),
+        }
+        world.advance(LOOK);
+    }
+}
+
+fn ask(world: &mut World, command: &[&str]) -> Option<Told> {
+    let words = command.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    // The process at any one place may have left the mesh and ended.
+    let at = world.commander().map_or(Host(0), |standing| standing.host);
+    let ask = world.ask(at, words, Asker::Story, HEALED_WITHIN);
+    let mut told = None;
+    world.until(HEALED_WITHIN * 2, |world| {
+        told = world.told(ask);
+        told.is_some()
+    });
+    told.map(|(_, told)| told)
+}
+
+/// Clients only read for a while: what was lost would be missed now at the latest.
+fn read_all(world: &mut World) {
+    for client in &mut world.clients {
+        (client.habits.writes, client.habits.others) = (0, 0);
+    }
+    world.advance(READING);
+}
+
+/// A range that has fewer holders than it should have, or one that is on its way in or out; none if all are as they should be.
+fn thin(dictionary: &Dictionary) -> Option<String> {
+    let wanted = drones(dictionary).min(usize::from(dictionary.settings.factor));
+    let is_full = |chain: &Chain| {
+        chain.holders.len() == wanted && chain.holders.iter().all(|holder| holder.state == HolderState::Serving)
+    };
+    let (range, chain) = dictionary.ranges().find(|(_, chain)| !is_full(chain))?;
+    Some(format!("range {range} should have {wanted} holders: {chain:?}"))
+}
+
+/// How many drones hold ranges, or may.
+fn drones(dictionary: &Dictionary) -> usize {
+    dictionary.drones().filter(|member| member.standing == Standing::Up).count()
+}
+
+/// A node that is to leave and has not; none if there is none.
+fn leaving(dictionary: &Dictionary) -> Option<String> {
+    let member = dictionary.roster.values().find(|member| member.standing == Standing::Draining)?;
+    Some(format!("{} drains, and still holds {}", member.node.name, dictionary.tally(member.node.id).held))
+}
+
+/// What a mesh lacks, with all its processes running and nothing in their way; none if it is whole.
+fn lacks(world: &World) -> Option<String> {
+    let running: Vec<_> = world.places.iter().filter_map(|place| Some((place, place.node.as_ref()?))).collect();
+    let Some(commander) = world.commander() else { return Some("nobody commands".into()) };
+    let newest = world.newest()?;
+    let dictionary = &newest.dictionary;
+    for (place, node) in &running {
+        let (id, life) = node.me();
+        let Some(published) = &node.published else { return Some(format!("{} knows nothing", place.name)) };
+        if (published.dictionary.version, published.term) != (dictionary.version, commander.term) {
+            return Some(format!(
+                "{} knows version {} of term {}, not {} of {}",
+                place.name, published.dictionary.version, published.term, dictionary.version, commander.term
+            ));
+        }
+        match dictionary.roster.get(&id) {
+            None => return Some(format!("{} is not on the roster", place.name)),
+            Some(member) if member.node.incarnation != life => {
+                return Some(format!("{} is on the roster in a former life", place.name));
+            }
+            // Who leaves takes its time: what it holds moves to nodes that reach each other, and who did not is avoided for a while.
+            Some(member) if !matches!(member.standing, Standing::Up | Standing::Draining) => {
+                return Some(format!("{} is {}", place.name, member.standing));
+            }
+            Some(_) => {}
+        }
+    }
+    let alive: BTreeSet<NodeId> = running.iter().map(|(_, node)| node.me().0).collect();
+    let seats = &newest.seats;
+    let is_witness = |id: &&NodeId| dictionary.roster[*id].node.role == Role::Witness;
+    let witnesses = alive.iter().filter(is_witness).count();
+    let wanted = world.seats_for(alive.len() - witnesses, witnesses);
+    let held = seats.voters.iter().filter(|voter| alive.contains(voter)).count();
+    // A dead voter may keep its seat while nobody is there to take it.
+    let heirs = seats.learners.iter().any(|learner| alive.contains(learner));
+    if held < wanted || (held < seats.voters.len() && heirs) || !seats.outgoing.is_empty() {
+        return Some(format!("{wanted} of {alive:?} should vote: {seats:?}"));
+    }
+    if world.served() != dictionary.chains.len() {
+        let unserved = world.unserved();
+        let first = unserved.first().map(|range| {
+            let seen = world.hosts().filter_map(|host| {
+                let node = world.places[host.0].node.as_ref()?;
+                let seen = node.store_of(*range).inspect(*range, world.clock(host))?;
+                Some(format!("{}: {seen:?}", world.name(node.me().0)))
+            });
+            format!("range {range} is {:?}, seen as {}", dictionary.chain(*range), seen.collect::<Vec<_>>().join("; "))
+        });
+        let first = first.unwrap_or_default();
+        let doing = world.places[commander.host.0].node.as_ref().map(|node| node.doing()).unwrap_or_default();
+        let (missing, all) = (unserved.len(), dictionary.chains.len());
+        return Some(format!("{missing} of {all} ranges are not served: {first}; the commander: {doing}"));
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+    use crate::client::Habits;
+    use crate::world::Spec;
+    use keyval_messages::ownership::MeshSettings;
+    use keyval_types::Version;
+
+    fn world(copies: u8) -> (World, Nemesis) {
+        mesh(3, MeshSettings { factor: copies, ..MeshSettings::default() })
+    }
+
+    fn mesh(nodes: usize, settings: MeshSettings) -> (World, Nemesis) {
+        let mut world = World::new(7, MeshSettings { ranges: 16, ..settings });
+        for index in 0..nodes {
+            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
+            let host = world.add_place(Spec { join, ..Spec::default() });
+            world.start(host);
+        }
+        world.add_client(Habits::default(), Host(0));
+        world.advance(Duration::from_secs(20));
+        (world, Nemesis::new(ChaCha8Rng::seed_from_u64(1), false, None))
+    }
+
+    #[test]
+    fn a_mesh_at_rest_keeps_its_promises() {
+        let (mut world, mut nemesis) = world(2);
+        become_whole(&mut world, &mut nemesis);
+        world.look_quietly();
+        assert_eq!(world.checkers.violation(), None);
+    }
+
+    #[test]
+    fn who_has_just_joined_calls_its_writes_clean_a_lease_late() {
+        let settings = MeshSettings { factor: 2, read_any: Some(Version(0)), ..MeshSettings::default() };
+        let (mut world, mut nemesis) = mesh(2, settings);
+        world.rest_clients();
+        let host = world.add_place(Spec { join: vec!["n1:16234".into()], ..Spec::default() });
+        world.start(host);
+        let is_thin = |world: &mut World| thin(world.newest_dictionary().expect("a mesh")).is_some();
+        assert!(world.until(HEALED_WITHIN, is_thin), "it is being given its share");
+        judge_rest(&mut world, &mut nemesis);
+        assert_eq!(world.checkers.violation(), None);
+    }
+
+    #[test]
+    fn a_mesh_that_is_not_whole_in_time_is_found() {
+        let (mut world, mut nemesis) = world(2);
+        world.cut(Host(0), Host(2));
+        world.cut(Host(2), Host(0));
+        world.cut(Host(1), Host(2));
+        world.advance(Duration::from_secs(3));
+        become_whole(&mut world, &mut nemesis);
+        let violation = world.checkers.violation().expect("n3 hears nobody");
+        assert_eq!(violation.checker, "healed_in_time", "{violation}");
+    }
+
+    #[test]
+    fn a_mesh_that_does_not_fill_its_chains_in_time_is_found() {
+        let (mut world, mut nemesis) = world(3);
+        // Both hear the commander, but two that do not reach each other never stand in one chain.
+        world.cut(Host(1), Host(2));
+        world.cut(Host(2), Host(1));
+        world.advance(Duration::from_secs(5));
+        become_whole(&mut world, &mut nemesis);
+        let violation = world.checkers.violation().expect("each range lacks a holder");
+        assert_eq!(violation.checker, "even_in_time", "{violation}");
+    }
+
+    #[test]
+    fn a_mesh_that_takes_no_write_whatever_is_deleted_is_found() {
+        let (mut world, _) = world(1);
+        world.rest_clients();
+        // So little that each node is full with one key.
+        world.places.iter_mut().for_each(|place| place.spec.limits.memory = 100);
+        (0..3).for_each(|index| world.kill(Host(index), false));
+        (0..3).for_each(|index| world.start(Host(index)));
+        make_room(&mut world);
+        assert_eq!(world.checkers.violation(), None);
+        // Whoever is left can do nothing without a majority.
+        (1..3).for_each(|index| world.kill(Host(index), false));
+        make_room(&mut world);
+        let violation = world.checkers.violation().expect("nothing can be written");
+        assert_eq!(violation.checker, "room_in_time", "{violation}");
+    }
+
+    #[test]
+    fn two_drones_need_not_take_what_three_must_have() {
+        let (mut world, _) = mesh(2, MeshSettings { factor: 3, min_copies: 3, ..MeshSettings::default() });
+        world.rest_clients();
+        world.places.iter_mut().for_each(|place| place.spec.limits.memory = 4 << 10);
+        make_room(&mut world);
+        assert_eq!(world.checkers.violation(), None);
+    }
+
+    #[test]
+    fn a_range_with_a_holder_too_few_is_found() {
+        let (mut world, _) = world(1);
+        let mut dictionary = world.newest_dictionary().expect("there is a mesh").clone();
+        assert_eq!(thin(&dictionary), None);
+        dictionary.settings.factor = 2;
+        assert!(thin(&dictionary).expect("there is one holder").contains("should have 2 holders"));
+        world.rest_clients();
+    }
+}

@@ -1,0 +1,441 @@
+//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`), and the two of each chunk of a copy, read and written
+//! without the detour over every type that they consist of.
+//!
+//! The bytes are those of [`codec`](super::codec), which reads and writes all others, and these too where they have another form than
+//! nearly always. Where writes come one by one, a twentieth of a node's processor time went into reading them there.
+
+mod relay;
+
+use std::ops::Range;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use keyval_messages::chain::{COPIED, ChainFrame, ChainMessage, Value};
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::writes::Writes;
+use keyval_types::{Epoch, RangeId, Sequence, Stamp};
+
+/// A map of so many fields, of at most 23.
+const FIELDS: u8 = 0xa0;
+
+/// Bytes; how many follows.
+const BYTES: u8 = 0x40;
+
+/// A list; of how many follows.
+const LIST: u8 = 0x80;
+
+/// Nothing, where there may be something.
+const NONE: u8 = 0xf6;
+
+/// An entry of a chunk takes no more beside its key and value, nor does what follows the last.
+const AROUND: usize = 32;
+
+/// Room for so many items of a list is made at once.
+const LISTED: u64 = 256;
+
+/// How each message about a chain begins: variants that hold one value go by their names.
+const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
+
+/// The numbers of these among all such messages.
+const FORWARD: u8 = 1;
+const ACK: u8 = 2;
+const CHUNK: u8 = 3;
+const RECEIVED: u8 = 6;
+
+/// What these bytes say, if it is one of these in its usual form.
+pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
+    if frame.starts_with(relay::RELAY) {
+        return relay::read(frame).map(PeerMessage::Relay);
+    }
+    let mut reader = Reader { bytes: frame, place: 0 };
+    reader.expect(CHAIN)?;
+    let range = RangeId(u16::try_from(reader.number(0)?).ok()?);
+    reader.expect(&[1])?;
+    let epoch = Epoch(reader.number(0)?);
+    reader.expect(&[2, FIELDS + 1])?;
+    let message = match reader.byte()? {
+        FORWARD => {
+            reader.expect(&[FIELDS + 2, 0])?;
+            let previous = reader.stamp()?;
+            reader.expect(&[1, FIELDS + 1, 0])?;
+            ChainMessage::Forward { previous, writes: Writes::read(reader.slice()?)? }
+        }
+        ACK => {
+            reader.expect(&[FIELDS + 2, 0])?;
+            let sequence = Sequence(reader.number(0)?);
+            reader.expect(&[1])?;
+            ChainMessage::Ack { sequence, unkept: reader.number(0)? }
+        }
+        CHUNK => reader.chunk()?,
+        RECEIVED => reader.part(2).map(|(streaming, part)| ChainMessage::Received { streaming, part })?,
+        _ => return None,
+    };
+    reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
+}
+
+/// Appends the bytes of a message, if it is one of these in its usual form.
+pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
+    match message {
+        PeerMessage::Chain(frame) => write_chain(frame, buffer),
+        PeerMessage::Relay(message) => relay::write(message, buffer),
+        _ => false,
+    }
+}
+
+fn write_chain(ChainFrame { range, epoch, message }: &ChainFrame, buffer: &mut BytesMut) -> bool {
+    let begin = |buffer: &mut BytesMut, kind: u8, fields: u8| {
+        buffer.put_slice(CHAIN);
+        put_number(buffer, 0, u64::from(range.0));
+        buffer.put_u8(1);
+        put_number(buffer, 0, epoch.0);
+        buffer.put_slice(&[2, FIELDS + 1, kind, FIELDS + fields, 0]);
+    };
+    match message {
+        ChainMessage::Forward { previous, writes } => {
+            let Some(text) = writes.text_alone() else { return false };
+            begin(buffer, FORWARD, 2);
+            put_stamp(buffer, *previous);
+            buffer.put_slice(&[1, FIELDS + 1, 0]);
+            put_bytes(buffer, text);
+        }
+        ChainMessage::Ack { sequence, unkept } => {
+            begin(buffer, ACK, 2);
+            put_number(buffer, 0, sequence.0);
+            buffer.put_u8(1);
+            put_number(buffer, 0, *unkept);
+        }
+        ChainMessage::Chunk { streaming, part, entries, complete } => {
+            begin(buffer, CHUNK, 4);
+            put_part(buffer, *streaming, *part);
+            buffer.put_u8(2);
+            put_entries(buffer, entries);
+            buffer.put_u8(3);
+            put_option(buffer, *complete, put_stamp);
+        }
+        ChainMessage::Received { streaming, part } => {
+            begin(buffer, RECEIVED, 2);
+            put_part(buffer, *streaming, *part);
+        }
+        _ => return false,
+    }
+    true
+}
+
+fn put_part(buffer: &mut BytesMut, streaming: u32, part: u32) {
+    put_number(buffer, 0, u64::from(streaming));
+    buffer.put_u8(1);
+    put_number(buffer, 0, u64::from(part));
+}
+
+fn put_entries(buffer: &mut BytesMut, entries: &[(Bytes, Value)]) {
+    put_number(buffer, LIST, entries.len() as u64);
+    buffer.reserve(entries.iter().map(|(key, value)| key.len() + value.data.len() + AROUND).sum::<usize>() + AROUND);
+    for (key, Value { data, expires_ms }) in entries {
+        buffer.put_u8(LIST + 2);
+        put_bytes(buffer, key);
+        buffer.put_slice(&[FIELDS + 2, 0]);
+        put_bytes(buffer, data);
+        buffer.put_u8(1);
+        put_option(buffer, *expires_ms, |buffer, end| put_number(buffer, 0, end));
+    }
+}
+
+fn put_option<T>(buffer: &mut BytesMut, option: Option<T>, put: impl FnOnce(&mut BytesMut, T)) {
+    match option {
+        Some(value) => put(buffer, value),
+        None => buffer.put_u8(NONE),
+    }
+}
+
+fn put_stamp(buffer: &mut BytesMut, stamp: Stamp) {
+    buffer.put_slice(&[FIELDS + 2, 0]);
+    put_number(buffer, 0, stamp.epoch.0);
+    buffer.put_u8(1);
+    put_number(buffer, 0, stamp.sequence.0);
+}
+
+fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
+    put_number(buffer, BYTES, bytes.len() as u64);
+    buffer.put_slice(bytes);
+}
+
+/// A number in the fewest bytes, and what it is the number of.
+fn put_number(buffer: &mut BytesMut, kind: u8, number: u64) {
+    let bytes = number.to_be_bytes();
+    match number {
+        0..24 => buffer.put_u8(kind | bytes[7]),
+        24..0x100 => buffer.put_slice(&[kind | 24, bytes[7]]),
+        0x100..0x1_0000 => buffer.put_slice(&[kind | 25, bytes[6], bytes[7]]),
+        0x1_0000..0x1_0000_0000 => {
+            buffer.put_u8(kind | 26);
+            buffer.put_slice(&bytes[4..]);
+        }
+        _ => {
+            buffer.put_u8(kind | 27);
+            buffer.put_slice(&bytes);
+        }
+    }
+}
+
+struct Reader<'a> {
+    bytes: &'a Bytes,
+    place: usize,
+}
+
+impl Reader<'_> {
+    /// Which streaming, and which part of it: the first two of so many fields.
+    fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
+        self.expect(&[FIELDS + fields, 0])?;
+        let streaming = u32::try_from(self.number(0)?).ok()?;
+        self.expect(&[1])?;
+        Some((streaming, u32::try_from(self.number(0)?).ok()?))
+    }
+
+    fn chunk(&mut self) -> Option<ChainMessage> {
+        let (streaming, part) = self.part(4)?;
+        self.expect(&[2])?;
+        let entries = self.list(Self::entry)?;
+        self.expect(&[3])?;
+        let complete = if self.takes(&[NONE]) { None } else { Some(self.stamp()?) };
+        Some(ChainMessage::Chunk { streaming, part, entries, complete })
+    }
+
+    fn entry(&mut self) -> Option<(Bytes, Value)> {
+        // What is kept as it is would keep all of its frame.
+        let apart = |bytes: Bytes| if bytes.len() > COPIED { Bytes::copy_from_slice(&bytes) } else { bytes };
+        self.expect(&[LIST + 2])?;
+        let key = apart(self.slice()?);
+        self.expect(&[FIELDS + 2, 0])?;
+        let data = apart(self.slice()?);
+        self.expect(&[1])?;
+        let expires_ms = if self.takes(&[NONE]) { None } else { Some(self.number(0)?) };
+        Some((key, Value { data, expires_ms }))
+    }
+
+    fn stamp(&mut self) -> Option<Stamp> {
+        self.expect(&[FIELDS + 2, 0])?;
+        let epoch = Epoch(self.number(0)?);
+        self.expect(&[1])?;
+        Some(Stamp { epoch, sequence: Sequence(self.number(0)?) })
+    }
+
+    /// A list. Beyond [`LISTED`] it grows with what is there, not by what is announced.
+    fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = self.number(LIST)?;
+        let mut list = Vec::with_capacity(count.min(LISTED) as usize);
+        for _ in 0..count {
+            list.push(item(self)?);
+        }
+        Some(list)
+    }
+
+    /// Bytes, where they lie in the frame.
+    fn slice(&mut self) -> Option<Bytes> {
+        self.span().map(|span| self.bytes.slice(span))
+    }
+
+    /// Where that is.
+    fn span(&mut self) -> Option<Range<usize>> {
+        let length = usize::try_from(self.number(BYTES)?).ok()?;
+        let end = self.place.checked_add(length).filter(|end| *end <= self.bytes.len())?;
+        Some(std::mem::replace(&mut self.place, end)..end)
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.place == self.bytes.len()
+    }
+
+    /// Steps over these bytes, if they are what comes.
+    #[inline]
+    fn takes(&mut self, bytes: &[u8]) -> bool {
+        let are_there = self.bytes[self.place..].starts_with(bytes);
+        self.place += if are_there { bytes.len() } else { 0 };
+        are_there
+    }
+
+    fn byte(&mut self) -> Option<u8> {
+        let byte = *self.bytes.get(self.place)?;
+        self.place += 1;
+        Some(byte)
+    }
+
+    #[inline]
+    fn expect(&mut self, bytes: &[u8]) -> Option<()> {
+        self.takes(bytes).then_some(())
+    }
+
+    fn number(&mut self, kind: u8) -> Option<u64> {
+        let first = self.byte()? ^ kind;
+        if first < 24 {
+            return Some(u64::from(first));
+        }
+        // Another kind, or a form that nobody writes.
+        let count = 1 << first.checked_sub(24).filter(|power| *power < 4)?;
+        let from = self.place;
+        self.place += count;
+        let bytes = self.bytes.get(from..self.place)?;
+        Some(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::option;
+    use proptest::prelude::*;
+    use proptest::sample::select;
+
+    use super::*;
+    use crate::codec;
+    use keyval_messages::chain::{Change, Write};
+    use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
+    use keyval_messages::writes::{WriteRef, put_write};
+
+    fn any_number() -> impl Strategy<Value = u64> {
+        (any::<u64>(), 0..64_u32).prop_map(|(number, shift)| number >> shift)
+    }
+
+    fn any_writes() -> impl Strategy<Value = Writes> {
+        let key = || vec(any::<u8>(), 0..9).prop_map(Bytes::from);
+        let value = (0..400_usize, any::<Option<u64>>());
+        let change = (key(), value, any::<bool>()).prop_map(|(key, (length, expires_ms), deletes)| match deletes {
+            true => Change::Delete(key),
+            false => Change::Put(key, Value { data: vec![7; length].into(), expires_ms }),
+        });
+        vec((0..3_u64, change), 0..5).prop_map(|row| {
+            let mut text = Vec::new();
+            for (epochs, change) in row {
+                put_write(&mut text, epochs, WriteRef::Apart(&Write { changes: vec![change], recipe: None }));
+            }
+            Writes::new(text.into(), Vec::new())
+        })
+    }
+
+    fn any_message() -> impl Strategy<Value = PeerMessage> {
+        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(PeerMessage::Relay)]
+    }
+
+    fn usual_outcome() -> impl Strategy<Value = Outcome> {
+        let reply = prop_oneof![
+            Just(Reply::ok()),
+            Just(Reply::Null),
+            any_number().prop_map(|number| Reply::Integer((number >> 1) as i64)),
+            vec(any::<u8>(), 0..300).prop_map(Reply::bulk),
+        ];
+        reply.prop_map(Outcome::Replied)
+    }
+
+    fn any_outcome() -> impl Strategy<Value = Outcome> {
+        let rare =
+            [Reply::Integer(-1), Reply::error("ERR no"), Reply::Simple("OKAY".into()), Reply::Array(vec![Reply::Null])];
+        let rare =
+            rare.map(Outcome::Replied).into_iter().chain([Outcome::Uncertain, Outcome::NotApplied(NotApplied::Busy)]);
+        prop_oneof![usual_outcome(), select(Vec::from_iter(rare))]
+    }
+
+    fn any_relay(outcome: impl Strategy<Value = Outcome>) -> impl Strategy<Value = RelayMessage> {
+        let words = vec(vec(any::<u8>(), 0..30).prop_map(Bytes::from), 0..6);
+        let request = (any::<u16>(), words, any::<bool>(), any_number()).prop_map(|(range, words, write, session)| {
+            Request { range: RangeId(range), words: words.into(), write, session }
+        });
+        prop_oneof![
+            (any_number(), vec(request, 0..30)).prop_map(|(id, requests)| RelayMessage::Carry { id, requests }),
+            (any_number(), any::<u32>(), vec(outcome, 0..30)).prop_map(|(id, from, outcomes)| RelayMessage::Carried {
+                id,
+                from,
+                outcomes
+            }),
+        ]
+    }
+
+    fn any_frame() -> impl Strategy<Value = PeerMessage> {
+        let stamp = || (any_number(), any_number()).prop_map(|(e, s)| Stamp { epoch: Epoch(e), sequence: Sequence(s) });
+        let bytes = || vec(any::<u8>(), 0..30).prop_map(Bytes::from);
+        let value = (bytes(), option::of(any_number())).prop_map(|(data, expires_ms)| Value { data, expires_ms });
+        let message = prop_oneof![
+            (any::<u32>(), 0..300_u32, vec((bytes(), value), 0..30), option::of(stamp())).prop_map(
+                |(streaming, part, entries, complete)| ChainMessage::Chunk { streaming, part, entries, complete }
+            ),
+            (any::<u32>(), 0..300_u32).prop_map(|(streaming, part)| ChainMessage::Received { streaming, part }),
+            (stamp(), any_writes()).prop_map(|(previous, writes)| ChainMessage::Forward { previous, writes }),
+            (any_number(), any_number())
+                .prop_map(|(sequence, unkept)| ChainMessage::Ack { sequence: Sequence(sequence), unkept }),
+        ];
+        (any::<u16>(), any_number(), message).prop_map(|(range, epoch, message)| {
+            PeerMessage::Chain(ChainFrame { range: RangeId(range), epoch: Epoch(epoch), message })
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn the_bytes_are_those_of_the_codec(message in any_message()) {
+            let mut buffer = BytesMut::new();
+            prop_assert!(write(&message, &mut buffer));
+            prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
+            prop_assert_eq!(read(&buffer.freeze()), Some(message));
+        }
+
+        #[test]
+        fn rare_outcomes_among_usual_ones_have_their_bytes_too(message in any_relay(any_outcome())) {
+            let (message, mut buffer) = (PeerMessage::Relay(message), BytesMut::new());
+            prop_assert!(write(&message, &mut buffer));
+            prop_assert_eq!(&buffer[..], &codec::encode(&message)[..]);
+            prop_assert!(read(&buffer.freeze()).is_none_or(|read| read == message));
+        }
+
+        #[test]
+        fn what_is_damaged_is_read_as_the_codec_reads_it_or_left_to_it(
+            message in any_message(), place: usize, byte: u8, cut in 0..40_usize,
+        ) {
+            let mut bytes = codec::encode(&message);
+            let place = place % bytes.len();
+            bytes[place] = byte;
+            if cut < 20 {
+                bytes.truncate(bytes.len() - cut.min(bytes.len()));
+            }
+            if let Some(message) = read(&Bytes::from(bytes.clone())) {
+                prop_assert_eq!(codec::decode(&bytes), Ok(message));
+            }
+        }
+    }
+
+    #[test]
+    fn what_a_keyspace_keeps_as_it_is_has_no_share_in_its_frame() {
+        for (key, data, shares) in
+            [(COPIED, COPIED, (true, true)), (COPIED + 1, 1, (false, true)), (1, COPIED + 1, (true, false))]
+        {
+            let entry = (Bytes::from(vec![1; key]), Value { data: vec![2; data].into(), expires_ms: None });
+            let frame = Bytes::from(codec::encode(&entry));
+            let read = Reader { bytes: &frame, place: 0 }.entry().expect("it is one");
+            let is_within = |bytes: &Bytes| frame.as_ptr_range().contains(&bytes.as_ptr());
+            assert_eq!((is_within(&read.0), is_within(&read.1.data)), shares);
+            assert_eq!(read, entry);
+        }
+    }
+
+    #[test]
+    fn nothing_that_was_passed_on_has_a_share_in_its_frame() {
+        let request = Request { range: RangeId(1), words: vec!["word".into()].into(), write: true, session: 2 };
+        let carry = RelayMessage::Carry { id: 3, requests: vec![request] };
+        let carried = RelayMessage::Carried { id: 3, from: 0, outcomes: vec![Outcome::Replied(Reply::text("value"))] };
+        for message in [carry, carried] {
+            let frame = Bytes::from(codec::encode(&PeerMessage::Relay(message)));
+            let read = read(&frame);
+            assert!(read.is_some() && frame.is_unique(), "{read:?}");
+        }
+    }
+
+    #[test]
+    fn all_others_are_left_to_the_codec() {
+        let frame = |message| PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(2), message });
+        let apart = Write { changes: Vec::new(), recipe: None };
+        let mut text = Vec::new();
+        put_write(&mut text, 0, WriteRef::Apart(&apart));
+        let writes = Writes::new(text.into(), vec![apart]);
+        for message in [ChainMessage::Released, ChainMessage::Forward { previous: Stamp::default(), writes }] {
+            let message = frame(message);
+            assert!(!write(&message, &mut BytesMut::new()));
+            assert_eq!(read(&codec::encode(&message).into()), None);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Commands that a door passes on, and what they are told, where both are short.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{FIELDS, LIST, Reader, put_bytes, put_number};
+use crate::codec;
+use keyval_messages::client::{Outcome, RelayMessage, Reply, Request, WordList};
+use keyval_types::RangeId;
+
+/// How each of these messages begins.
+pub(super) const RELAY: &[u8] = b"\xa1\x65Relay\xa1";
+
+/// Their numbers.
+const CARRY: u8 = 0;
+const CARRIED: u8 = 1;
+
+const FALSE: u8 = 0xf4;
+const TRUE: u8 = 0xf5;
+
+/// How the outcome of a command that was carried out begins, and the replies that most have.
+const REPLIED: &[u8] = b"\xa1\x67Replied";
+const OK: &[u8] = b"\xa1\x66Simple\x62OK";
+const INTEGER: &[u8] = b"\xa1\x67Integer";
+const BULK: &[u8] = b"\xa1\x64Bulk";
+const NULL: &[u8] = &[4];
+
+/// What has more bytes is left to the codec: most of that work is to copy them.
+const SHORT: usize = 64 << 10;
+
+/// What a frame says that begins with [`RELAY`].
+pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
+    if frame.len() > SHORT {
+        return None;
+    }
+    // Words share one piece of memory. A command that is held keeps that, so it is not the buffer of the connection.
+    let own = (frame.get(RELAY.len()) == Some(&CARRY)).then(|| Bytes::copy_from_slice(frame));
+    let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), place: RELAY.len() };
+    let message = match reader.byte()? {
+        CARRY => {
+            reader.expect(&[FIELDS + 2, 0])?;
+            let id = reader.number(0)?;
+            reader.expect(&[1])?;
+            RelayMessage::Carry { id, requests: reader.list(Reader::request)? }
+        }
+        CARRIED => {
+            reader.expect(&[FIELDS + 3, 0])?;
+            let id = reader.number(0)?;
+            reader.expect(&[1])?;
+            let from = u32::try_from(reader.number(0)?).ok()?;
+            reader.expect(&[2])?;
+            RelayMessage::Carried { id, from, outcomes: reader.list(Reader::outcome)? }
+        }
+        _ => return None,
+    };
+    reader.is_at_end().then_some(message)
+}
+
+/// Appends the bytes of a message, unless it has a long word or value.
+pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
+    let begin = |buffer: &mut BytesMut, kind: u8, fields: u8, id: u64| {
+        buffer.put_slice(RELAY);
+        buffer.put_slice(&[kind, FIELDS + fields, 0]);
+        put_number(buffer, 0, id);
+        buffer.put_u8(1);
+    };
+    match message {
+        RelayMessage::Carry { id, requests } => {
+            if requests.iter().flat_map(|request| &request.words[..]).any(|word| word.len() > SHORT) {
+                return false;
+            }
+            begin(buffer, CARRY, 2, *id);
+            put_number(buffer, LIST, requests.len() as u64);
+            requests.iter().for_each(|request| put_request(buffer, request));
+        }
+        RelayMessage::Carried { id, from, outcomes } => {
+            if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Replied(reply) if reply.weight() > SHORT)) {
+                return false;
+            }
+            begin(buffer, CARRIED, 3, *id);
+            put_number(buffer, 0, u64::from(*from));
+            buffer.put_u8(2);
+            put_number(buffer, LIST, outcomes.len() as u64);
+            outcomes.iter().for_each(|outcome| put_outcome(buffer, outcome));
+        }
+    }
+    true
+}
+
+fn put_request(buffer: &mut BytesMut, Request { range, words, write, session }: &Request) {
+    buffer.put_slice(&[FIELDS + 4, 0]);
+    put_number(buffer, 0, u64::from(range.0));
+    buffer.put_u8(1);
+    put_number(buffer, LIST, words.len() as u64);
+    words.iter().for_each(|word| put_bytes(buffer, word));
+    buffer.put_slice(&[2, if *write { TRUE } else { FALSE }, 3]);
+    put_number(buffer, 0, *session);
+}
+
+fn put_outcome(buffer: &mut BytesMut, outcome: &Outcome) {
+    let Outcome::Replied(reply) = outcome else { return codec::encode_into(outcome, buffer.writer()) };
+    buffer.put_slice(REPLIED);
+    match reply {
+        Reply::Simple(text) if text == "OK" => buffer.put_slice(OK),
+        Reply::Bulk(bytes) => {
+            buffer.put_slice(BULK);
+            put_bytes(buffer, bytes);
+        }
+        _ => codec::encode_into(reply, buffer.writer()),
+    }
+}
+
+impl Reader<'_> {
+    fn request(&mut self) -> Option<Request> {
+        self.expect(&[FIELDS + 4, 0])?;
+        let range = RangeId(u16::try_from(self.number(0)?).ok()?);
+        self.expect(&[1])?;
+        let mut words = WordList::new();
+        for _ in 0..self.number(LIST)? {
+            words.push(self.slice()?);
+        }
+        self.expect(&[2])?;
+        let write = self.byte().filter(|byte| [FALSE, TRUE].contains(byte))? == TRUE;
+        self.expect(&[3])?;
+        Some(Request { range, words: words.into(), write, session: self.number(0)? })
+    }
+
+    fn outcome(&mut self) -> Option<Outcome> {
+        self.expect(REPLIED)?;
+        let reply = match () {
+            // It waits for its client, and counts as that one's alone.
+            () if self.takes(BULK) => Reply::Bulk(Bytes::copy_from_slice(&self.bytes[self.span()?])),
+            () if self.takes(OK) => Reply::ok(),
+            () if self.takes(NULL) => Reply::Null,
+            () if self.takes(INTEGER) => Reply::Integer(i64::try_from(self.number(0)?).ok()?),
+            () => return None,
+        };
+        Some(Outcome::Replied(reply))
+    }
+}
