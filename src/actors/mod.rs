@@ -8,43 +8,17 @@
 //!
 //! Not here: what any of it means (`machines`, `commands`), and how it looks as bytes (`wire`, `resp`).
 
-pub(crate) mod archivist;
-mod buffers;
-mod bundle;
-mod calling;
-mod clients;
-mod connection;
+pub(crate) mod archive;
+mod client;
 mod console;
-mod door;
-mod election;
-mod exchange;
-mod gateway;
+pub(crate) mod control;
 #[cfg(test)]
-pub(crate) mod harm;
-mod heartbeat;
-mod hold;
-mod introductions;
-mod joining;
-mod link;
-pub(crate) mod node;
-mod orders;
-mod outbox;
-pub(crate) mod owned;
-mod ownership;
-mod post;
-mod postroom;
-mod reception;
-mod rehearsal;
-pub(crate) mod remembered;
-mod session;
+pub(crate) mod faults;
+mod peer;
+pub(crate) mod runtime;
+pub(crate) mod state;
 mod store;
 pub(crate) mod supervisor;
-pub(crate) mod surroundings;
-mod switchboard;
-mod telling;
-mod turns;
-mod waiting;
-mod worker;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -56,16 +30,18 @@ use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
 use crate::io::{allocator, sockets};
 use crate::settings::Settings;
-use supervisor::{Ending, Listeners, Premises, Supervisor};
-use surroundings::Surroundings;
+use archive::directory;
+use control::recovery;
+use runtime::environment::Environment;
+use supervisor::{Exit, Listeners, Resources, Supervisor};
 
 /// Files and connections that a node needs besides its clients': to its peers, of the journal, of the runtimes.
 const FILES_BESIDES: u64 = 256;
 
 /// Runs a node until it is told to end, or must.
 pub fn run(settings: Settings) -> ExitCode {
-    let premises = match open(settings) {
-        Ok(premises) => premises,
+    let resources = match open(settings) {
+        Ok(resources) => resources,
         Err(why) => {
             tracing::error!("cannot start: {why}");
             return ExitCode::FAILURE;
@@ -73,22 +49,22 @@ pub fn run(settings: Settings) -> ExitCode {
     };
     end_on_panic();
     let files = sockets::allow_many();
-    if files < premises.settings.client.max_clients as u64 + FILES_BESIDES {
+    if files < resources.settings.client.max_clients as u64 + FILES_BESIDES {
         tracing::warn!(
             "this process may have {files} files open, too few for client.max_clients = {}; raise the limit (ulimit -n)",
-            premises.settings.client.max_clients
+            resources.settings.client.max_clients
         );
     }
     allocator::take_small_pages();
     allocator::keep_giving_back().expect("a thread can be had when the process starts");
-    let directory = premises.settings.node.data_dir.clone();
+    let data_dir = resources.settings.node.data_dir.clone();
     let system = System::new();
-    system.block_on(async { drop(Supervisor::new(premises).start()) });
-    match system.run_with_code().map(Ending::of_code) {
-        Ok(Ending::InOrder) => ExitCode::SUCCESS,
-        Ok(ending @ (Ending::Left | Ending::Dropped | Ending::Removed)) => forget(&directory, ending),
-        Ok(Ending::ByError) => ExitCode::FAILURE,
-        Ok(Ending::BeginAgain) => begin_again(),
+    system.block_on(async { drop(Supervisor::new(resources).start()) });
+    match system.run_with_code().map(Exit::of_code) {
+        Ok(Exit::Clean) => ExitCode::SUCCESS,
+        Ok(ending @ (Exit::Left | Exit::Dropped | Exit::Removed)) => forget(&data_dir, ending),
+        Ok(Exit::Error) => ExitCode::FAILURE,
+        Ok(Exit::Restart) => begin_again(),
         Err(error) => {
             tracing::error!("ends: {error}");
             ExitCode::FAILURE
@@ -98,11 +74,11 @@ pub fn run(settings: Settings) -> ExitCode {
 
 /// This node is none any more: whoever starts here next, as containers are started again, is a new one. What it could not give away stays
 /// where an operator finds it.
-fn forget(directory: &Path, ending: Ending) -> ExitCode {
-    owned::give_up(directory, ending == Ending::Left);
-    match journal::forget(directory) {
+fn forget(data_dir: &Path, ending: Exit) -> ExitCode {
+    directory::give_up(data_dir, ending == Exit::Left);
+    match journal::forget(data_dir) {
         // Nobody wanted it to go: whatever looks after this process starts it again.
-        Ok(()) if ending == Ending::Removed => ExitCode::FAILURE,
+        Ok(()) if ending == Exit::Removed => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error}; remove it, or this node cannot join again");
@@ -132,7 +108,7 @@ fn end_on_panic() {
 }
 
 /// What must be had before anything is done: the doors first, since a port in use says that another node runs here.
-fn open(settings: Settings) -> Result<Premises, String> {
+fn open(settings: Settings) -> Result<Resources, String> {
     let bind = |key: &str, address: std::net::SocketAddr| {
         let listener = sockets::listen(&address.to_string()).map_err(|error| format!("{key} = {address}: {error}"));
         listener.map(Listener::Socket)
@@ -150,12 +126,12 @@ fn open(settings: Settings) -> Result<Premises, String> {
                     network is up"
             .into());
     }
-    let archive = owned::archive(&settings, &journal)?;
-    Ok(Premises { settings, surroundings: Surroundings::Machine, journal, archive, doors })
+    let archive = directory::archive(&settings, &journal)?;
+    Ok(Resources { settings, environment: Environment::Real, journal, archive, doors })
 }
 
 /// Where those listen with whom this node has been in a mesh.
 fn others(journal: &Journal) -> Result<Vec<String>, String> {
     let recovered = journal.recover().map_err(|error| error.to_string())?;
-    remembered::others(&recovered, journal.identity().node)
+    recovery::others(&recovered, journal.identity().node)
 }

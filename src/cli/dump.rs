@@ -11,9 +11,9 @@ use serde::Serialize;
 
 use super::backup::Outlet;
 use super::output::{complain, say, table};
-use crate::actors::archivist;
-use crate::actors::owned::ARCHIVE;
-use crate::actors::remembered::agreed;
+use crate::actors::archive::directory::ARCHIVE;
+use crate::actors::archive::writer;
+use crate::actors::control::recovery::agreed;
 use crate::archive::{Archive, Embedded};
 use crate::io::journal::{self, Kept};
 use crate::messages::election::{Entry, Payload};
@@ -107,7 +107,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let mut missing = 0;
     for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
-        match archivist::read(Instant::default(), |each| archive.read(range, each)) {
+        match writer::read(Instant::default(), |each| archive.read(range, each)) {
             Ok((copy, keyspace)) if copy.whole => outlet.put(&keyspace).map_err(|error| error.to_string())?,
             Ok(_) => missing += 1,
             Err(error) => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 
 use super::network::{Happens, Network};
-use crate::actors::node::Node;
+use crate::actors::state::node::Node;
 use crate::machines::election::Published;
 use crate::sim::checker::{
     Checker, Complete, Counters, Fact, NeverBack, Objects, OneCommander, Registers, SameDictionary,

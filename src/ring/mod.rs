@@ -1,7 +1,7 @@
 //! The real actors of several nodes on one thread, under a clock that stands still while anybody has something to do.
 //!
 //! The simulator (`sim`) plays the machines and leaves out the actors around them. Here it is the other way round: nothing of a
-//! node is left out but what `actors::surroundings` names: the clock, chance, threads, sockets, the disk under the journal, and
+//! node is left out but what `actors::runtime::environment` names: the clock, chance, threads, sockets, the disk under the journal, and
 //! signals. So mailboxes, the order of start and end, links, sessions, and the supervisor are those of production, and still one
 //! seed is one run: the same digest each time.
 //!

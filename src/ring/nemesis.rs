@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use super::network::Happens;
 use super::world::World;
-use crate::actors::harm::{Harm, Victim};
+use crate::actors::faults::{Fault, Target};
 use crate::sim::network::{Host, between};
 
 /// How long harm lasts that ends by itself.
@@ -81,7 +81,7 @@ impl World {
     }
 
     fn befall(&mut self, kind: Kind, index: usize) {
-        let victim = *Victim::ALL.choose(&mut self.random).expect("some");
+        let victim = *Target::ALL.choose(&mut self.random).expect("some");
         let span = between(&mut self.random, SPAN);
         let other = (index + self.random.gen_range(1..self.places.len())) % self.places.len();
         let place = &mut self.places[index];
@@ -89,12 +89,12 @@ impl World {
         let begun = place.node().filter(|node| node.election().is_some());
         match (kind, begun) {
             (Kind::Kill, _) => place.kill(),
-            (Kind::Panic, Some(node)) => victim.befall(&node, Harm::Panic),
+            (Kind::Panic, Some(node)) => victim.inject(&node, Fault::Panic),
             (Kind::Stop, Some(node)) => {
                 self.harmed[index] = true;
-                victim.befall(&node, Harm::Stop);
+                victim.inject(&node, Fault::Stop);
             }
-            (Kind::Stall, Some(node)) => victim.befall(&node, Harm::Stall(span)),
+            (Kind::Stall, Some(node)) => victim.inject(&node, Fault::Stall(span)),
             (Kind::Tell, Some(_)) => place.tell_to_end(),
             (Kind::Pause, _) => place.pause(true),
             (Kind::Break, _) => {

@@ -21,10 +21,10 @@ use tokio::task::LocalSet;
 
 use super::disk::Disk;
 use super::network::Network;
-use crate::actors::harm::PLANTED;
-use crate::actors::node::Node;
-use crate::actors::supervisor::{Ending, Listeners, Premises, Supervisor};
-use crate::actors::surroundings::{MadeUp, Surroundings};
+use crate::actors::faults::PLANTED;
+use crate::actors::runtime::environment::{Environment, Simulated};
+use crate::actors::state::node::Node;
+use crate::actors::supervisor::{Exit, Listeners, Resources, Supervisor};
 use crate::io::journal::Journal;
 use crate::io::streams::Stream;
 use crate::messages::peer::PROTOCOL;
@@ -46,7 +46,7 @@ thread_local! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Over {
     /// It ended as the supervisor wanted: the reason, and how.
-    Ended(String, Ending),
+    Ended(String, Exit),
     /// An actor of it panicked: the process is gone in that instant.
     Panicked(String),
     /// It was killed.
@@ -66,7 +66,7 @@ struct Life {
     over: Mutex<Option<Over>>,
 }
 
-impl MadeUp for Life {
+impl Simulated for Life {
     fn now(&self) -> Now {
         self.clock.read(self.network.now())
     }
@@ -99,7 +99,7 @@ impl MadeUp for Life {
         *self.node.lock().expect("one thread") = Some(node.clone());
     }
 
-    fn ends(&self, reason: &str, ending: Ending) {
+    fn ends(&self, reason: &str, ending: Exit) {
         self.over.lock().expect("one thread").get_or_insert(Over::Ended(reason.into(), ending));
     }
 }
@@ -215,15 +215,15 @@ impl Place {
             node: Mutex::default(),
             over: Mutex::default(),
         });
-        let premises = Premises {
+        let resources = Resources {
             settings: self.settings.clone(),
-            surroundings: Surroundings::MadeUp(life.clone()),
+            environment: Environment::Simulated(life.clone()),
             journal,
             archive: None,
             doors,
         };
         let actors = LocalSet::new();
-        actors.spawn_local(async move { drop(Supervisor::new(premises).start()) });
+        actors.spawn_local(async move { drop(Supervisor::new(resources).start()) });
         let process = Process { life, actors: Some(actors), paused: false, waker: None };
         let process = Rc::new(RefCell::new(process));
         tokio::task::spawn_local(Running(process.clone(), look));

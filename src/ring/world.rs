@@ -15,8 +15,8 @@ use super::book::Book;
 use super::client::{Connection, work};
 use super::network::{Happens, Network};
 use super::place::{Over, Place};
-use crate::actors::harm::PLANTED;
-use crate::actors::supervisor::Ending;
+use crate::actors::faults::PLANTED;
+use crate::actors::supervisor::Exit;
 use crate::machines::election::Published;
 use crate::messages::client::Reply;
 use crate::messages::ownership::{Chain, Holder};
@@ -186,10 +186,10 @@ impl World {
             Over::Panicked(why) if !why.contains(PLANTED) => {
                 return Err(format!("{}: place {index} panicked: {why}", self.book.now()));
             }
-            Over::Ended(why, Ending::ByError) if !harmed => {
+            Over::Ended(why, Exit::Error) if !harmed => {
                 return Err(format!("{}: place {index} ended by itself: {why}", self.book.now()));
             }
-            Over::Ended(_, Ending::Left | Ending::Dropped | Ending::Removed) => self.places[index].lose_disk(),
+            Over::Ended(_, Exit::Left | Exit::Dropped | Exit::Removed) => self.places[index].lose_disk(),
             _ => {}
         }
         self.endings.push((Host(index), over));

@@ -1,0 +1,180 @@
+//! The postman of a store machine: one on each worker thread, which owns the ranges whose number, modulo the workers, is its own.
+//!
+//! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. What one
+//! turn knows of a batch goes to a door as one message; to another node, as one for each run of neighbours. Sessions of other threads hand it
+//! bundles, which go back whole (`bundle`).
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix::{Actor, AsyncContext, Context, Handler, Message};
+
+use crate::actors::control::heartbeat::{HealthCheck, Healthy, Start};
+use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause, offer};
+use crate::actors::state::node::Node;
+use crate::actors::store::bundle::Bundle;
+use crate::actors::store::waiting::Asker;
+use crate::actors::store::worker::{Shared, Worker};
+use crate::machines::store::{self, Effect, Input};
+use crate::messages::chain::ChainFrame;
+use crate::messages::client::Request;
+use crate::types::{Incarnation, NodeId, Now};
+
+/// Carry these out.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Batch {
+    /// Who asks.
+    pub asker: Asker,
+    /// The commands, all of this store's ranges.
+    pub requests: Vec<Request>,
+    /// Where they stood in the asker's batch, when that was split between several stores.
+    pub places: Option<Vec<u32>>,
+}
+
+/// Sessions of this thread had writes numbered: settle their ranges.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Settle;
+
+/// Another node says this about ranges of this store.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct PeerFrames {
+    /// Who.
+    pub from: NodeId,
+    /// In which life.
+    pub incarnation: Incarnation,
+    /// What, in this order.
+    pub frames: Vec<ChainFrame>,
+}
+
+/// The actor around a store machine.
+pub struct Store {
+    node: Arc<Node>,
+    worker: usize,
+    /// The machine, and who waits for what.
+    shared: Rc<Worker>,
+    driver: Driver<Shared>,
+}
+
+impl Store {
+    /// The one of this worker.
+    pub fn new(node: Arc<Node>, worker: usize, machine: store::Store) -> Self {
+        let shared = Worker::begin(&node, worker, machine);
+        let driver = Driver::new(Shared(shared.clone()));
+        Self { node, worker, shared, driver }
+    }
+}
+
+impl Actor for Store {
+    type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        context.set_mailbox_capacity(self.node.environment.mailbox());
+        context.spawn(FlushOnIdle);
+    }
+
+    fn stopped(&mut self, _context: &mut Context<Self>) {
+        self.node.fail("a store actor stopped");
+    }
+}
+
+impl Handler<Start> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: Start, context: &mut Context<Self>) {
+        self.arm_timer(context);
+    }
+}
+
+impl Handler<HealthCheck> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: HealthCheck, _context: &mut Context<Self>) {
+        self.shared.count_if_due();
+        offer(&self.node.actors().heartbeat, Healthy { worker: self.worker });
+    }
+}
+
+impl Handler<Batch> for Store {
+    type Result = ();
+
+    fn handle(&mut self, batch: Batch, context: &mut Context<Self>) {
+        let input = self.shared.enter(batch);
+        self.step(input, context);
+        self.yield_if_busy(context);
+    }
+}
+
+impl Handler<Bundle> for Store {
+    type Result = ();
+
+    fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
+        bundle.carry_out(&self.shared, self.node.now());
+        self.yield_if_busy(context);
+    }
+}
+
+impl Handler<Settle> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: Settle, context: &mut Context<Self>) {
+        self.shared.heard();
+        self.step(Input::Timer, context);
+    }
+}
+
+impl Handler<PeerFrames> for Store {
+    type Result = ();
+
+    fn handle(&mut self, PeerFrames { from, incarnation, frames }: PeerFrames, context: &mut Context<Self>) {
+        let input = |frame| Input::Peer { from, incarnation, frame };
+        self.step_all(frames.into_iter().map(input), context);
+        self.yield_if_busy(context);
+    }
+}
+
+impl Handler<Pause> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: Pause, context: &mut Context<Self>) {
+        self.pause(context);
+    }
+}
+
+impl Handler<Input> for Store {
+    type Result = ();
+
+    fn handle(&mut self, input: Input, context: &mut Context<Self>) {
+        self.step(input, context);
+    }
+}
+
+impl MachineActor for Store {
+    type Machine = Shared;
+
+    fn now(&self) -> Now {
+        self.node.now()
+    }
+
+    fn driver(&mut self) -> &mut Driver<Self::Machine> {
+        &mut self.driver
+    }
+
+    fn timer() -> Input {
+        Input::Timer
+    }
+
+    fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
+        self.shared.perform([effect]);
+    }
+
+    fn perform_all(&mut self, effects: &mut Vec<Effect>, _context: &mut Context<Self>) {
+        self.shared.perform(effects.drain(..));
+    }
+
+    fn flush(&mut self, _context: &mut Context<Self>) {
+        self.shared.answer_all();
+    }
+}
