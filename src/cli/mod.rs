@@ -6,20 +6,18 @@
 //! understood.
 
 mod backup;
-mod bench;
 pub mod chaos;
 pub mod client;
 mod ctl;
 mod dump;
 mod local;
 mod node;
-mod output;
-mod parent;
 pub mod sim;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use keyval_os::{output, parent};
 
 /// An in-memory key-value mesh.
 #[derive(Debug, Parser)]
@@ -44,9 +42,9 @@ enum Command {
     /// Play a mesh in a made-up world.
     Sim(sim::Arguments),
     /// Harm a real mesh while clients work on it, and judge what they were told.
-    Chaos(chaos::Arguments),
+    Chaos(keyval_chaos::Arguments),
     /// Measure, beside other servers, what keyval costs and how fast it is.
-    Bench(bench::Arguments),
+    Bench(keyval_bench::Arguments),
 }
 
 /// Does what the command line says.
@@ -58,8 +56,8 @@ pub fn run() -> ExitCode {
         Command::Restore(arguments) => backup::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
         Command::Sim(arguments) => sim::run(arguments),
-        Command::Chaos(arguments) => chaos::run(&arguments),
-        Command::Bench(arguments) => bench::run(&arguments),
+        Command::Chaos(arguments) => keyval_chaos::run(&arguments),
+        Command::Bench(arguments) => keyval_bench::run(&arguments),
     }
 }
 

@@ -1,11 +1,11 @@
 //! The operating system, ignorant of every protocol: the clock, memory, sockets, files, and the journal on disk.
 
-pub mod allocator;
 pub mod clock;
 #[cfg(test)]
 pub mod disk;
 pub mod doubt;
-pub mod files;
 pub mod journal;
 pub mod sockets;
 pub mod streams;
+
+pub use keyval_os::{allocator, files};

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
 use super::Failure;
-use crate::cli::chaos::route::Manners;
-use crate::cli::client::{Client, ClientError, command};
 use crate::messages::client::Reply;
 use crate::wire::codec;
+use keyval_client::ConnectOptions;
+use keyval_client::{Client, ClientError, command};
 
 /// How long a mesh may be of no use before the work is given up; it can be gone on with.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// A plain door, connected anew when that is needed.
 pub struct Door {
     at: String,
-    manners: Manners,
+    manners: ConnectOptions,
     client: Option<Client>,
     /// Since when nothing has come of anything.
     vain: Option<Instant>,
@@ -29,7 +29,7 @@ pub struct Door {
 impl Door {
     /// The door of a node, with the clients' password if there is one.
     pub fn new(at: &str, password: Option<&str>) -> Self {
-        let manners = Manners { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
+        let manners = ConnectOptions { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
         Self { at: at.to_owned(), manners, client: None, vain: None }
     }
 
@@ -39,7 +39,7 @@ impl Door {
     }
 
     /// How to get there.
-    pub fn manners(&self) -> &Manners {
+    pub fn manners(&self) -> &ConnectOptions {
         &self.manners
     }
 

@@ -32,7 +32,6 @@ pub use self::objects::Target;
 use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
 use self::writing::Writer;
-use super::client::ClientError;
 use super::output::{complain, say_to};
 use crate::io::clock::wall_ms;
 use crate::keyspace::Keyspace;
@@ -40,6 +39,7 @@ use crate::messages::client::Reply;
 use crate::messages::follow::{Followed, question};
 use crate::messages::status::{Map, Status};
 use crate::types::{MeshId, RangeId};
+use keyval_client::ClientError;
 
 /// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
 const FRESH: Duration = Duration::from_secs(3600);

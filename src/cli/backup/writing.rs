@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use super::Failure;
 use super::door::{Door, is_passing};
-use crate::cli::chaos::route::{Route, cluster_doors};
-use crate::cli::client::{Client, ClientError, command};
 use crate::io::clock::wall_ms;
 use crate::messages::chain::Value;
 use crate::messages::client::Reply;
 use crate::types::Slot;
+use keyval_client::{Client, ClientError, command};
+use keyval_client::{SlotMap, cluster_addresses};
 
 /// Keys are sent when there are so many, or so many bytes of them.
 const KEYS: usize = 2_000;
@@ -26,7 +26,7 @@ type Entry = (Bytes, Value);
 /// What writes keys.
 pub struct Writer<'a> {
     door: &'a mut Door,
-    route: Route,
+    route: SlotMap,
     clients: BTreeMap<String, Client>,
     waiting: Vec<Entry>,
     bytes: usize,
@@ -40,9 +40,9 @@ impl<'a> Writer<'a> {
     /// A writer that learns by this door who heads what, and uses it for all keys where others cannot be reached from here.
     pub fn new(door: &'a mut Door) -> Self {
         let (at, manners) = (door.at().to_owned(), door.manners().clone());
-        let route = match cluster_doors(&at, &manners) {
-            Ok(doors) => Route::new(doors, manners),
-            Err(_) => Route::plain(at, manners),
+        let route = match cluster_addresses(&at, &manners) {
+            Ok(doors) => SlotMap::new(doors, manners),
+            Err(_) => SlotMap::plain(at, manners),
         };
         route.refresh(0, None);
         Self { door, route, clients: BTreeMap::new(), waiting: Vec::new(), bytes: 0, written: 0, over: 0 }

@@ -5,9 +5,9 @@ use std::thread;
 use serde::Serialize;
 
 use super::COMPARING;
-use crate::cli::client::{Client, ClientError};
 use crate::cli::output::table;
 use crate::messages::status::{ArchiveChecked, Nodes};
+use keyval_client::{Client, ClientError};
 
 /// What one node said.
 #[derive(Debug, Serialize)]

@@ -18,9 +18,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::backup::{self, Failure, Target};
-use super::client::{Client, ClientError};
 use super::output::{complain, say, say_to};
 use crate::messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
+use keyval_client::{Client, ClientError};
 
 /// Longer than any order takes to reach the commander and to be agreed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -406,7 +406,7 @@ mod tests {
     #[test]
     fn what_cannot_be_asked_is_named() {
         let (heard, _) = order(Verb::Status, "HTTP/1.1 400 Bad Request\r\n\r\n");
-        assert!(heard.unwrap_err().to_string().contains("no plain door"));
+        assert!(heard.unwrap_err().to_string().contains("not the client port"));
         let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let asked = Arguments { at: nobody.clone(), json: false, password: None, verb: Verb::Nodes };
         let error = obey(&asked, &mut Vec::new()).unwrap_err().to_string();

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::{LOOK, PATIENCE};
-use crate::cli::client::{Client, ClientError};
 use crate::cli::output::table;
 use crate::messages::status::{NodeStatus, Nodes, OrderDone, Status};
+use keyval_client::{Client, ClientError};
 
 /// How long a node may take to say how it is.
 const ANSWER: Duration = Duration::from_secs(3);

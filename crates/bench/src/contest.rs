@@ -1,0 +1,122 @@
+//! Applies the same load to several servers in alternating rounds, so that background noise affects them equally.
+//!
+//! Figures are medians over the rounds, and ratios are computed round by round.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::load::{Load, Seen, Span};
+use super::machine::Cores;
+use super::results::{Case, Figures, Ratios, Spread};
+use super::servers::Peer;
+use super::stage::Stage;
+
+/// A peer and what it is to bear.
+pub(super) struct Entry<'a> {
+    pub(super) name: &'a str,
+    pub(super) peer: &'a Peer,
+    pub(super) load: Load,
+}
+
+/// Plays all rounds of a case, and fills in what came of it.
+pub(super) fn contest(stage: &Stage, entries: &[Entry<'_>], mut case: Case, cores: &Cores) -> Result<Case, String> {
+    let title = format!("{}: {}", case.part, case.title());
+    let span = Span { warm_up: stage.warm_up(), measured: stage.measured };
+    let mut seen: Vec<Vec<Seen>> = entries.iter().map(|_| Vec::new()).collect();
+    for round in 0..stage.rounds {
+        for (entry, seen) in entries.iter().zip(&mut seen) {
+            stage.progress(format_args!("{title}, round {} of {}, {}", round + 1, stage.rounds, entry.name))?;
+            let one = entry.load.run(span, &entry.peer.cpu, cores);
+            seen.push(one.map_err(|why| format!("{title}, {}: {why}", entry.name))?);
+            if seen.last().is_some_and(|seen| seen.commands == 0) {
+                return Err(format!("{title}, {}: no command was completed in {:?}", entry.name, span.measured));
+            }
+        }
+    }
+    for (entry, rounds) in entries.iter().zip(&seen) {
+        case.peers.insert(entry.name.to_owned(), figures(rounds));
+        if entry.name != entries[0].name {
+            case.ratios.insert(entry.name.to_owned(), ratios(&seen[0], rounds));
+        }
+    }
+    stage.say(line(&case));
+    Ok(case)
+}
+
+impl Seen {
+    pub(super) fn rate(&self) -> f64 {
+        self.commands as f64 / self.elapsed.as_secs_f64()
+    }
+
+    pub(super) fn cpu_ns(&self) -> f64 {
+        self.server_cpu.as_nanos() as f64 / self.commands as f64
+    }
+
+    pub(super) fn percentile_us(&self, percentile: f64) -> f64 {
+        self.latency.value_at_percentile(percentile) as f64 / 1e3
+    }
+}
+
+/// A figure over all rounds.
+fn over(rounds: &[Seen], figure: impl Fn(&Seen) -> f64) -> Spread {
+    Spread::of(rounds.iter().map(figure).collect())
+}
+
+fn figures(rounds: &[Seen]) -> Figures {
+    let part = |part: Duration, whole: Duration| part.as_secs_f64() / whole.as_secs_f64();
+    Figures {
+        cpu_ns: over(rounds, Seen::cpu_ns),
+        rate: over(rounds, Seen::rate),
+        p50_us: over(rounds, |seen| seen.percentile_us(50.0)),
+        p99_us: over(rounds, |seen| seen.percentile_us(99.0)),
+        p999_us: over(rounds, |seen| seen.percentile_us(99.9)),
+        busy: over(rounds, |seen| part(seen.server_cpu, seen.elapsed)),
+        client_ns: over(rounds, |seen| seen.client_cpu.as_nanos() as f64 / seen.commands as f64),
+    }
+}
+
+fn ratios(ours: &[Seen], theirs: &[Seen]) -> Ratios {
+    let ratio = |figure: &dyn Fn(&Seen) -> f64| {
+        Spread::of(ours.iter().zip(theirs).map(|(our, their)| figure(our) / figure(their)).collect())
+    };
+    Ratios {
+        cpu: ratio(&Seen::cpu_ns),
+        rate: ratio(&Seen::rate),
+        p50: ratio(&|seen| seen.percentile_us(50.0)),
+        p99: ratio(&|seen| seen.percentile_us(99.0)),
+    }
+}
+
+/// A case as it is printed when it is over.
+fn line(case: &Case) -> String {
+    let mut text = case.title();
+    for (name, Figures { cpu_ns, rate, p50_us, p99_us, busy, .. }) in &case.peers {
+        text += &format!(
+            "\n    {name:<16} {:>7.0} ns CPU/command  {:>9.0}/s  p50 {:>7.0} us  p99 {:>7.0} us  busy {:>3.0} %",
+            cpu_ns.median,
+            rate.median,
+            p50_us.median,
+            p99_us.median,
+            busy.median * 100.0
+        );
+    }
+    let spread = |spread: &Spread| format!("{:.2} ({:.2} to {:.2})", spread.median, spread.least, spread.most);
+    for (name, ratios) in &case.ratios {
+        text += &format!("\n    relative to {name}: CPU {}, rate {}", spread(&ratios.cpu), spread(&ratios.rate));
+    }
+    text
+}
+
+/// A case of which nothing is known yet.
+pub(super) fn case(part: &str, what: &str, (pipeline, connections, value): (usize, usize, usize)) -> Case {
+    Case {
+        part: part.to_owned(),
+        what: what.to_owned(),
+        pipeline,
+        connections,
+        value,
+        workers: 1,
+        peers: BTreeMap::new(),
+        ratios: BTreeMap::new(),
+    }
+}

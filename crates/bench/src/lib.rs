@@ -1,0 +1,258 @@
+//! `keyval bench`: measures keyval's CPU use, throughput and memory next to other servers on the same machine.
+//!
+//! `run` starts every server itself, applies its own load (`load`) in alternating rounds (`contest`), and writes a results file
+//! (`results`). `report` turns such files into tables and charts. docs/performance.md describes the method.
+//!
+//! Servers and client are pinned to different cores (`machine`), and every started process exits with this one (`servers`).
+
+mod archive;
+mod cluster;
+mod compare;
+mod contest;
+mod echo;
+mod failover;
+mod goals;
+mod http;
+mod load;
+mod machine;
+mod memory;
+mod moves;
+mod plot;
+mod relay;
+mod replicated;
+mod report;
+mod results;
+mod servers;
+mod sink;
+mod stage;
+
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use keyval_os::output::{complain, say};
+use keyval_os::parent;
+use machine::{Cores, Machine};
+use results::Results;
+use servers::Peer;
+use stage::Stage;
+
+const ABOUT: &str = "\
+redis-server, valkey-server and etcd are measured too if they are installed, and reported as missing if not. All servers listen on \
+loopback only and exit with this process.";
+
+/// The command line of `keyval bench`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    #[command(subcommand)]
+    command: What,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Run benchmarks, print the results and write them to a file.
+    #[command(after_long_help = ABOUT)]
+    Run(RunArguments),
+    /// Turn results files into tables and charts.
+    Report(report::Arguments),
+    /// A minimal echo server, which `run` measures as a baseline.
+    #[command(hide = true)]
+    Echo(echo::Arguments),
+    /// A minimal replicating server, as a baseline for two replicas.
+    #[command(hide = true)]
+    Relay(relay::Arguments),
+    /// A plain data copy, as a baseline for a join.
+    #[command(hide = true)]
+    Sink(sink::Arguments),
+    /// Run another program that exits with its parent.
+    #[command(hide = true)]
+    Tied(Tied),
+}
+
+/// What to measure, and for how long.
+#[derive(Debug, Args)]
+struct RunArguments {
+    /// Parts to run. Defaults to all.
+    parts: Vec<Part>,
+    /// Use three short rounds and less data, to finish within three minutes. Skips the archive part unless it is named.
+    #[arg(long)]
+    quick: bool,
+    /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
+    #[arg(long, value_name = "TEXT,...")]
+    filter: Option<String>,
+    /// Rounds per server and case. Defaults to 5.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    rounds: Option<u16>,
+    /// Length of a round. Defaults to 2.
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    seconds: Option<f64>,
+    /// The results file. Defaults to benches/results/DATE-COMMIT.json.
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// A part of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// One node against Redis and Valkey.
+    Compare,
+    /// One node against a minimal echo server on the same runtime.
+    Echo,
+    /// Three nodes against Redis Cluster with WAIT, and etcd.
+    Replicated,
+    /// The cost of persistence, against Redis with appendfsync always.
+    Archive,
+    /// Memory per key, and stalls while the keyspace grows.
+    Memory,
+    /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
+    Moves,
+    /// How long writes stall after a node is killed.
+    Failover,
+}
+
+/// A program and the process it ends with.
+#[derive(Debug, Args)]
+struct Tied {
+    parent: i32,
+    #[arg(last = true, required = true)]
+    line: Vec<String>,
+}
+
+/// Runs `keyval bench`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let done = match &arguments.command {
+        What::Run(arguments) => measure(arguments),
+        What::Report(arguments) => report::run(arguments),
+        What::Echo(arguments) => echo::run(arguments),
+        What::Relay(arguments) => relay::run(arguments),
+        What::Sink(arguments) => sink::run(arguments),
+        What::Tied(tied) => tie(tied),
+    };
+    match done {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(why) => {
+            complain(why);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Becomes another program. The tie outlasts that.
+fn tie(tied: &Tied) -> Result<(), String> {
+    parent::end_with(tied.parent)?;
+    let error = Command::new(&tied.line[0]).args(&tied.line[1..]).exec();
+    Err(format!("{} cannot be started: {error}", tied.line[0]))
+}
+
+fn measure(arguments: &RunArguments) -> Result<(), String> {
+    let stage = Stage::new(arguments)?;
+    keyval_os::limits::raise_open_file_limit();
+    let mut results = Results::begin(&stage)?;
+    let all = Part::value_variants();
+    let wanted = |part: &&Part| match arguments.parts.is_empty() {
+        true => !(stage.quick && **part == Part::Archive),
+        false => arguments.parts.contains(part),
+    };
+    let path = arguments.out.clone().unwrap_or_else(|| results.usual_path());
+    for part in all.iter().filter(wanted) {
+        let began = Instant::now();
+        let done = part.play(&stage, &mut results);
+        stage.say(format_args!("{part:?}: {:.0} s", began.elapsed().as_secs_f64()));
+        if let Err(why) = done {
+            results.failures.push(format!("{part:?}: {why}"));
+        }
+        // What was measured is not lost with what comes after it.
+        results.write(&path)?;
+        if stage.is_over() {
+            break;
+        }
+    }
+    stage.finish();
+    results.missing.iter().for_each(|name| say(format_args!("{name} is not installed, and was not measured")));
+    say(format_args!("results: {}", path.display()));
+    if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("; ")) }
+}
+
+impl Part {
+    fn play(self, stage: &Stage, results: &mut Results) -> Result<(), String> {
+        match self {
+            Self::Compare => compare::run(stage, results),
+            Self::Echo => compare::echo(stage, results),
+            Self::Replicated => replicated::run(stage, results),
+            Self::Archive => archive::run(stage, results),
+            Self::Memory => memory::run(stage, results),
+            Self::Moves => moves::run(stage, results),
+            Self::Failover => failover::run(stage, results),
+        }
+    }
+}
+
+impl Results {
+    fn begin(stage: &Stage) -> Result<Self, String> {
+        let at = SystemTime::now();
+        let date = humantime::format_rfc3339_seconds(at).to_string();
+        Ok(Self {
+            at: at.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
+            date: date.split('T').next().unwrap_or_default().to_owned(),
+            commit: commit(),
+            quick: stage.quick,
+            rounds: stage.rounds,
+            seconds: stage.measured.as_secs_f64(),
+            machine: Machine::look()?,
+            cores: Cores::split(1)?,
+            versions: Default::default(),
+            missing: Vec::new(),
+            cases: Vec::new(),
+            idle: Vec::new(),
+            memory: Vec::new(),
+            stalls: Vec::new(),
+            moves: Vec::new(),
+            failovers: Vec::new(),
+            failures: Vec::new(),
+        })
+    }
+
+    /// A peer took part.
+    fn met(&mut self, peer: &Peer) {
+        self.versions.insert(peer.name.clone(), peer.version.clone());
+    }
+
+    /// A program is not installed.
+    fn lacks(&mut self, name: &str) {
+        if !self.missing.iter().any(|missing| missing == name) {
+            self.missing.push(name.to_owned());
+        }
+    }
+
+    fn usual_path(&self) -> PathBuf {
+        let quick = if self.quick { "-quick" } else { "" };
+        PathBuf::from(format!("benches/results/{}-{}{quick}.json", self.date, self.commit))
+    }
+
+    fn write(&self, path: &PathBuf) -> Result<(), String> {
+        let failed = |error| format!("{}: {error}", path.display());
+        if let Some(folder) = path.parent() {
+            std::fs::create_dir_all(folder).map_err(failed)?;
+        }
+        let text = serde_json::to_string_pretty(self).expect("plain data always has an encoding") + "\n";
+        std::fs::write(path, text).map_err(failed)
+    }
+}
+
+/// Which source this folder holds; the program itself does not know its own.
+fn commit() -> String {
+    let said = Command::new("git").args(["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]).output();
+    let name = said
+        .ok()
+        .filter(|said| said.status.success())
+        .map(|said| String::from_utf8_lossy(&said.stdout).trim().to_owned());
+    name.filter(|name| !name.is_empty()).unwrap_or_else(|| "unknown".to_owned())
+}
+
+fn seconds(text: &str) -> Result<f64, String> {
+    let seconds: f64 = text.parse().map_err(|_| "expected a number of seconds".to_owned())?;
+    if (0.05..=600.0).contains(&seconds) { Ok(seconds) } else { Err("must be between 0.05 and 600".to_owned()) }
+}

@@ -1,0 +1,79 @@
+//! Puts through etcd's JSON gateway, over persistent HTTP connections.
+//!
+//! gRPC would cost etcd less per request, so the measured rate is a lower bound.
+
+use super::protocol::{Op, key_name};
+
+/// Puts with values of one size.
+#[derive(Clone, Debug)]
+pub(crate) struct Etcd {
+    value: String,
+    host: String,
+}
+
+impl Etcd {
+    /// At that door, `host:port`.
+    pub(crate) fn new(host: &str, value: usize) -> Self {
+        Self { value: base64(&vec![b'x'; value]), host: host.to_owned() }
+    }
+
+    pub(super) fn say(&self, op: Op, output: &mut Vec<u8>) {
+        let body = format!("{{\"key\":\"{}\",\"value\":\"{}\"}}", base64(&key_name(op.key)), self.value);
+        let head = format!("POST /v3/kv/put HTTP/1.1\r\nHost: {}\r\nContent-Length: {}\r\n\r\n", self.host, body.len());
+        output.extend_from_slice(head.as_bytes());
+        output.extend_from_slice(body.as_bytes());
+    }
+
+    pub(super) fn hear(&self, input: &[u8]) -> Result<Option<usize>, String> {
+        let Some(end) = input.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
+        let head = String::from_utf8_lossy(&input[..end]);
+        if !head.starts_with("HTTP/1.1 200") {
+            return Err(format!("etcd: {}", head.lines().next().unwrap_or_default()));
+        }
+        let length = head.lines().find_map(|line| {
+            let (name, value) = line.split_once(':')?;
+            name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
+        });
+        let whole = end + 4 + length.ok_or("etcd: the reply has no Content-Length")?;
+        Ok((input.len() >= whole).then_some(whole))
+    }
+}
+
+fn base64(bytes: &[u8]) -> String {
+    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let letter = |number: u32, shift: u32| char::from(LETTERS[(number >> shift) as usize & 63]);
+    let three = |part: &[u8]| {
+        let byte = |place: usize| u32::from(part.get(place).copied().unwrap_or_default());
+        let number = byte(0) << 16 | byte(1) << 8 | byte(2);
+        let third = if part.len() > 1 { letter(number, 6) } else { '=' };
+        let fourth = if part.len() > 2 { letter(number, 0) } else { '=' };
+        [letter(number, 18), letter(number, 12), third, fourth]
+    };
+    bytes.chunks(3).flat_map(three).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::protocol::Verb;
+    use super::*;
+
+    #[test]
+    fn bytes_are_letters() {
+        assert_eq!(
+            ["", "f", "fo", "foo", "foob"].map(|text| base64(text.as_bytes())),
+            ["", "Zg==", "Zm8=", "Zm9v", "Zm9vYg=="]
+        );
+    }
+
+    #[test]
+    fn a_reply_ends_where_it_says() {
+        let etcd = Etcd::new("h:1", 16);
+        let mut said = Vec::new();
+        etcd.say(Op { verb: Verb::Set, key: 1 }, &mut said);
+        assert!(said.starts_with(b"POST /v3/kv/put HTTP/1.1\r\nHost: h:1\r\nContent-Length: "));
+        let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
+        assert_eq!(etcd.hear(whole), Ok(Some(whole.len())));
+        assert_eq!(etcd.hear(&whole[..whole.len() - 1]), Ok(None));
+        assert!(etcd.hear(b"HTTP/1.1 503 No\r\n\r\n").is_err());
+    }
+}

@@ -1,0 +1,178 @@
+//! Memory per key, and the longest stall while the keyspace grows.
+//!
+//! Memory is the resident set size, so it includes what the allocator retains.
+
+use std::thread;
+use std::time::Duration;
+
+use super::load::order::Order;
+use super::load::protocol::{Dialect, KEY, Verb};
+use super::load::{Aim, Load, Probe};
+use super::machine::Cores;
+use super::results::{Memory, Results, Stall};
+use super::servers::{self, Cpu, Folder, Peer};
+use super::stage::Stage;
+
+/// Values that others are overwritten with.
+const OTHER: usize = 40;
+
+/// Which values and whether they expire.
+const KINDS: [(usize, bool); 4] = [(16, false), (64, false), (16, true), (64, true)];
+
+pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
+    let counts: &[u32] = if stage.quick { &[300_000] } else { &[1_000_000, 5_000_000, 10_000_000] };
+    let kinds = if stage.quick { vec![KINDS[0], KINDS[3]] } else { KINDS.to_vec() };
+    for (value, expiry) in kinds {
+        let title = format!("memory {} value={value}", if expiry { "expiry" } else { "plain" });
+        if stage.wants(&title) {
+            each_peer(results, |peer, results| {
+                let mut filling = Filling { stage, peer, cores: results.cores.clone(), value, expiry, empty: 0 };
+                filling.empty()?;
+                filling.fill(counts, &mut results.memory)
+            })?;
+        }
+    }
+    let most = counts.last().copied().unwrap_or_default();
+    if stage.wants("memory stall") {
+        for _ in 0..if stage.quick { 1 } else { stage.rounds.min(5) } {
+            each_peer(results, |peer, results| {
+                let before = results.stalls.iter().rfind(|stall| stall.peer == peer.name);
+                let stall = stall(stage, peer, most, before, &results.cores)?;
+                results.stalls.push(stall);
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts each anew, alone, and does something with it.
+fn each_peer(results: &mut Results, act: impl Fn(&Peer, &mut Results) -> Result<(), String>) -> Result<(), String> {
+    let cores = results.cores.clone();
+    for name in ["keyval", "redis", "valkey"] {
+        let folder = Folder::new()?;
+        let peer = match name {
+            "keyval" => Some(servers::keyval(&folder, 1, &cores)?),
+            _ => servers::redis(name, &folder, &[], &cores)?,
+        };
+        match peer {
+            Some(peer) => {
+                results.met(&peer);
+                act(&peer, results)?;
+            }
+            None => results.lacks(&format!("{name}-server")),
+        }
+    }
+    Ok(())
+}
+
+/// One server that is filled.
+struct Filling<'a> {
+    stage: &'a Stage,
+    peer: &'a Peer,
+    cores: Cores,
+    value: usize,
+    expiry: bool,
+    /// Its memory before.
+    empty: u64,
+}
+
+impl Filling<'_> {
+    /// What the server takes for itself, once it has been used a little.
+    fn empty(&mut self) -> Result<(), String> {
+        let verb = if self.expiry { Verb::SetEx } else { Verb::Set };
+        self.each(verb, self.value, (0, 1_000, 1))?;
+        self.each(Verb::Del, self.value, (0, 1_000, 1))?;
+        self.empty = settled(&self.peer.cpu)?;
+        Ok(())
+    }
+
+    fn fill(&self, counts: &[u32], memory: &mut Vec<Memory>) -> Result<(), String> {
+        let verb = if self.expiry { Verb::SetEx } else { Verb::Set };
+        let mut there = 0;
+        for count in counts {
+            self.each(verb, self.value, (there, count - there, 1))?;
+            there = *count;
+            memory.push(self.look("filled", there, self.value)?);
+        }
+        self.each(verb, OTHER, (0, there, 1))?;
+        memory.push(self.look("overwritten with 40 bytes", there, OTHER)?);
+        (1..10).try_for_each(|first| self.each(Verb::Del, OTHER, (first, there / 10, 10)))?;
+        memory.push(self.look("nine of ten deleted", there / 10, OTHER)?);
+        Ok(())
+    }
+
+    /// Does something with so many keys: the first, how many, how far apart.
+    fn each(&self, verb: Verb, value: usize, (first, count, step): (u32, u32, u32)) -> Result<(), String> {
+        self.stage.progress(format_args!("{}: {verb:?} of {count} keys, {value} bytes", self.peer.name))?;
+        let order = Order::Each { verb, first, count, step };
+        let aims = vec![Aim { door: self.peer.doors[0].clone(), order }];
+        let load = Load { aims, dialect: Dialect::resp(value, u32::MAX), connections: 8, pipeline: 64, probe: None };
+        load.run_through(&self.peer.cpu, &self.cores).map(drop)
+    }
+
+    fn look(&self, moment: &str, keys: u32, value: usize) -> Result<Memory, String> {
+        let bytes = settled(&self.peer.cpu)?.saturating_sub(self.empty);
+        let payload = f64::from(keys) * (KEY + value) as f64;
+        let overhead = (bytes as f64 - payload) / f64::from(keys);
+        let Self { peer, expiry, .. } = self;
+        let expires = if *expiry { ", expiry" } else { "" };
+        self.stage.say(format_args!(
+            "{}: {keys} keys, {value} bytes{expires}, {moment}: {:.0} MB, {overhead:.1} bytes of overhead per key",
+            peer.name,
+            bytes as f64 / 1e6
+        ));
+        let (peer, moment, keys) = (peer.name.clone(), moment.to_owned(), u64::from(keys));
+        Ok(Memory { peer, moment, keys, value, expiry: *expiry, overhead, bytes })
+    }
+}
+
+/// How long GETs take while so many keys are written, by two connections with batches of 16. `before`: what this peer had in the last round.
+fn stall(stage: &Stage, peer: &Peer, keys: u32, before: Option<&Stall>, cores: &Cores) -> Result<Stall, String> {
+    stage.progress(format_args!("{}: measuring stalls while writing {keys} keys", peer.name))?;
+    let (door, dialect) = (peer.doors[0].clone(), Dialect::resp(64, u32::MAX));
+    let write = |count, connections, probe| Load {
+        aims: vec![Aim { door: door.clone(), order: Order::Each { verb: Verb::Set, first: 0, count, step: 1 } }],
+        dialect: dialect.clone(),
+        connections,
+        pipeline: 16,
+        probe,
+    };
+    write(1, 1, None).run_through(&peer.cpu, cores)?;
+    let probe = Probe { door: door.clone(), dialect: dialect.clone(), order: Order::one(Verb::Get, 0) };
+    let seen = write(keys, 2, Some(probe)).run_through(&peer.cpu, cores)?;
+    let us = |percentile| seen.probe.value_at_percentile(percentile) as f64 / 1e3;
+    let mut recurring = seen.longest.clone();
+    let earlier = before.into_iter().flat_map(|before| &before.recurring);
+    recurring.iter_mut().zip(earlier).for_each(|(wait, earlier)| *wait = (*wait).min(*earlier));
+    let stall = Stall {
+        peer: peer.name.clone(),
+        keys: u64::from(keys),
+        rate: seen.rate(),
+        asked: seen.probe.len(),
+        p50_us: us(50.0),
+        p99_us: us(99.0),
+        longest_us: seen.probe.max() as f64 / 1e3,
+        recurring_us: before.and(recurring.iter().max()).map(|wait| *wait as f64 / 1e3),
+        recurring,
+    };
+    stage.say(format_args!(
+        "{}: while {keys} keys were written at {:.0}/s, {} GETs took {:.0} us (p50), {:.0} us (p99), {:.0} us at most",
+        stall.peer, stall.rate, stall.asked, stall.p50_us, stall.p99_us, stall.longest_us
+    ));
+    Ok(stall)
+}
+
+/// Memory, once it no longer changes.
+pub(super) fn settled(cpu: &Cpu) -> Result<u64, String> {
+    let mut last = cpu.memory()?;
+    for _ in 0..50 {
+        thread::sleep(Duration::from_millis(100)); // between looks
+        let now = cpu.memory()?;
+        if now == last {
+            break;
+        }
+        last = now;
+    }
+    Ok(last)
+}

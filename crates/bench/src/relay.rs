@@ -1,0 +1,138 @@
+//! `keyval bench relay`: a minimal replicating server on keyval's runtime, as a baseline for two replicas.
+//!
+//! It is an [echo] that replies only after another relay has acknowledged as many bytes. Nothing is parsed or stored. Two relays
+//! share one connection, and each sends one write per iteration of its event loop.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::io;
+use std::rc::Rc;
+
+use clap::Args;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+
+use super::echo::{self, READ};
+
+/// Each byte of a request that is passed on.
+const PASSED: u8 = b'.';
+
+/// The oldest request that was passed on has come.
+const HEARD: u8 = b'+';
+
+/// As an echo, and where the other relays are.
+#[derive(Debug, Args)]
+pub(super) struct Arguments {
+    #[command(flatten)]
+    echo: echo::Arguments,
+    /// Where those call that start later.
+    #[arg(long)]
+    peer_at: String,
+    /// Those that started before.
+    #[arg(long)]
+    peer: Vec<String>,
+}
+
+struct Relay {
+    /// How long a request is.
+    request: usize,
+    reply: Vec<u8>,
+    peers: RefCell<Vec<Rc<Peer>>>,
+    /// How many requests were passed on.
+    passed: Cell<usize>,
+}
+
+/// Another relay.
+#[derive(Default)]
+struct Peer {
+    unsaid: RefCell<Vec<u8>>,
+    wake: Notify,
+    /// The clients whose requests it has been passed, oldest first.
+    waiting: RefCell<VecDeque<Rc<OwnedWriteHalf>>>,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
+    let echo::Arguments { at, request, reply } = &arguments.echo;
+    let (request, reply) = ((*request).max(1), vec![b'.'; *reply]);
+    let relay = Rc::new(Relay { request, reply, peers: RefCell::default(), passed: Cell::new(0) });
+    let serve = async {
+        let peers = TcpListener::bind(&arguments.peer_at).await?;
+        for peer in &arguments.peer {
+            relay.meet(TcpStream::connect(peer).await?)?;
+        }
+        let clients = TcpListener::bind(at).await?;
+        loop {
+            tokio::select! {
+                biased;
+                peer = peers.accept() => relay.meet(peer?.0)?,
+                // A client that breaks off has broken off.
+                client = clients.accept() => drop(actix_rt::spawn(relay.clone().serve(client?.0))),
+            }
+        }
+    };
+    let ended: io::Result<()> = actix_rt::System::new().block_on(serve);
+    ended.map_err(|error| format!("the relay at {at}: {error}"))
+}
+
+impl Relay {
+    fn meet(self: &Rc<Self>, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let ((reader, writer), peer) = (stream.into_split(), Rc::<Peer>::default());
+        self.peers.borrow_mut().push(peer.clone());
+        actix_rt::spawn(self.clone().hear(peer.clone(), reader));
+        actix_rt::spawn(peer.write(writer));
+        Ok(())
+    }
+
+    async fn serve(self: Rc<Self>, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        let (mut reader, writer) = stream.into_split();
+        let (writer, mut input, mut left) = (Rc::new(writer), Vec::with_capacity(READ), 0);
+        while reader.read_buf(&mut input).await? > 0 {
+            left += input.drain(..).len();
+            for _ in 0..left / self.request {
+                let peers = self.peers.borrow();
+                let turn = self.passed.replace(self.passed.get() + 1);
+                let peer = &peers[turn.checked_rem(peers.len()).ok_or(io::ErrorKind::NotConnected)?];
+                peer.waiting.borrow_mut().push_back(writer.clone());
+                peer.say(PASSED, self.request);
+            }
+            left %= self.request;
+        }
+        Ok(())
+    }
+
+    async fn hear(self: Rc<Self>, peer: Rc<Peer>, mut reader: OwnedReadHalf) -> io::Result<()> {
+        let (mut input, mut left) = (Vec::with_capacity(READ), 0);
+        while reader.read_buf(&mut input).await? > 0 {
+            let heard = memchr::memchr_iter(HEARD, &input).count();
+            left += input.drain(..).len() - heard;
+            peer.say(HEARD, left / self.request);
+            left %= self.request;
+            for client in peer.waiting.borrow_mut().drain(..heard) {
+                // The load waits for each reply, so there is room for it; one that is missing ends the run.
+                drop(client.try_write(&self.reply));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Peer {
+    fn say(&self, byte: u8, times: usize) {
+        self.unsaid.borrow_mut().extend(std::iter::repeat_n(byte, times));
+        self.wake.notify_one();
+    }
+
+    async fn write(self: Rc<Self>, mut writer: OwnedWriteHalf) -> io::Result<()> {
+        let mut leaving = Vec::new();
+        loop {
+            self.wake.notified().await;
+            std::mem::swap(&mut leaving, &mut self.unsaid.borrow_mut());
+            writer.write_all(&leaving).await?;
+            leaving.clear();
+        }
+    }
+}

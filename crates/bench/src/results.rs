@@ -1,0 +1,198 @@
+//! The results file that `bench run` writes and `bench report` reads.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::machine::{Cores, Machine};
+
+/// All of one run. Parts that were not asked for are empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Results {
+    /// Seconds since 1970.
+    pub(super) at: u64,
+    pub(super) date: String,
+    pub(super) commit: String,
+    /// Fewer and shorter rounds, smaller tables.
+    pub(super) quick: bool,
+    pub(super) rounds: usize,
+    /// How long each round of a rate lasted.
+    pub(super) seconds: f64,
+    pub(super) machine: Machine,
+    pub(super) cores: Cores,
+    /// Of each peer that took part.
+    pub(super) versions: BTreeMap<String, String>,
+    /// Peers that are not installed here.
+    pub(super) missing: Vec<String>,
+    /// Rates, beside each other.
+    pub(super) cases: Vec<Case>,
+    pub(super) idle: Vec<Idle>,
+    pub(super) memory: Vec<Memory>,
+    pub(super) stalls: Vec<Stall>,
+    pub(super) moves: Vec<Move>,
+    pub(super) failovers: Vec<Failover>,
+    /// Parts that could not be finished, and why.
+    pub(super) failures: Vec<String>,
+}
+
+/// The median of several rounds, and their ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Spread {
+    pub(super) median: f64,
+    pub(super) least: f64,
+    pub(super) most: f64,
+}
+
+impl Spread {
+    /// Of at least one.
+    pub(super) fn of(mut figures: Vec<f64>) -> Self {
+        figures.sort_by(f64::total_cmp);
+        let (last, half) = (figures.len() - 1, figures.len() / 2);
+        let median =
+            if figures.len().is_multiple_of(2) { (figures[half - 1] + figures[half]) / 2.0 } else { figures[half] };
+        Self { median, least: figures[0], most: figures[last] }
+    }
+}
+
+/// One load, and how each peer bore it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Case {
+    /// compare, echo, replicated, archive.
+    pub(super) part: String,
+    /// What is done, as in "GET".
+    pub(super) what: String,
+    pub(super) pipeline: usize,
+    pub(super) connections: usize,
+    /// Bytes of a value.
+    pub(super) value: usize,
+    /// Worker threads of keyval, or copies where these are varied.
+    pub(super) workers: usize,
+    pub(super) peers: BTreeMap<String, Figures>,
+    /// keyval's figure over the peer's, round by round.
+    pub(super) ratios: BTreeMap<String, Ratios>,
+}
+
+impl Case {
+    /// For people, and to choose from.
+    pub(super) fn title(&self) -> String {
+        let Self { what, pipeline, connections, value, .. } = self;
+        let workers = if self.workers > 1 { format!(" workers={}", self.workers) } else { String::new() };
+        format!("{what} pipeline={pipeline} connections={connections} value={value}{workers}")
+    }
+}
+
+/// How one peer bore a load.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Figures {
+    /// Of the server's processes for one command, nanoseconds.
+    pub(super) cpu_ns: Spread,
+    /// Commands a second.
+    pub(super) rate: Spread,
+    /// Microseconds, from the write of a batch to each of its replies.
+    pub(super) p50_us: Spread,
+    pub(super) p99_us: Spread,
+    pub(super) p999_us: Spread,
+    /// What the servers used of one core.
+    pub(super) busy: Spread,
+    /// Of the client for one command, nanoseconds.
+    pub(super) client_ns: Spread,
+}
+
+/// keyval's figure over a peer's.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Ratios {
+    pub(super) cpu: Spread,
+    pub(super) rate: Spread,
+    pub(super) p50: Spread,
+    pub(super) p99: Spread,
+}
+
+/// Connections that say nothing, beside some that do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Idle {
+    pub(super) peer: String,
+    pub(super) connections: usize,
+    /// Resident memory for each.
+    pub(super) bytes_each: f64,
+    /// Commands a second of 50 connections that GET, without and with the idle ones.
+    pub(super) rate_without: f64,
+    pub(super) rate_with: f64,
+    /// The server's time for one command, nanoseconds.
+    pub(super) cpu_ns_without: f64,
+    pub(super) cpu_ns_with: f64,
+    /// The one to the other, round by round. None in runs whose rounds did not alternate.
+    pub(super) cpu_ratio: Option<Spread>,
+}
+
+/// Memory at one moment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Memory {
+    pub(super) peer: String,
+    /// What had been done by then.
+    pub(super) moment: String,
+    pub(super) keys: u64,
+    /// Bytes of a value; a key has 16.
+    pub(super) value: usize,
+    pub(super) expiry: bool,
+    /// Resident memory beyond that of the empty server, less keys and values, for each key.
+    pub(super) overhead: f64,
+    /// Resident memory beyond that of the empty server.
+    pub(super) bytes: u64,
+}
+
+/// How long the longest of many GETs took while the table grew.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Stall {
+    pub(super) peer: String,
+    pub(super) keys: u64,
+    /// Writes a second meanwhile.
+    pub(super) rate: f64,
+    pub(super) asked: u64,
+    pub(super) p50_us: f64,
+    pub(super) p99_us: f64,
+    pub(super) longest_us: f64,
+    /// The longest wait of a write that came at the same number of keys in this round and in all before: what growth causes does, what else
+    /// the machine does does not. None in a first round.
+    pub(super) recurring_us: Option<f64>,
+    /// The same for each thousand keys, in nanoseconds.
+    #[serde(skip)]
+    pub(super) recurring: Vec<u64>,
+}
+
+/// A drone joins.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Move {
+    pub(super) budget: String,
+    /// What the mesh held, 1 KiB values.
+    pub(super) held_mb: f64,
+    /// What was sent to the joiner and around.
+    pub(super) moved_mb: f64,
+    pub(super) seconds: f64,
+    pub(super) rate_mb_s: f64,
+    /// In the same round, where there is no budget: of as many bytes that are merely sent and kept, and of Redis Cluster.
+    pub(super) bare_mb_s: Option<f64>,
+    pub(super) redis_mb_s: Option<f64>,
+    /// Of clients that GET meanwhile, and before.
+    pub(super) p99_us: f64,
+    pub(super) p99_before_us: f64,
+}
+
+/// A node is killed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Failover {
+    /// The longest time in which no write of one key was acknowledged.
+    pub(super) gap_s: f64,
+    /// Until all was well again.
+    pub(super) well_after_s: f64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_median_stands_in_the_middle() {
+        assert_eq!(Spread::of(vec![3.0, 1.0, 2.0]), Spread { median: 2.0, least: 1.0, most: 3.0 });
+        assert_eq!(Spread::of(vec![4.0, 1.0, 2.0, 3.0]).median, 2.5);
+    }
+}

@@ -1,0 +1,80 @@
+//! The shared state of a run: round count and length, the case filter, and progress output.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+use super::RunArguments;
+use keyval_local::stop::Stop;
+use keyval_os::output::say;
+
+/// The frame of all parts.
+pub(super) struct Stage {
+    pub(super) quick: bool,
+    pub(super) rounds: usize,
+    pub(super) measured: Duration,
+    filter: Option<String>,
+    stop: Stop,
+    bar: ProgressBar,
+    steps: Cell<u64>,
+}
+
+impl Stage {
+    pub(super) fn new(arguments: &RunArguments) -> Result<Self, String> {
+        let (rounds, seconds) = if arguments.quick { (3, 0.1) } else { (5, 2.0) };
+        let bar = if std::io::stderr().is_terminal() { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
+        let style = ProgressStyle::with_template("{spinner} {elapsed}  step {pos}  {msg}");
+        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
+        Ok(Self {
+            quick: arguments.quick,
+            rounds: arguments.rounds.map_or(rounds, usize::from),
+            measured: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
+            filter: arguments.filter.clone(),
+            stop: Stop::listen(|| ())?,
+            bar,
+            steps: Cell::new(0),
+        })
+    }
+
+    /// Before a round is counted.
+    pub(super) fn warm_up(&self) -> Duration {
+        self.measured / 4
+    }
+
+    /// Whether what has this title is wanted.
+    pub(super) fn wants(&self, title: &str) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.split(',').any(|part| title.contains(part)))
+    }
+
+    /// The same of what a quick run has no time for, unless it is named.
+    pub(super) fn has_time_for(&self, title: &str) -> bool {
+        self.wants(title) && (!self.quick || self.filter.is_some())
+    }
+
+    /// What is being done now. An error when somebody wants all to end.
+    pub(super) fn progress(&self, doing: impl Display) -> Result<(), String> {
+        self.steps.set(self.steps.get() + 1);
+        self.bar.set_position(self.steps.get());
+        self.bar.set_message(doing.to_string());
+        self.bar.tick();
+        if self.is_over() { Err("interrupted".to_owned()) } else { Ok(()) }
+    }
+
+    /// Whether somebody wants all to end.
+    pub(super) fn is_over(&self) -> bool {
+        self.stop.is_requested()
+    }
+
+    /// A line for people.
+    pub(super) fn say(&self, line: impl Display) {
+        self.bar.suspend(|| say(line));
+    }
+
+    /// Nothing goes on any more.
+    pub(super) fn finish(&self) {
+        self.bar.finish_and_clear();
+    }
+}

@@ -1,0 +1,383 @@
+//! `keyval chaos`: runs clients against a real mesh, injects faults, and checks the recorded history.
+//!
+//! Writers, readers and counters ([`workload`]) record every operation. Meanwhile one node at a time is killed, paused, cut off or
+//! slowed down ([`fault`]), and the mesh must recover after each fault. At the end reading every key a last time and deleted, and the
+//! history is checked for lost writes and linearizability ([`verdict`]).
+//!
+//! The clients use only the public ports, so any mesh can be checked.
+
+pub mod client;
+pub mod fault;
+pub mod history;
+mod process;
+pub mod proxy;
+mod report;
+mod target;
+pub mod verdict;
+pub mod workload;
+
+use std::io::IsTerminal;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use indicatif::{ProgressBar, ProgressStyle};
+use rand::rngs::OsRng;
+use rand::{Rng, RngCore, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use fault::{Fault, Harm};
+use keyval_local::layout::fresh_name;
+use keyval_local::stop::Stop;
+use keyval_os::output::{complain, say};
+use keyval_sim::clock::Time;
+use report::{Report, Run, Struck};
+use target::{Target, WELL};
+use verdict::Verdict;
+use workload::{Load, Workload};
+
+/// A key that nobody deletes outlives the run by so much.
+const REMAINS: Duration = Duration::from_secs(600);
+
+/// Between a fault and the next one, so that what clients notice without any is seen, too.
+const CALM: Duration = Duration::from_millis(500);
+
+/// How long a fault lasts, in milliseconds.
+const SPAN_MS: std::ops::Range<u64> = 100..3_000;
+
+const ABOUT: &str = "\
+By default this starts a temporary mesh with a proxy on every peer link, so that links can be cut and slowed too. With --dir it \
+injects faults into the mesh that `keyval local` runs in that directory: one node at a time, and only the keyval processes listed \
+in nodes.json. `keyval local` restarts killed nodes. With --at it injects no faults and only runs a bounded load on its own keys, \
+which is safe next to other clients.
+
+All keys start with chaos:<random>: and are deleted at the end. Keys left behind expire ten minutes after the planned end of the run.
+
+Exits with 0 if no violation was found; 1 if a write was lost, the history is not linearizable, a key could not be read or the \
+mesh did not recover; 2 for an invalid command line. Ctrl-C stops the run and checks the history so far. A second Ctrl-C exits \
+immediately. Paused nodes are resumed in both cases.";
+
+/// The command line of `keyval chaos`.
+#[derive(Debug, Args)]
+#[command(after_long_help = ABOUT)]
+pub struct Arguments {
+    /// How long to run.
+    #[arg(long = "for", value_name = "SPAN", default_value = "60s", value_parser = humantime::parse_duration)]
+    span: Duration,
+    /// Faults to inject. Defaults to all that the mesh supports.
+    #[arg(long, value_name = "FAULT,...", value_delimiter = ',')]
+    faults: Option<Vec<Wanted>>,
+    /// Directory of a running `keyval local`. Supports kill and pause.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["at", "nodes", "copies"])]
+    dir: Option<PathBuf>,
+    /// Client address of a node in an existing mesh. Runs clients only, without faults.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["nodes", "copies"])]
+    at: Option<String>,
+    /// Number of nodes in the temporary mesh.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(3..=50))]
+    nodes: u16,
+    /// Replicas per range in the temporary mesh.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=9))]
+    copies: u8,
+    /// Number of writers, each with its own key. Every six writers add one reader and one counter with two clients. Defaults
+    /// to 24, or 6 with --at.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    clients: Option<u16>,
+    /// Maximum operations per second over all clients. Defaults to 2000, or 200 with --at.
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Seed that chooses the faults, their nodes and their durations. Random by default.
+    #[arg(long, value_name = "NUMBER")]
+    seed: Option<u64>,
+    /// Print only the result, as JSON.
+    #[arg(long)]
+    json: bool,
+    /// The client password, if one is set.
+    #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true)]
+    password: Option<String>,
+}
+
+/// A kind of faults, or none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Wanted {
+    /// Kill a node with SIGKILL, then restart it.
+    Kill,
+    /// Pause a node with SIGSTOP, then resume it.
+    Pause,
+    /// Cut links in one or both directions, or break their connections.
+    Cut,
+    /// Delay traffic on links.
+    Slow,
+    /// Inject no faults.
+    None,
+}
+
+/// Runs `keyval chaos`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    let faults = match arguments.faults() {
+        Ok(faults) => faults,
+        Err(why) => {
+            complain(why);
+            return ExitCode::from(2);
+        }
+    };
+    match play(arguments, &faults) {
+        Ok(report) => {
+            say(if arguments.json { serde_json::to_string(&report).expect("plain data") } else { report.text() });
+            if report.good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        }
+        Err(why) => {
+            if arguments.json {
+                say(serde_json::json!({ "good": false, "error": why }));
+            }
+            complain(why);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+impl Arguments {
+    /// Those asked for, if they can be had with this mesh.
+    fn faults(&self) -> Result<Vec<Fault>, String> {
+        let can_be_had: &[Wanted] = match (&self.dir, &self.at) {
+            (_, Some(_)) => &[],
+            (Some(_), _) => &[Wanted::Kill, Wanted::Pause],
+            _ => &[Wanted::Kill, Wanted::Pause, Wanted::Cut, Wanted::Slow],
+        };
+        let wanted = self.faults.as_deref().unwrap_or(can_be_had);
+        let faults = wanted.iter().filter(|wanted| **wanted != Wanted::None);
+        if let Some(other) = faults.clone().find(|wanted| !can_be_had.contains(wanted)) {
+            let why = match &self.at {
+                Some(_) => "faults cannot be injected into a mesh given with --at. Omit --faults",
+                None => {
+                    "cutting or slowing links needs a proxy between the nodes, and a mesh given with --dir has none. Omit --dir to \
+                     start a temporary mesh behind a proxy"
+                }
+            };
+            let name = format!("{other:?}").to_lowercase();
+            return Err(format!("--faults {name}: {why}"));
+        }
+        Ok(faults
+            .map(|wanted| match wanted {
+                Wanted::Kill => Fault::Kill,
+                Wanted::Pause => Fault::Pause,
+                Wanted::Cut => Fault::Cut,
+                Wanted::Slow | Wanted::None => Fault::Slow,
+            })
+            .collect())
+    }
+
+    fn load(&self, prefix: String) -> Load {
+        let (clients, rate) = if self.at.is_some() { (6, 200) } else { (24, 2_000) };
+        let registers = usize::from(self.clients.unwrap_or(clients));
+        let some = registers.div_ceil(6);
+        let ttl = self.span + REMAINS;
+        let mut load = Load { prefix, registers, readers: some, counters: some, pace: Duration::ZERO, ttl };
+        load.pace = Duration::from_secs(load.clients() as u64) / self.rate.unwrap_or(rate);
+        load
+    }
+
+    fn target(&self, name: &str, faults: &[Fault], seed: u64, stop: &Stop) -> Result<Target, String> {
+        match (&self.dir, &self.at) {
+            (Some(dir), _) => Target::of_dir(dir, self.password.clone(), faults, stop),
+            (_, Some(at)) => Target::at(at, self.password.clone()),
+            _ => {
+                let folder = std::env::temp_dir().join(format!("keyval-chaos-{name}"));
+                Target::own(self.nodes, self.copies, folder, seed, stop)
+            }
+        }
+    }
+}
+
+/// What is said while it goes on: lines on the standard output, progress on a terminal's standard error.
+struct Progress {
+    bar: ProgressBar,
+    quiet: bool,
+}
+
+impl Progress {
+    fn new(arguments: &Arguments) -> Self {
+        let seconds = arguments.span.as_secs();
+        let bar = if std::io::stderr().is_terminal() { ProgressBar::new(seconds) } else { ProgressBar::hidden() };
+        let style = ProgressStyle::with_template("{bar:40} {pos}/{len} s  {msg}");
+        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        Self { bar, quiet: arguments.json }
+    }
+
+    fn say(&self, line: impl std::fmt::Display) {
+        if !self.quiet {
+            self.bar.suspend(|| say(line));
+        }
+    }
+
+    fn update(&self, since: Instant, doing: &str) {
+        self.bar.set_position(since.elapsed().as_secs());
+        self.bar.set_message(doing.to_owned());
+    }
+}
+
+fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
+    let stop = Stop::listen(process::undo_faults)?;
+    let name = fresh_name();
+    let seed = arguments.seed.unwrap_or_else(|| u64::from(OsRng.next_u32()));
+    let progress = Progress::new(arguments);
+    progress.bar.set_message("waiting for the mesh");
+    progress.bar.tick();
+    let mut target = arguments.target(&name, faults, seed, &stop)?;
+    let load = arguments.load(format!("chaos:{name}"));
+    let (route, remark) = target.route();
+    let workload = Workload::lay(route, &load);
+    progress.say(format_args!("{}; {} clients, keys {}:*, seed {seed}", target.told(), load.clients(), load.prefix));
+    remark.iter().for_each(|remark| progress.say(remark));
+
+    let mut run = Run {
+        mesh: target.told(),
+        keys: load.prefix,
+        seed,
+        lasted: Duration::ZERO,
+        faults: Vec::new(),
+        calm_gap: Duration::ZERO,
+        trouble: None,
+        interrupted: false,
+    };
+    let began = Instant::now();
+    let mut injector =
+        Injector { faults, bag: Vec::new(), random: ChaCha8Rng::seed_from_u64(seed), stop: &stop, progress: &progress };
+    run.trouble = injector.run(arguments.span, &mut target, &workload, &mut run).err();
+    run.lasted = began.elapsed();
+    run.interrupted = stop.is_requested();
+    progress.bar.set_message("reading every key a last time");
+    let history = workload.lift();
+    progress.bar.finish_and_clear();
+    let verdict = Verdict::of(&history);
+    let report = Report::new(run, history.counts(), verdict, history.left);
+    if let Some(folder) = target.folder().filter(|_| !report.good) {
+        complain(format_args!("logs are in {folder}"));
+    }
+    target.end(report.good);
+    Ok(report)
+}
+
+/// One fault after the other.
+struct Injector<'a> {
+    faults: &'a [Fault],
+    /// What of all harms is still to come before each may come again.
+    bag: Vec<Harm>,
+    random: ChaCha8Rng,
+    stop: &'a Stop,
+    progress: &'a Progress,
+}
+
+impl Injector<'_> {
+    /// Goes on for so long. The error speaks against the mesh.
+    fn run(&mut self, span: Duration, target: &mut Target, workload: &Workload, run: &mut Run) -> Result<(), String> {
+        until_written_after(workload, Time(0), self.stop)?;
+        let began = Instant::now();
+        while began.elapsed() < span && !self.stop.is_requested() {
+            self.progress.update(began, "");
+            self.stop.wait(CALM.min(span.saturating_sub(began.elapsed())));
+            if !self.faults.is_empty() && !self.stop.is_requested() && began.elapsed() < span {
+                let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
+                run.calm_gap = run.calm_gap.max(calm);
+                let struck = self.strike(target, workload, began)?;
+                self.progress.say(struck.line());
+                run.faults.push(struck);
+            }
+        }
+        let calm = workload.longest_since().map_or(Duration::ZERO, |(gap, _)| gap);
+        run.calm_gap = run.calm_gap.max(calm);
+        Ok(())
+    }
+
+    fn strike(&mut self, target: &mut Target, workload: &Workload, began: Instant) -> Result<Struck, String> {
+        if self.bag.is_empty() {
+            self.bag = Harm::ALL.into_iter().filter(|harm| self.faults.contains(&harm.fault())).collect();
+        }
+        let harm = self.bag.swap_remove(self.random.gen_range(0..self.bag.len()));
+        let nodes = target.nodes.len();
+        let victim = self.random.gen_range(0..nodes);
+        let other = (victim + self.random.gen_range(1..nodes.max(2))) % nodes;
+        let span = Duration::from_millis(self.random.gen_range(SPAN_MS));
+        let node = target.nodes[victim].name.clone();
+        self.progress.update(began, &format!("{node} {}", harm.told()));
+
+        let (start, at) = (Instant::now(), workload.now());
+        target.strike(harm, (victim, other), span, &mut self.random, self.stop)?;
+        let lasted = start.elapsed();
+        self.progress.update(began, "waiting for the mesh to recover");
+        target
+            .until_well(None)
+            .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.told(), lasted.as_secs_f64()))?;
+        let well = start.elapsed();
+        // What has a gap still is written again before it is told how long that was.
+        until_written_after(workload, at + lasted, self.stop)?;
+        let (gap, key) = workload.longest_since().unwrap_or((Duration::ZERO, ""));
+        Ok(Struck {
+            at_s: at.since(Time(0)).as_secs_f64(),
+            fault: harm.fault(),
+            harm,
+            node,
+            lasted_s: lasted.as_secs_f64(),
+            gap_s: gap.as_secs_f64(),
+            key: key.to_owned(),
+            well_after_s: well.as_secs_f64(),
+        })
+    }
+}
+
+/// Waits until a write of each register has been acknowledged after an instant.
+fn until_written_after(workload: &Workload, at: Time, stop: &Stop) -> Result<(), String> {
+    let start = Instant::now();
+    loop {
+        let late = workload.unwritten_after(at);
+        match late.first() {
+            Some(key) if start.elapsed() > WELL => {
+                let (count, seconds) = (late.len(), WELL.as_secs());
+                return Err(format!("{count} keys accepted no writes for {seconds} s, including {key}"));
+            }
+            Some(_) if stop.is_requested() && at == Time(0) => return Ok(()),
+            Some(_) => std::thread::sleep(Duration::from_millis(10)), // between looks
+            None => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        chaos: Arguments,
+    }
+
+    fn read(words: &str) -> Arguments {
+        Line::parse_from(["chaos"].into_iter().chain(words.split_whitespace())).chaos
+    }
+
+    #[test]
+    fn faults_are_those_that_can_be_had() {
+        use Fault::{Cut, Kill, Pause, Slow};
+        assert_eq!(read("").faults().unwrap(), [Kill, Pause, Cut, Slow]);
+        assert_eq!(read("--faults slow,kill").faults().unwrap(), [Slow, Kill]);
+        assert_eq!(read("--faults none").faults().unwrap(), []);
+        assert_eq!(read("--dir d").faults().unwrap(), [Kill, Pause]);
+        assert_eq!(read("--at h:1").faults().unwrap(), []);
+        let why = read("--dir d --faults cut").faults().unwrap_err();
+        assert!(why.starts_with("--faults cut: ") && why.contains("Omit --dir"), "{why}");
+        assert!(read("--at h:1 --faults kill").faults().unwrap_err().contains("--at"));
+    }
+
+    #[test]
+    fn load_is_bounded() {
+        let load = read("--at h:1").load("p".into());
+        assert_eq!((load.registers, load.readers, load.counters, load.clients()), (6, 1, 1, 9));
+        assert_eq!(load.pace, Duration::from_millis(45));
+        let load = read("--rate 10 --clients 1 --for 5s").load("p".into());
+        assert_eq!((load.clients(), load.pace, load.ttl.as_secs()), (4, Duration::from_millis(400), 605));
+    }
+}

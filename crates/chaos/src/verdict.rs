@@ -1,0 +1,399 @@
+//! Checks a history for lost writes and linearizability violations, and finds the shortest excerpt that shows each.
+//!
+//! Registers are checked with the zones method and counters by the order of their replies, as in `keyval_sim::checker`. In addition,
+//! a register must end with its last acknowledged value or one whose outcome is unknown. A counter must end at the number of
+//! acknowledged increments, plus at most the number of unknown ones.
+
+use serde::Serialize;
+
+use super::client::{Event, Outcome};
+use super::history::History;
+use keyval_sim::checker::{Counted, Kind, Operation, judge_counter, judge_register};
+use keyval_types::Generation;
+
+/// Which rule was broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Rule {
+    /// What was acknowledged is there at the end.
+    NothingLost,
+    /// Some order of all operations, which time agrees with, explains every answer.
+    Linearizable,
+    /// The answers of a counter are one order.
+    OneOrder,
+    /// Nothing happens that nobody asked for.
+    NothingElse,
+    /// At the end every key can be read.
+    Answered,
+}
+
+impl Rule {
+    /// For people.
+    pub fn named(self) -> &'static str {
+        match self {
+            Self::NothingLost => "lost",
+            Self::Linearizable => "not linearizable",
+            Self::OneOrder => "counter out of order",
+            Self::NothingElse => "unexpected value",
+            Self::Answered => "unreadable",
+        }
+    }
+}
+
+/// Something that speaks against the mesh.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Finding {
+    /// Which rule.
+    pub rule: Rule,
+    /// Of which key.
+    pub key: String,
+    /// How, in words.
+    pub what: String,
+    /// The few operations that show it, by the time of their answers.
+    pub excerpt: Vec<Event>,
+}
+
+/// What a history comes to.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Verdict {
+    /// How many acknowledged writes and counts are gone at the end, with nothing of them left.
+    pub lost: usize,
+    /// Everything that speaks against the mesh.
+    pub findings: Vec<Finding>,
+}
+
+impl Verdict {
+    /// Of a history.
+    pub fn of(history: &History) -> Self {
+        let mut verdict = Self::default();
+        for (key, known) in history.keys.iter().enumerate() {
+            let history = history.histories.get(&key).map_or(&[][..], Vec::as_slice);
+            let mut check = KeyCheck { key: &known.name, history, verdict: &mut verdict };
+            check.strange();
+            if known.counts { check.counter() } else { check.register() }
+        }
+        verdict
+    }
+
+    /// Whether some order explains every answer; what is lost at the end has none either.
+    pub fn is_linearizable(&self) -> bool {
+        self.findings.iter().all(|finding| finding.rule == Rule::Answered)
+    }
+}
+
+/// One key under judgement.
+struct KeyCheck<'a> {
+    key: &'a str,
+    history: &'a [Event],
+    verdict: &'a mut Verdict,
+}
+
+impl<'a> KeyCheck<'a> {
+    fn find(&mut self, rule: Rule, what: String, excerpt: &[&Event]) {
+        let mut excerpt: Vec<Event> = excerpt.iter().map(|event| (*event).clone()).collect();
+        excerpt.sort_by_key(|event| event.end);
+        self.verdict.findings.push(Finding { rule, key: self.key.to_owned(), what, excerpt });
+    }
+
+    /// What was there that no client of ours can have brought about.
+    fn strange(&mut self) {
+        let history = self.history;
+        let Some(at) = history.iter().position(|event| matches!(event.what, Outcome::Strange(_))) else { return };
+        let before = history[..at].iter().rev().find(|event| event.end < history[at].start && is_acknowledged(event));
+        let excerpt: Vec<&Event> = before.into_iter().chain([&history[at]]).collect();
+        let (command, outcome) = history[at].told();
+        let what = format!("{command} {outcome} at {}, which no client wrote", history[at].end);
+        self.find(Rule::NothingElse, what, &excerpt);
+    }
+
+    fn register(&mut self) {
+        let lost = self.lost();
+        let operations: Vec<(&Event, Operation)> =
+            self.history.iter().filter_map(|event| Some((event, operation(event)?))).collect();
+        let all: Vec<Operation> = operations.iter().map(|(_, operation)| *operation).collect();
+        let Err(contradiction) = judge_register(&all) else { return };
+        let concerned: Vec<(&Event, Operation)> =
+            operations.into_iter().filter(|(_, it)| contradiction.values.contains(&value(it))).collect();
+        let excerpt = shortest(&concerned);
+        // What is lost at the end contradicts the rest, too; that need not be told twice.
+        if lost.is_none_or(|read| !excerpt.contains(&read)) {
+            self.find(Rule::Linearizable, contradiction.what, &excerpt);
+        }
+    }
+
+    /// Looks for writes of which nothing is left at the end. The last read, if it shows that.
+    fn lost(&mut self) -> Option<&'a Event> {
+        let history = self.history;
+        let Some(last) = history.last().filter(|event| matches!(event.what, Outcome::Register(Kind::Read(_)))) else {
+            self.unread(|what| matches!(what, Outcome::Strange(_)));
+            return None;
+        };
+        let Outcome::Register(Kind::Read(found)) = last.what else { return None };
+        let kind = |event: &Event| if let Outcome::Register(kind) = event.what { Some(kind) } else { None };
+        if found.is_some_and(|value| history.iter().any(|event| kind(event) == Some(Kind::MayWrite(value)))) {
+            return None;
+        }
+        let acknowledged = |event: &&Event| matches!(kind(event), Some(Kind::Wrote(value)) if Some(value) > found);
+        let gone: Vec<&Event> = history.iter().filter(acknowledged).collect();
+        let newest = *gone.last()?;
+        self.verdict.lost += gone.len();
+        let what = match found {
+            Some(value) => {
+                format!("the final value is {value}, but {} later writes were acknowledged", gone.len())
+            }
+            None => format!("the key is missing at the end, but {} writes were acknowledged", gone.len()),
+        };
+        let written = history.iter().find(|event| found.is_some() && kind(event) == found.map(Kind::Wrote));
+        let excerpt: Vec<&Event> = written.into_iter().chain([newest, last]).collect();
+        self.find(Rule::NothingLost, what, &excerpt);
+        Some(last)
+    }
+
+    fn unread(&mut self, is_told_already: impl Fn(&Outcome) -> bool) {
+        if !self.history.last().is_some_and(|last| is_told_already(&last.what)) {
+            let excerpt: Vec<&Event> = self.history.last().into_iter().collect();
+            self.find(Rule::Answered, "the final value could not be read".to_owned(), &excerpt);
+        }
+    }
+
+    fn counter(&mut self) {
+        let counts = |event: &'a Event| Some((event, counted(event)?));
+        let answers: Vec<(&Event, Counted)> = self.history.iter().filter_map(counts).collect();
+        let mut all: Vec<Counted> = answers.iter().map(|(_, counted)| *counted).collect();
+        if let Err(clash) = judge_counter(&mut all) {
+            let excerpt: Vec<&Event> =
+                answers.iter().filter(|(_, counted)| clash.pair.contains(counted)).map(|(event, _)| *event).collect();
+            return self.find(Rule::OneOrder, clash.what, &excerpt);
+        }
+        let Some((last, stood)) = self.history.last().and_then(|last| Some((last, stood(last)?))) else {
+            return self.unread(|what| matches!(what, Outcome::Strange(_)));
+        };
+        let answered = answers.len() as u64;
+        let highest = answers.iter().max_by_key(|(_, counted)| counted.number);
+        let unknown = self.history.iter().filter(|event| event.what == Outcome::MayCount).count() as u64;
+        let mut excerpt: Vec<&Event> = highest.iter().map(|(event, _)| *event).collect();
+        excerpt.push(last);
+        let reached = highest.map_or(0, |(_, counted)| counted.number);
+        if stood < answered.max(reached) {
+            self.verdict.lost += (answered.max(reached) - stood) as usize;
+            let what = format!(
+                "the final value is {stood}, but {answered} increments were acknowledged and the highest reply was {reached}"
+            );
+            self.find(Rule::NothingLost, what, &excerpt);
+        } else if stood > answered + unknown {
+            let what = format!(
+                "the final value is {stood}, but only {answered} increments were acknowledged and {unknown} are unknown"
+            );
+            self.find(Rule::NothingElse, what, &excerpt);
+        }
+    }
+}
+
+/// Of operations that contradict each other as few as still do. What a read told comes with the write of that value.
+fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
+    let mut forth = concerned.to_vec();
+    let mut back: Vec<_> = concerned.iter().rev().copied().collect();
+    [&mut forth, &mut back].into_iter().for_each(thin);
+    let few = if back.len() < forth.len() { back } else { forth };
+    few.into_iter().map(|(event, _)| event).collect()
+}
+
+/// Takes out one operation after the other, as long as what is left is contradictory; again, since a write stays until the last
+/// read of its value has gone.
+fn thin(operations: &mut Vec<(&Event, Operation)>) {
+    let before = operations.len();
+    let mut at = 0;
+    while at < operations.len() {
+        let (event, taken) = operations.remove(at);
+        let is_read = matches!(taken.kind, Kind::Read(_));
+        let is_wanted = !is_read && operations.iter().any(|(_, other)| other.kind == Kind::Read(value(&taken)));
+        let left: Vec<Operation> = operations.iter().map(|(_, operation)| *operation).collect();
+        if is_wanted || judge_register(&left).is_ok() {
+            operations.insert(at, (event, taken));
+            at += 1;
+        }
+    }
+    if operations.len() < before {
+        thin(operations);
+    }
+}
+
+fn counted(event: &Event) -> Option<Counted> {
+    let Outcome::Counted(number) = event.what else { return None };
+    let (key, generation) = (event.key as u32, Generation(0));
+    Some(Counted { key, number, start: (event.start, generation), end: (event.end, generation) })
+}
+
+fn stood(event: &Event) -> Option<u64> {
+    if let Outcome::Stood(number) = event.what { Some(number) } else { None }
+}
+
+fn is_acknowledged(event: &Event) -> bool {
+    matches!(event.what, Outcome::Register(Kind::Wrote(_)) | Outcome::Counted(_))
+}
+
+fn operation(event: &Event) -> Option<Operation> {
+    let Outcome::Register(kind) = event.what else { return None };
+    // What is lost with a range that was begun anew counts as lost: the mesh is never harmed so much that it may be.
+    let generation = Generation(0);
+    Some(Operation { key: event.key as u32, kind, start: (event.start, generation), end: (event.end, generation) })
+}
+
+fn value(operation: &Operation) -> Option<u64> {
+    match operation.kind {
+        Kind::Read(value) => value,
+        Kind::Wrote(value) | Kind::MayWrite(value) | Kind::Refused(value) => Some(value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::super::history::Key;
+    use super::*;
+    use keyval_sim::clock::Time;
+
+    use Kind::{MayWrite, Read, Refused, Wrote};
+
+    /// Of a history of one key, each operation with its client and the seconds at which it began and ended.
+    fn judge(counts: bool, history: Vec<(u32, Outcome, u64, u64)>) -> Verdict {
+        let second = |at: u64| Time(at * 1_000_000_000);
+        let event = |(client, what, start, end)| Event { client, key: 0, what, start: second(start), end: second(end) };
+        let mut recorded = History::new(vec![Key { name: "k".into(), counts }], SystemTime::now());
+        recorded.enter(history.into_iter().map(event).collect());
+        Verdict::of(&recorded)
+    }
+
+    fn register(history: &[(u32, Kind, u64, u64)]) -> Verdict {
+        let event =
+            |(client, kind, start, end): &(u32, Kind, u64, u64)| (*client, Outcome::Register(*kind), *start, *end);
+        judge(false, history.iter().map(event).collect())
+    }
+
+    /// The one finding: its rule, its words, and its excerpt, a line each without times.
+    fn only(verdict: &Verdict) -> (Rule, &str, Vec<String>) {
+        let [finding] = verdict.findings.as_slice() else { panic!("{:?}", verdict.findings) };
+        let line = |event: &Event| format!("{}: {} {}", event.client, event.told().0, event.told().1);
+        (finding.rule, &finding.what, finding.excerpt.iter().map(line).collect())
+    }
+
+    #[test]
+    fn a_good_history_has_no_findings() {
+        let verdict = register(&[
+            (0, Wrote(1), 0, 1),
+            (0, MayWrite(2), 2, 9),
+            (1, Read(Some(1)), 3, 4),
+            (1, Read(Some(2)), 10, 11),
+        ]);
+        assert_eq!(verdict, Verdict::default());
+        assert!(verdict.is_linearizable());
+        let counts = vec![
+            (0, Outcome::Counted(1), 0, 1),
+            (1, Outcome::MayCount, 0, 9),
+            (0, Outcome::Counted(3), 2, 3),
+            (2, Outcome::Stood(3), 10, 11),
+        ];
+        assert_eq!(judge(true, counts), Verdict::default());
+    }
+
+    #[test]
+    fn what_is_gone_at_the_end_is_lost() {
+        let verdict =
+            register(&[(0, Wrote(1), 0, 1), (0, Wrote(2), 2, 3), (0, Wrote(3), 4, 5), (1, Read(Some(1)), 6, 7)]);
+        let (rule, what, excerpt) = only(&verdict);
+        assert_eq!((verdict.lost, rule), (2, Rule::NothingLost));
+        assert!(what.contains("2 later writes"), "{what}");
+        assert_eq!(excerpt, ["0: SET 1 acknowledged", "0: SET 3 acknowledged", "1: GET answered 1"]);
+
+        let verdict = register(&[(0, Wrote(1), 0, 1), (1, Read(Some(1)), 2, 3), (1, Read(None), 6, 7)]);
+        let (rule, _, excerpt) = only(&verdict);
+        assert_eq!((verdict.lost, rule), (1, Rule::NothingLost));
+        assert_eq!(excerpt, ["0: SET 1 acknowledged", "1: GET answered nothing"]);
+        assert!(!verdict.is_linearizable());
+    }
+
+    #[test]
+    fn an_unknown_write_may_be_the_last_one() {
+        let history = [(0, MayWrite(1), 0, 1), (0, Wrote(2), 2, 3), (1, Read(Some(1)), 6, 7)];
+        assert_eq!(register(&history), Verdict::default());
+    }
+
+    #[test]
+    fn a_stale_read_is_shown_by_the_fewest_operations() {
+        let mut history = vec![(0, Wrote(1), 0, 1), (0, Wrote(2), 2, 3), (0, Wrote(3), 9, 10)];
+        // Many reads that say nothing new around the one that is stale.
+        history.extend((0..50).map(|_| (1, Read(Some(2)), 4, 5)));
+        history.push((2, Read(Some(1)), 6, 7));
+        history.extend((0..50).map(|_| (1, Read(Some(2)), 6, 8)));
+        history.push((3, Read(Some(3)), 11, 12));
+        let verdict = register(&history);
+        let (rule, _, excerpt) = only(&verdict);
+        assert_eq!((verdict.lost, rule), (0, Rule::Linearizable));
+        assert_eq!(excerpt, ["0: SET 1 acknowledged", "0: SET 2 acknowledged", "2: GET answered 1"]);
+    }
+
+    #[test]
+    fn two_readers_must_not_see_an_unknown_write_come_and_go() {
+        let verdict = register(&[
+            (0, Wrote(1), 0, 1),
+            (0, MayWrite(2), 2, 3),
+            (1, Read(Some(2)), 4, 5),
+            (2, Read(Some(1)), 6, 7),
+            (0, Wrote(3), 8, 9),
+            (3, Read(Some(3)), 10, 11),
+        ]);
+        let (rule, what, excerpt) = only(&verdict);
+        assert_eq!(rule, Rule::Linearizable);
+        assert!(what.contains("value 1 was seen at 1.000s and still at 6.000s"), "{what}");
+        assert_eq!(
+            excerpt,
+            ["0: SET 1 acknowledged", "0: SET 2 outcome unknown", "1: GET answered 2", "2: GET answered 1"]
+        );
+    }
+
+    #[test]
+    fn what_was_refused_or_never_written_must_not_be_read() {
+        let last = [(0, Wrote(2), 5, 6), (1, Read(Some(2)), 7, 8)];
+        let verdict = register(&[&[(0, Refused(1), 0, 1), (1, Read(Some(1)), 2, 3)], &last[..]].concat());
+        let (rule, what, excerpt) = only(&verdict);
+        assert_eq!((rule, excerpt), (Rule::Linearizable, vec!["0: SET 1 refused".into(), "1: GET answered 1".into()]));
+        assert!(what.contains("refused"), "{what}");
+        let verdict = register(&[&[(1, Read(Some(77)), 2, 3)], &last[..]].concat());
+        assert!(only(&verdict).1.contains("nobody wrote it"));
+        let mut history = vec![(0, Outcome::Register(Wrote(1)), 0, 1), (1, Outcome::Strange("\"x\"".into()), 2, 3)];
+        history.extend(last.map(|(client, kind, start, end)| (client, Outcome::Register(kind), start, end)));
+        let verdict = judge(false, history);
+        let (rule, what, excerpt) = only(&verdict);
+        assert_eq!((rule, excerpt.len()), (Rule::NothingElse, 2));
+        assert!(what.contains("answered \"x\""), "{what}");
+    }
+
+    #[test]
+    fn a_key_that_nobody_tells_of_is_named() {
+        let verdict = register(&[(0, Wrote(1), 0, 1)]);
+        assert_eq!(only(&verdict).0, Rule::Answered);
+        assert!(verdict.is_linearizable());
+    }
+
+    #[test]
+    fn counters_neither_repeat_nor_go_back_nor_lose_nor_add() {
+        let one = || (0, Outcome::Counted(1), 0, 1);
+        let verdict = judge(true, vec![one(), (1, Outcome::Counted(1), 2, 3), (2, Outcome::Stood(2), 8, 9)]);
+        let (rule, _, excerpt) = only(&verdict);
+        assert_eq!((rule, excerpt), (Rule::OneOrder, vec!["0: INCR answered 1".into(), "1: INCR answered 1".into()]));
+
+        let back = vec![(0, Outcome::MayCount, 0, 1), (0, Outcome::Counted(2), 0, 1), (1, Outcome::Counted(1), 2, 3)];
+        assert_eq!(only(&judge(true, back)).0, Rule::OneOrder);
+
+        let verdict = judge(true, vec![one(), (1, Outcome::Counted(2), 2, 3), (2, Outcome::Stood(1), 8, 9)]);
+        let (rule, _, excerpt) = only(&verdict);
+        assert_eq!((verdict.lost, rule), (1, Rule::NothingLost));
+        assert_eq!(excerpt, ["1: INCR answered 2", "2: GET answered 1"]);
+
+        let verdict = judge(true, vec![one(), (1, Outcome::MayCount, 2, 3), (2, Outcome::Stood(3), 8, 9)]);
+        assert_eq!(only(&verdict).0, Rule::NothingElse);
+        let verdict = judge(true, vec![one(), (2, Outcome::Strange("nothing".into()), 8, 9)]);
+        assert_eq!(only(&verdict).0, Rule::NothingElse);
+    }
+}

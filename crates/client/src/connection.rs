@@ -1,0 +1,180 @@
+//! A blocking RESP connection to one node. Every wait has a timeout.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+use bytes::{BufMut, BytesMut};
+use serde::de::DeserializeOwned;
+
+use keyval_engine::resp;
+use keyval_messages::client::Reply;
+
+/// Why a command did not return the expected reply.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The node cannot be reached, or the connection broke.
+    #[error("{at}: {error}{}", hint(.error))]
+    Io {
+        /// The address of the node.
+        at: String,
+        /// As the system says it.
+        error: io::Error,
+    },
+    /// The reply is malformed or unexpected: the server is probably not a keyval node.
+    #[error("{at}: this is not the client port of a keyval node: {why}")]
+    Stranger {
+        /// The address of the node.
+        at: String,
+        /// What was wrong with its answer.
+        why: String,
+    },
+    /// The node replied with this error.
+    #[error("{0}")]
+    Refused(String),
+}
+
+fn hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => " (is a node running there? Use --at to choose another)",
+        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => " (timed out)",
+        _ => "",
+    }
+}
+
+/// A connection to one node.
+pub struct Client {
+    at: String,
+    stream: TcpStream,
+    input: BytesMut,
+    timeout: Duration,
+}
+
+impl Client {
+    /// Connects, and authenticates if there is a password. `timeout` limits the connection attempt and each reply.
+    ///
+    /// # Errors
+    /// When the node cannot be reached or refuses the password.
+    pub fn connect(at: &str, password: Option<&str>, timeout: Duration) -> Result<Self, ClientError> {
+        let failed = |error| ClientError::Io { at: at.to_owned(), error };
+        let stream = dial(at, timeout).map_err(failed)?;
+        stream.set_nodelay(true).map_err(failed)?;
+        let mut client = Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout };
+        if let Some(password) = password.filter(|password| !password.is_empty()) {
+            client.call(&["AUTH", password])?;
+        }
+        Ok(client)
+    }
+
+    /// Sends a command and returns its reply.
+    ///
+    /// # Errors
+    /// As [`Self::ask`], and when the reply is an error.
+    pub fn call(&mut self, arguments: &[&str]) -> Result<Reply, ClientError> {
+        match self.ask(arguments)? {
+            Reply::Error(why) => Err(ClientError::Refused(why.into_owned())),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Sends a command and returns its reply as text.
+    ///
+    /// # Errors
+    /// As [`Self::call`], and when the reply is not text.
+    pub fn text(&mut self, arguments: &[&str]) -> Result<String, ClientError> {
+        match self.call(arguments)? {
+            Reply::Bulk(bytes) => String::from_utf8(bytes.into()).map_err(|error| self.stranger(&error)),
+            Reply::Verbatim(text) => Ok(text),
+            other => Err(self.stranger(&format_args!("{other:?} is not text"))),
+        }
+    }
+
+    /// Sends a command and parses its reply as JSON.
+    ///
+    /// # Errors
+    /// As [`Self::text`], and when the JSON does not match `T`.
+    pub fn json<T: DeserializeOwned>(&mut self, arguments: &[&str]) -> Result<T, ClientError> {
+        let text = self.text(arguments)?;
+        serde_json::from_str(&text).map_err(|error| self.stranger(&error))
+    }
+
+    /// Sends a command and returns its reply, which may be an error reply.
+    ///
+    /// # Errors
+    /// As [`Self::receive`]. Drop the connection afterwards: a late reply would be taken for that of the next command.
+    pub fn ask(&mut self, arguments: &[&str]) -> Result<Reply, ClientError> {
+        self.send(&command(arguments))?;
+        self.receive()
+    }
+
+    /// Sends encoded commands (see [`command`]) without waiting. Read each reply with [`Self::receive`].
+    ///
+    /// # Errors
+    /// When the connection breaks.
+    pub fn send(&mut self, commands: &[u8]) -> Result<(), ClientError> {
+        self.stream.set_write_timeout(Some(self.timeout)).map_err(|error| self.failed(error))?;
+        self.stream.write_all(commands).map_err(|error| self.failed(error))
+    }
+
+    /// Waits for the next reply.
+    ///
+    /// # Errors
+    /// When the connection breaks or times out, or the reply is malformed.
+    pub fn receive(&mut self) -> Result<Reply, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            match resp::decode(&mut self.input) {
+                Ok(Some(reply)) => return Ok(reply),
+                Ok(None) => self.read_before(deadline)?,
+                Err(error) => return Err(self.stranger(&error)),
+            }
+        }
+    }
+
+    fn read_before(&mut self, deadline: Instant) -> Result<(), ClientError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(self.failed(io::ErrorKind::TimedOut.into()));
+        }
+        let mut piece = [0; 16 << 10];
+        let read = self.stream.set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut piece));
+        match read {
+            Ok(0) => Err(self.failed(io::ErrorKind::UnexpectedEof.into())),
+            Ok(length) => {
+                self.input.put_slice(&piece[..length]);
+                Ok(())
+            }
+            Err(error) => Err(self.failed(error)),
+        }
+    }
+
+    fn failed(&self, error: io::Error) -> ClientError {
+        ClientError::Io { at: self.at.clone(), error }
+    }
+
+    fn stranger(&self, why: &dyn std::fmt::Display) -> ClientError {
+        ClientError::Stranger { at: self.at.clone(), why: why.to_string() }
+    }
+}
+
+fn dial(at: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
+    for address in at.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, timeout) {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Encodes a command as RESP.
+pub fn command(arguments: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
+    for argument in arguments.iter().map(AsRef::as_ref) {
+        bytes.extend_from_slice(format!("${}\r\n", argument.len()).as_bytes());
+        bytes.extend_from_slice(argument);
+        bytes.extend_from_slice(b"\r\n");
+    }
+    bytes
+}

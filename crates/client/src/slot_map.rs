@@ -1,0 +1,127 @@
+//! The slot map of a cluster-aware client: the cluster address of each slot's head, learned from `CLUSTER SLOTS` and `MOVED`.
+//!
+//! All connections of a client share one map. A connection that finds it stale refreshes it from a node other than the one that
+//! failed, and concurrent refreshes wait for that one reply.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::{Client, ClientError};
+use keyval_messages::client::Reply;
+use keyval_messages::status::Nodes;
+use keyval_types::SLOTS;
+
+/// How to connect to a node.
+#[derive(Clone, Debug)]
+pub struct ConnectOptions {
+    /// The clients' password, if one is set.
+    pub password: Option<String>,
+    /// The timeout for connecting and for each reply.
+    pub patience: Duration,
+}
+
+impl ConnectOptions {
+    /// Connects to a node.
+    ///
+    /// # Errors
+    /// When the node cannot be reached or refuses the password.
+    pub fn connect(&self, door: &str) -> Result<Client, ClientError> {
+        Client::connect(door, self.password.as_deref(), self.patience)
+    }
+}
+
+/// Maps each slot to the address that serves it.
+pub struct SlotMap {
+    /// How to connect to the nodes.
+    pub manners: ConnectOptions,
+    doors: Vec<String>,
+    /// A client port that accepts any key, used for slots that have no known head.
+    plain: Option<String>,
+    known: Mutex<Known>,
+    /// Index of the node that was last asked for a map. Held during a refresh, so that lookups need not wait.
+    fetching: Mutex<usize>,
+}
+
+#[derive(Default)]
+struct Known {
+    edition: u64,
+    heads: Heads,
+}
+
+/// The address of each slot's head; empty until the first refresh.
+type Heads = Vec<Option<Arc<str>>>;
+
+impl SlotMap {
+    /// Creates an empty map for the mesh with these cluster addresses.
+    pub fn new(doors: Vec<String>, manners: ConnectOptions) -> Self {
+        Self { manners, doors, plain: None, known: Mutex::default(), fetching: Mutex::default() }
+    }
+
+    /// Creates a map that sends every key to one client port.
+    pub fn plain(door: String, manners: ConnectOptions) -> Self {
+        Self { plain: Some(door), ..Self::new(Vec::new(), manners) }
+    }
+
+    /// Returns the map's version and the address for a slot.
+    pub fn door(&self, slot: u16) -> (u64, Option<String>) {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let door = known.heads.get(usize::from(slot)).and_then(Option::as_deref);
+        (known.edition, door.or(self.plain.as_deref()).map(str::to_owned))
+    }
+
+    /// Records a `MOVED` redirection.
+    pub fn moved(&self, slot: u16, to: &str) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(head) = known.heads.get_mut(usize::from(slot)) {
+            *head = Some(to.into());
+        }
+    }
+
+    /// Fetches a new map from any node but `not_at`, unless version `seen` has already been replaced.
+    pub fn refresh(&self, seen: u64, not_at: Option<&str>) {
+        let mut turn = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.door(0).0 != seen {
+            return;
+        }
+        // Try each node once. Each unresponsive node costs one timeout.
+        for _ in 0..self.doors.len() {
+            *turn = (*turn + 1) % self.doors.len();
+            let door = &self.doors[*turn];
+            if Some(door.as_str()) == not_at {
+                continue;
+            }
+            if let Ok(heads) = ask_for_heads(door, &self.manners) {
+                let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+                *known = Known { edition: seen + 1, heads };
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the cluster addresses of the nodes that are up.
+///
+/// # Errors
+/// When the node at `door` does not list them, or one of them cannot be reached.
+pub fn cluster_addresses(door: &str, manners: &ConnectOptions) -> Result<Vec<String>, ClientError> {
+    let roster: Nodes = manners.connect(door)?.json(&["MESH", "NODES"])?;
+    let doors: Vec<String> =
+        roster.nodes.into_iter().filter(|node| node.state == "up").map(|node| node.cluster).collect();
+    doors.iter().try_for_each(|door| manners.connect(door)?.call(&["PING"]).map(drop))?;
+    Ok(doors)
+}
+
+/// Reads the address of each slot's head with `CLUSTER SLOTS`.
+fn ask_for_heads(door: &str, manners: &ConnectOptions) -> Result<Heads, ClientError> {
+    let mut heads = vec![None; usize::from(SLOTS)];
+    let Reply::Array(runs) = manners.connect(door)?.call(&["CLUSTER", "SLOTS"])? else { return Ok(heads) };
+    for run in runs {
+        let Reply::Array(run) = run else { continue };
+        let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head), ..] = run.as_slice() else { continue };
+        let [Reply::Bulk(host), Reply::Integer(port), ..] = head.as_slice() else { continue };
+        let address: Arc<str> = format!("{}:{port}", String::from_utf8_lossy(host)).into();
+        let slots = *first as usize..=*last as usize;
+        heads.get_mut(slots).into_iter().flatten().for_each(|head| *head = Some(Arc::clone(&address)));
+    }
+    Ok(heads)
+}

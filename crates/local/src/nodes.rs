@@ -1,0 +1,174 @@
+//! Starts, watches and stops node processes.
+
+use std::fmt;
+use std::fs::OpenOptions;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::layout::{Node, NodeInfo};
+
+/// The running node processes. Dropping this kills them.
+pub struct Running {
+    children: Vec<(Node, Child)>,
+}
+
+/// A node whose process has exited.
+pub struct Ended {
+    /// The node's name.
+    pub name: String,
+    /// The node's log file.
+    pub log: PathBuf,
+    /// Whether the node exited or aborted, as opposed to being killed by a signal.
+    pub by_itself: bool,
+    status: ExitStatus,
+}
+
+impl fmt::Display for Ended {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, status, log, .. } = self;
+        match status.signal() {
+            Some(signal) => {
+                write!(f, "{name} was ended by signal {signal} and is not started again, unless SIGUSR1 asks for it")
+            }
+            None => write!(f, "{name} has ended ({status}); its log: {}", log.display()),
+        }
+    }
+}
+
+/// Starts all nodes. If one fails to start, those already started are killed.
+pub fn start(nodes: &[Node], copies: Option<u8>) -> Result<Running, String> {
+    let mut running = Running { children: Vec::new() };
+    for node in nodes {
+        match spawn(node, copies) {
+            Ok(child) => running.children.push((node.clone(), child)),
+            Err(error) => {
+                running.kill();
+                return Err(format!("{} cannot be started: {error}", node.name));
+            }
+        }
+    }
+    Ok(running)
+}
+
+fn spawn(node: &Node, copies: Option<u8>) -> std::io::Result<Child> {
+    let log = OpenOptions::new().create(true).append(true).open(&node.log)?;
+    Command::new(std::env::current_exe()?)
+        .args(arguments(node, copies))
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log)
+        // Ctrl-C in a terminal reaches every process of the group; the nodes are to hear of it from here, once.
+        .process_group(0)
+        .spawn()
+}
+
+/// The command line of a node. Per-node settings are flags, because flags override the `KEYVAL__*` variables that all nodes inherit.
+pub fn arguments(node: &Node, copies: Option<u8>) -> Vec<String> {
+    let mut settings = vec![
+        ("node.name", node.name.clone()),
+        ("node.data_dir", node.data_dir.display().to_string()),
+        ("mesh.join", node.join.join(",")),
+        ("mesh.found", node.found.to_string()),
+    ];
+    let doors = [
+        ("client.listen", "client.announce", &node.client),
+        ("cluster.listen", "cluster.announce", &node.cluster),
+        ("console.listen", "console.announce", &node.console),
+    ];
+    for (listen, announce, address) in doors {
+        settings.extend([(listen, address.clone()), (announce, address.clone())]);
+    }
+    settings.extend([("peer.listen", node.peer.clone()), ("peer.announce", node.announced.clone())]);
+    settings.extend(copies.map(|copies| ("replication.factor", copies.to_string())));
+    let mut arguments = vec!["node".to_owned(), format!("--parent={}", std::process::id())];
+    arguments.extend(settings.into_iter().map(|(key, value)| format!("--set={key}={value}")));
+    arguments.extend(node.settings.iter().map(|(key, value)| format!("--set={key}={value}")));
+    arguments
+}
+
+impl Running {
+    /// Restarts the nodes that are not running, with the same directories and ports. Returns their names.
+    pub fn start_again(&mut self, all: &[Node], copies: Option<u8>) -> Result<Vec<String>, String> {
+        let runs = |node: &&Node| self.children.iter().any(|(running, _)| running.name == node.name);
+        let ended: Vec<&Node> = all.iter().filter(|node| !runs(node)).collect();
+        for node in &ended {
+            // Whoever founded comes back to the others now.
+            let others = all.iter().filter(|other| other.name != node.name).map(|other| other.announced.clone());
+            let again = Node { join: others.collect(), ..(*node).clone() };
+            let child = spawn(&again, copies).map_err(|error| format!("{} cannot be started: {error}", node.name))?;
+            self.children.push((again, child));
+        }
+        Ok(ended.iter().map(|node| node.name.clone()).collect())
+    }
+
+    /// Updates the process ids in `nodes`.
+    pub fn number(&self, nodes: &mut [NodeInfo]) {
+        for node in nodes {
+            let running = self.children.iter().find(|(running, _)| running.name == node.name);
+            node.pid = running.map_or(node.pid, |(_, child)| child.id());
+        }
+    }
+
+    /// Lists the running nodes, without their ids.
+    pub fn described(&self) -> Vec<NodeInfo> {
+        let described = |(node, child): &(Node, Child)| NodeInfo {
+            name: node.name.clone(),
+            id: String::new(),
+            pid: child.id(),
+            client: node.client.clone(),
+            cluster: node.cluster.clone(),
+            console: node.console.clone(),
+            peer: node.peer.clone(),
+            data_dir: node.data_dir.clone(),
+            log: node.log.clone(),
+        };
+        self.children.iter().map(described).collect()
+    }
+
+    /// Returns the nodes that have exited since the last call.
+    pub fn ended(&mut self) -> Vec<Ended> {
+        let mut ended = Vec::new();
+        self.children.retain_mut(|(node, child)| match child.try_wait() {
+            Ok(Some(status)) => {
+                let by_itself = status.signal().is_none_or(|signal| signal == Signal::ABORT.as_raw());
+                ended.push(Ended { name: node.name.clone(), log: node.log.clone(), by_itself, status });
+                false
+            }
+            _ => true,
+        });
+        ended
+    }
+
+    /// Whether none runs any more.
+    pub fn is_empty(&self) -> bool {
+        self.children.is_empty()
+    }
+
+    /// Sends SIGTERM to all nodes, then SIGCONT so that paused ones handle it.
+    pub fn ask_to_end(&self) {
+        for (_, child) in &self.children {
+            // Not waited for yet, so the number still belongs to our child. One that has just ended needs nothing.
+            let pid = Pid::from_child(child);
+            let _ = kill_process(pid, Signal::TERM);
+            let _ = kill_process(pid, Signal::CONT);
+        }
+    }
+
+    /// SIGKILL to all that still run, and waits for them.
+    pub fn kill(&mut self) {
+        for (_, child) in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        self.children.clear();
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

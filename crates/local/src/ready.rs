@@ -1,0 +1,110 @@
+//! Checks through the client ports whether the nodes of a local mesh are ready.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc::UnboundedSender;
+
+use crate::layout::NodeInfo;
+use keyval_client::{Client, ClientError};
+use keyval_messages::status::{Nodes, Status};
+
+/// Between two looks.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// How long one node may take to answer; it may be paused.
+const PATIENCE: Duration = Duration::from_millis(1_000);
+
+/// After so long, and again after as long, it is said what is missing.
+const LATE: Duration = Duration::from_secs(15);
+
+/// A progress report from [`watch`].
+pub enum News {
+    /// All nodes have said their ids.
+    Known(Vec<NodeInfo>),
+    /// Every node knows all others as up, a commander, and nobody's range unserved.
+    Ready,
+    /// Not yet; what is missing.
+    Late(String),
+}
+
+/// Polls the nodes on a new thread until the mesh is ready or the receiver is dropped.
+pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
+    thread::spawn(move || look_until_ready(nodes, &tell));
+}
+
+fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
+    // The nodes have these from the environment too, so the password is the same.
+    let password = std::env::var("KEYVAL__CLIENT__PASSWORD").ok();
+    let (mut late, mut known) = (Instant::now() + LATE, false);
+    loop {
+        let missing = missing(&mut nodes, password.as_deref());
+        if !known && nodes.iter().all(|node| !node.id.is_empty()) {
+            known = true;
+            if tell.send(News::Known(nodes.clone())).is_err() {
+                return;
+            }
+        }
+        let Some(missing) = missing else {
+            let _ = tell.send(News::Ready);
+            return;
+        };
+        if Instant::now() > late {
+            late += LATE;
+            if tell.send(News::Late(missing)).is_err() {
+                return;
+            }
+        }
+        if tell.is_closed() {
+            return;
+        }
+        thread::sleep(LOOK); // between looks
+    }
+}
+
+/// Returns why the mesh is not ready, or `None` if it is. Fills in the ids that the nodes report.
+pub fn missing(nodes: &mut [NodeInfo], password: Option<&str>) -> Option<String> {
+    let mut seen = Vec::new();
+    let mut missing = Vec::new();
+    for node in nodes.iter_mut() {
+        match look(node, password) {
+            Ok((status, roster)) => {
+                node.id.clone_from(&status.me.id);
+                seen.push((node.name.clone(), status, roster));
+            }
+            Err(error) => missing.push(format!("{}: {error}", node.name)),
+        }
+    }
+    let ids: BTreeSet<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
+    missing.extend(
+        seen.iter().filter_map(|(name, status, roster)| Some(format!("{name}: {}", lacks(status, roster, &ids)?))),
+    );
+    let meshes: BTreeSet<_> = seen.iter().map(|(_, status, _)| &status.mesh).collect();
+    if missing.is_empty() && meshes.len() > 1 {
+        missing.push("they belong to different meshes".to_owned());
+    }
+    (!missing.is_empty()).then(|| missing.join("; "))
+}
+
+fn look(node: &NodeInfo, password: Option<&str>) -> Result<(Status, Nodes), ClientError> {
+    let mut client = Client::connect(&node.client, password, PATIENCE)?;
+    Ok((client.json(&["MESH", "STATUS"])?, client.json(&["MESH", "NODES"])?))
+}
+
+/// Returns why one node does not yet see a ready mesh of the nodes in `ids`.
+pub fn lacks(status: &Status, roster: &Nodes, ids: &BTreeSet<&str>) -> Option<String> {
+    if status.mesh.is_none() {
+        return Some(format!("{}, belongs to no mesh yet", status.state));
+    }
+    if status.commander.is_none() {
+        return Some("knows no commander".to_owned());
+    }
+    let up: BTreeSet<&str> =
+        roster.nodes.iter().filter(|node| node.state == "up").map(|node| node.id.as_str()).collect();
+    let lacking = ids.difference(&up).count();
+    if lacking > 0 {
+        return Some(format!("does not know {lacking} of the nodes as up"));
+    }
+    (status.ranges.unserved > 0).then(|| format!("{} ranges are not served", status.ranges.unserved))
+}

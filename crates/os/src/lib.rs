@@ -1,0 +1,8 @@
+//! Process-level helpers that the node and the command-line tools share. Nothing here knows about a mesh.
+
+pub mod allocator;
+pub mod files;
+pub mod limits;
+pub mod output;
+pub mod parent;
+pub mod signals;

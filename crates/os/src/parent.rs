@@ -1,0 +1,19 @@
+//! Makes the kernel kill this process when its parent exits (`PR_SET_PDEATHSIG`), so that no node outlives `keyval local`.
+//!
+//! The kernel watches the thread that started the child, so children must be started from the main thread.
+
+use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+
+/// Ties this process to the one of that number, which should be its parent.
+///
+/// # Errors
+/// When that process has ended already, or the system has no such tie.
+pub fn end_with(parent: i32) -> Result<(), String> {
+    set_parent_process_death_signal(Some(Signal::KILL))
+        .map_err(|error| format!("cannot be tied to process {parent}: {error}"))?;
+    // It may have ended before the tie was made.
+    match getppid() {
+        Some(now) if now.as_raw_nonzero().get() == parent => Ok(()),
+        _ => Err(format!("process {parent}, which started this node, has ended")),
+    }
+}
