@@ -214,3 +214,31 @@ fn read_all(text: Bytes) -> Option<Vec<Record>> {
     }
     Some(records)
 }
+
+#[cfg(test)]
+mod tests {
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+    use crate::messages::archive::Archived;
+    use crate::types::{Epoch, Generation, Sequence, Stamp};
+
+    #[test]
+    fn a_log_record_keeps_its_released_bytes() {
+        let released = b"\x16\0\0\0\x01\0\0\0\0\0\0\0\x0d\x0b\xa4\x8e\x11\x53\xf5\x04\
+            \xd9\x04\x02\x05\x03\x04\xf4\x03\x05\x02\x03key";
+        let applied = Stamp { epoch: Epoch(4), sequence: Sequence(500) };
+        let copy = Some(Archived { epoch: Epoch(5), generation: Generation(3), applied, whole: true });
+        let changes = vec![Change::Clear, Change::Delete(Bytes::from_static(b"key"))].into();
+        let records = vec![Record { range: RangeId(300), copy, changes }];
+
+        let mut pad = Pad::begin(Box::new(InMemoryBackend::new()), 4 * BLOCK, 77).unwrap();
+        pad.write(Note::of(&records)).unwrap();
+        let mut block = vec![0; BLOCK];
+        pad.file.read(room(0) as u64, &mut block).unwrap();
+        assert_eq!(&block[..released.len()], released);
+
+        let (number, body) = pad.note(released).expect("the checksum matches");
+        assert_eq!((number, read_all(Bytes::copy_from_slice(body))), (pad.last, Some(records)));
+    }
+}

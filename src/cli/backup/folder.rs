@@ -439,6 +439,26 @@ mod tests {
 
     const MESH: MeshId = MeshId(7);
 
+    #[test]
+    fn the_manifest_keeps_its_released_bytes() {
+        let released = concat!(
+            r#"{"form":1,"mesh":"00000000000000000000000000000007","ranges":1,"cut_ms":1000,"length":90,"keys":2,"#,
+            r#""bytes":30,"digest":"00000000000000ff","ranges_held":[{"applied":{"epoch":6,"sequence":16},"#,
+            r#""contents":{"keys":2,"digest":255}}]}"#,
+        );
+        let applied = Stamp { epoch: Epoch(6), sequence: Sequence(16) };
+        let manifest = Manifest {
+            origin: Origin { form: 1, mesh: MESH, ranges: 1 },
+            cut_ms: 1000,
+            length: 90,
+            sum: Sum { keys: 2, bytes: 30, digest: 255 },
+            ranges_held: vec![Cut { applied, contents: Contents { keys: 2, digest: 255 } }],
+        };
+        assert_eq!(String::from_utf8(manifest.written()).unwrap(), released);
+        assert_eq!(Manifest::read(released.as_bytes(), Path::new(MANIFEST)).unwrap(), manifest);
+        assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
+    }
+
     fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
         let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
         let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };

@@ -1,0 +1,233 @@
+//! Frames between nodes after the handshake.
+
+use bytes::BytesMut;
+use keyval::messages::chain::{ChainFrame, ChainMessage, Contents, Counted, Recipe, Write};
+use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
+use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
+use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
+use keyval::messages::ownership::{Order, OwnershipMessage};
+use keyval::messages::peer::PeerMessage;
+use keyval::messages::writes::{WriteRef, Writes, put_write};
+use keyval::types::Sequence;
+use keyval::wire::codec;
+use keyval::wire::frame::{self, Frames};
+
+use crate::golden::{Cases, Golden, case, wrap};
+use crate::samples::*;
+
+/// Checks whole frames. The hand-written encodings of frequent messages must also agree with the general codec.
+fn check_frames(file: &'static str, cases: Cases<PeerMessage>) {
+    let encode = |message: &PeerMessage| {
+        let mut buffer = BytesMut::new();
+        frame::push_message(message, &mut buffer).expect("the frame fits");
+        assert_eq!(buffer[4..], codec::encode(message), "{message:?}");
+        buffer.to_vec()
+    };
+    let decode = |bytes: &[u8], expected: &PeerMessage| {
+        let lane = expected.lane();
+        let body = Frames::of(lane).next(&mut bytes.into()).expect("a valid frame").expect("a whole frame");
+        assert_eq!(codec::decode(&body).as_ref(), Ok(expected));
+        frame::message(&body, lane).expect("a message")
+    };
+    // A receiver refuses a message on the wrong lane, so the lane is part of the format.
+    let cases = cases.into_iter().map(|(name, message)| (format!("{name}@{:?}", message.lane()), message));
+    Golden::open(file).check(cases.collect(), encode, decode).finish();
+}
+
+fn election(kind: MessageKind) -> ElectionMessage {
+    ElectionMessage {
+        kind,
+        term: TERM,
+        log_term: 0,
+        index: 0,
+        entries: Vec::new(),
+        commit: 0,
+        commit_term: 0,
+        snapshot: None,
+        reject: false,
+        reject_hint: 0,
+        context: Vec::new(),
+        priority: 0,
+    }
+}
+
+fn chain(message: ChainMessage) -> ChainFrame {
+    ChainFrame { range: RANGE, epoch: EPOCH, message }
+}
+
+#[test]
+fn envelopes_keep_their_bytes() {
+    let cases = variants!(PeerMessage:
+        Election(election(MessageKind::Heartbeat)),
+        Heartbeat(HeartbeatMessage::Probe(1)),
+        Ownership(OwnershipMessage::Park { range: RANGE, epoch: EPOCH }),
+        Chain(chain(ChainMessage::Released)),
+        Relay(RelayMessage::Carry { id: 1, requests: Vec::new() }),
+    );
+    check_frames("envelope.txt", cases);
+}
+
+#[test]
+fn election_messages_keep_their_bytes() {
+    let kinds = variants!(MessageKind:
+        Append, AppendResponse, RequestVote, RequestVoteResponse, RequestPreVote, RequestPreVoteResponse, Snapshot,
+        Heartbeat, HeartbeatResponse, TimeoutNow,
+    );
+    let full = ElectionMessage {
+        log_term: 5,
+        index: 90,
+        entries: vec![Entry { index: 91, term: TERM, payload: Payload::Empty }],
+        commit: 80,
+        commit_term: 4,
+        snapshot: Some(Box::new(snapshot(vec![1, 2]))),
+        reject: true,
+        reject_hint: 70,
+        context: vec![3, 4],
+        priority: -2,
+        ..election(MessageKind::Append)
+    };
+    let cases = [wrap(kinds, election), case("all-fields", full)].concat();
+    check_frames("election.txt", wrap(cases, PeerMessage::Election));
+}
+
+#[test]
+fn heartbeat_messages_keep_their_bytes() {
+    let ask = AskId { life: LIFE, number: 8 };
+    let beacon = Beacon {
+        term: TERM,
+        commander: Some(A),
+        version: VERSION,
+        ask,
+        hears: 3,
+        ailing: vec!["disk".into()],
+        streamed: 999,
+        progress: Some(Progress { done: 1, left: 2, bytes: 3, rate: 4, remaining_s: Some(5) }),
+        filled: 750,
+        others_ailing: vec![(B, vec!["store".into()])],
+        stores: Levels(vec![0, 1000]),
+    };
+    let (ailing, others_ailing, stores) = Default::default();
+    let plain = Beacon { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
+    let report = |why| HeartbeatMessage::Report { about: B, incarnation: LIFE, why };
+    let cases = [
+        variants!(HeartbeatMessage:
+            Beacon(beacon),
+            Grant(Grant { ask, version: VERSION, commanding: Some(TERM), as_member: true }),
+            Probe(7),
+            Probed(7),
+            Report { about: A, incarnation: LIFE, why: Silence::Deaf },
+        ),
+        case("HeartbeatMessage::Beacon/plain", HeartbeatMessage::Beacon(plain)),
+        wrap(variants!(Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),
+    ];
+    check_frames("heartbeat.txt", wrap(cases.concat(), PeerMessage::Heartbeat));
+}
+
+#[test]
+fn ownership_messages_keep_their_bytes() {
+    let (id, range, epoch, node) = (9, RANGE, EPOCH, A);
+    let contents = Contents { keys: 12, digest: u64::MAX };
+    let messages = variants!(OwnershipMessage:
+        Present(candidate(A)),
+        Order { id, order: Order::Resume },
+        Ordered { id, result: Ok(vec!["done".into()]) },
+        CaughtUp { range, epoch, joiner: B, incarnation: LIFE, bytes: 77 },
+        Parked { range, epoch },
+        Park { range, epoch },
+        Vouch { id, ranges: vec![(range, epoch)] },
+        Vouched { id, ranges: vec![range] },
+        Recollect { id, ranges: vec![(range, epoch)] },
+        Recollected { id, copies: vec![(range, Some(STAMP)), (range, None)] },
+        Count { id, range, epoch, from: 55 },
+        Counted { id, counted: Counted { range, epoch, applied: STAMP, to: Some(66), contents } },
+    );
+    let orders = variants!(Order:
+        StepDown { to: Some(node) },
+        Drop { node },
+        Pause { since_ms: 1000, for_ms: Some(20) },
+        Resume,
+        Drain { node },
+        Abort { node },
+        Preview { drain: Some(node) },
+        Rebalance,
+        Promote { node },
+        Demote { node },
+        Rest { node, incarnation: LIFE },
+        Weigh { node, weight: Some(300) },
+        Zone { node, zone: Some("west".into()) },
+        GoOn,
+        TakeOver { version: VERSION },
+        Configure { key: "node_expiry".into(), value: "1h".into() },
+    );
+    let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
+    let cases = [messages, refused, wrap(orders, |order| OwnershipMessage::Order { id, order })];
+    check_frames("ownership.txt", wrap(cases.concat(), PeerMessage::Ownership));
+}
+
+/// Packs writes as a head does, and checks that they unpack to the same.
+fn pack(writes: &[Write]) -> Writes {
+    let mut text = Vec::new();
+    for (epochs, write) in (0..).zip(writes) {
+        put_write(&mut text, epochs, WriteRef::Apart(write));
+    }
+    let apart = writes.iter().filter(|write| WriteRef::Apart(write).is_apart()).cloned().collect();
+    let packed = Writes::new(text.into(), apart);
+    assert_eq!(packed.behind(STAMP).map(|(_, write)| write.to_write()).collect::<Vec<_>>(), writes);
+    packed
+}
+
+#[test]
+fn chain_messages_keep_their_bytes() {
+    let write = |changes| Write { changes, recipe: None };
+    let writes = pack(&[write(all_changes()[1..2].to_vec()), write(all_changes())]);
+    let recipe = Some(Recipe { words: vec!["APPEND".into(), KEY, DATA], wall_ms: 1000, digest: u64::MAX });
+    let with_recipe = pack(&[Write { changes: all_changes(), recipe }]);
+    let (streaming, part, previous) = (2, 500, STAMP);
+    let entries = vec![(KEY, value(None)), (KEY, value(Some(EXPIRY_MS)))];
+    let cases = [
+        variants!(ChainMessage:
+            Hello { applied: STAMP, refused: 1 },
+            Forward { previous, writes: writes.clone() },
+            Ack { sequence: Sequence(256), unkept: 23 },
+            Chunk { streaming, part, entries, complete: Some(STAMP) },
+            Piece { streaming, part, key: KEY, offset: 64, data: DATA, last: true, expires_ms: Some(EXPIRY_MS), size: 71 },
+            Streamed { streaming, part, previous, writes },
+            Received { streaming, part },
+            Released,
+            Mark { asker: A, id: 9, from: 55, to: Some(66) },
+        ),
+        case("ChainMessage::Forward/recipe", ChainMessage::Forward { previous, writes: with_recipe }),
+        case("ChainMessage::Forward/empty", ChainMessage::Forward { previous, writes: Writes::default() }),
+        case("ChainMessage::Chunk/empty", ChainMessage::Chunk { streaming, part, entries: Vec::new(), complete: None }),
+    ];
+    check_frames("chain.txt", wrap(cases.concat(), |message| PeerMessage::Chain(chain(message))));
+}
+
+#[test]
+fn relay_messages_keep_their_bytes() {
+    let request = |words: Vec<_>, write| Request { range: RANGE, words: words.into(), write, session: 17 };
+    let requests = vec![request(vec!["SET".into(), KEY, DATA], true), request(vec!["GET".into(), KEY], false)];
+    let replies = variants!(Reply:
+        Simple("OK".into()),
+        Error("ERR no".into()),
+        Integer(1000),
+        Bulk(DATA),
+        Null,
+        Array(vec![Reply::Null, Reply::Integer(1)]),
+        Map(vec![(Reply::Bulk(KEY), Reply::Integer(1))]),
+        Set(vec![Reply::Bulk(KEY)]),
+        Double(0.1),
+        Boolean(true),
+        Verbatim("text".into()),
+    );
+    let outcomes = [
+        variants!(Outcome: Replied(Reply::Simple("PONG".into())), NotApplied(NotApplied::Busy), Uncertain),
+        wrap(variants!(NotApplied: NotHead(EPOCH), Held, Busy), Outcome::NotApplied),
+        wrap([replies, case("Reply::Integer/negative", Reply::Integer(i64::MIN))].concat(), Outcome::Replied),
+    ];
+    let cases = [
+        variants!(RelayMessage: Carry { id: 9, requests }, Carried { id: 9, from: 2, outcomes: Vec::new() }),
+        wrap(outcomes.concat(), |outcome| RelayMessage::Carried { id: 9, from: 2, outcomes: vec![outcome] }),
+    ];
+    check_frames("relay.txt", wrap(cases.concat(), PeerMessage::Relay));
+}

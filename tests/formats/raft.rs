@@ -1,0 +1,120 @@
+//! Raft entries, their commands, and snapshots of the dictionary.
+
+use std::time::Duration;
+
+use keyval::machines::dictionary::Dictionary;
+use keyval::messages::election::{Entry, HardState, Payload, SeatsChange};
+use keyval::messages::ownership::{
+    Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
+    SetChain, Standing,
+};
+use keyval::types::{Epoch, NodeId, RangeId};
+use keyval::wire::codec;
+
+use crate::golden::{Golden, case, wrap};
+use crate::samples::*;
+
+const PAUSE: Pause = Pause { by: B, since_ms: 1000, for_ms: Some(20) };
+
+fn part() -> Part {
+    Part { weight: Some(300), zone: Some("west".into()) }
+}
+
+fn set_chain(range: u16, epoch: u64, holders: &[(NodeId, HolderState)], cause: Cause) -> SetChain {
+    let holders = holders.iter().map(|&(node, state)| Holder { node, incarnation: LIFE, state }).collect();
+    let anew = matches!(cause, Cause::BegunAnew { .. });
+    SetChain { range: RangeId(range), expected: Epoch(epoch), holders, anew, cause }
+}
+
+#[test]
+fn log_entries_keep_their_bytes() {
+    let (node, incarnation) = (A, LIFE);
+    let holders = [(A, HolderState::Serving), (B, HolderState::Loading)];
+    let chains = vec![
+        set_chain(1, 7, &holders, Cause::Placement),
+        set_chain(2, 8, &holders[..1], Cause::BegunAnew { from: None, lost: vec![C] }),
+        set_chain(3, 9, &holders, Cause::Placement),
+    ];
+    let commands = variants!(Command:
+        Admit(candidate(A)),
+        Stand { node, incarnation, standing: Standing::Suspect, evidence: "why".into() },
+        Bury { node, incarnation, cause: Cause::Expired(A) },
+        Remove { node, cause: Cause::Dropped(A) },
+        SetChains(chains),
+        Configure { key: "node_expiry".into(), value: "1h".into() },
+        Pause(Some(PAUSE)),
+        Drain { node, drains: true },
+        Enfranchise { node, franchise: Franchise::Votes },
+        Assign { node, part: part() },
+    );
+    let payloads = variants!(Payload:
+        Empty,
+        Command(codec::encode(&Command::Pause(None))),
+        Seats(SeatsChange { voters: vec![A], learners: vec![B], gone: vec![C], why: "why".into() }),
+    );
+    let causes = variants!(Cause:
+        Founded,
+        Placement,
+        Lost { node, evidence: "why".into() },
+        Restarted(A),
+        Expired(A),
+        Dropped(A),
+        CaughtUp(A),
+        HandedOver { from: A, to: B },
+        CalledOff,
+        Left(A),
+        BegunAnew { from: Some(A), lost: vec![B] },
+        Drained(A),
+        Recalled { from: A, lost: vec![B] },
+    );
+    Golden::open("log.txt")
+        .cbor(commands)
+        .cbor(wrap(payloads, |payload| Entry { index: 91, term: TERM, payload }))
+        .cbor(case("HardState", HardState { term: TERM, vote: Some(A), commit: 90 }))
+        .cbor(causes)
+        .cbor(variants!(Standing: Joining, Up, Suspect, Draining))
+        .cbor(variants!(HolderState: Loading, Serving, Leaving))
+        .cbor(variants!(Franchise: Any, Votes, Learns))
+        .cbor(variants!(Role: Drone, Witness))
+        .cbor(variants!(GiveUp: ByCopies, Never, After(Duration::from_secs(3))))
+        .cbor(variants!(ReplicationMode: Value, Command))
+        .cbor(variants!(OnTotalLoss: Recover, Wait))
+        .finish();
+}
+
+fn apply(dictionary: &mut Dictionary, command: &Command) {
+    let (applied, _) = dictionary.apply(command);
+    assert!(matches!(applied, Applied::Changed(_)), "{command:?}: {applied:?}");
+}
+
+/// A dictionary that uses every field of the snapshot format.
+fn dictionary() -> Dictionary {
+    use HolderState::{Loading, Serving};
+    let mut dictionary = Dictionary::found(MESH, settings(), candidate(A));
+    let lost = Cause::Lost { node: A, evidence: "why".into() };
+    let commands = [
+        Command::Admit(candidate(B)),
+        Command::Admit(candidate(C)),
+        Command::Stand { node: B, incarnation: LIFE, standing: Standing::Up, evidence: "heard".into() },
+        Command::Remove { node: C, cause: Cause::Dropped(C) },
+        Command::Assign { node: B, part: part() },
+        Command::Enfranchise { node: B, franchise: Franchise::Votes },
+        Command::SetChains(vec![set_chain(1, 1, &[(A, Serving), (B, Loading)], Cause::Placement)]),
+        Command::SetChains(vec![set_chain(1, 2, &[(A, Serving), (B, Serving)], Cause::CaughtUp(B))]),
+        Command::SetChains(vec![set_chain(1, 3, &[(B, Serving)], lost)]),
+        Command::Drain { node: A, drains: true },
+        Command::Bury { node: A, incarnation: LIFE, cause: Cause::Expired(A) },
+        Command::SetChains(vec![set_chain(2, 1, &[(B, Serving)], Cause::BegunAnew { from: None, lost: vec![A] })]),
+        Command::Pause(Some(PAUSE)),
+    ];
+    commands.iter().for_each(|command| apply(&mut dictionary, command));
+    dictionary
+}
+
+#[test]
+fn snapshots_keep_their_bytes() {
+    Golden::open("snapshot.txt")
+        .cbor(case("Snapshot", snapshot(vec![1, 2])))
+        .cbor(case("Dictionary/level-1", dictionary()))
+        .finish();
+}

@@ -1,0 +1,44 @@
+//! What archives and backups store of the keys.
+
+use keyval::keyspace::Keyspace;
+use keyval::messages::archive::{Archived, Record};
+use keyval::messages::chain::Change;
+use keyval::messages::changes::{put_change, read_all};
+use keyval::messages::follow::{Followed, Headed, Place};
+use keyval::types::Generation;
+
+use crate::golden::{Golden, case};
+use crate::samples::*;
+
+#[test]
+fn archive_records_keep_their_bytes() {
+    let encode = |change: &Change| {
+        let mut bytes = Vec::new();
+        put_change(&mut bytes, change.into());
+        bytes
+    };
+    let decode = |bytes: &[u8], _: &Change| {
+        let [change] = read_all(bytes.to_vec().into()).expect("changes").try_into().expect("one change");
+        change
+    };
+    let copy = Some(Archived { epoch: EPOCH, generation: Generation(3), applied: STAMP, whole: true });
+    Golden::open("archive.txt")
+        .check(changes(), encode, decode)
+        .cbor(case("Record", Record { range: RANGE, copy, changes: all_changes().into() }))
+        .finish();
+}
+
+#[test]
+fn backup_records_and_digests_keep_their_bytes() {
+    let place = Place { applied: STAMP, after: Some(KEY) };
+    let mut golden = Golden::open("backup.txt")
+        .cbor(changes())
+        .cbor(case("Followed", Followed { anew: true, changes: all_changes(), place, behind: 4 }))
+        .cbor(case("Headed", Headed { applied: STAMP, paused: Some((1000, 2)) }));
+    for (name, expires_ms) in [("digest/persistent", None), ("digest/expiring", Some(EXPIRY_MS))] {
+        let mut keyspace = Keyspace::default();
+        keyspace.apply(&Change::Put(KEY, value(expires_ms)));
+        golden.bytes(name, &keyspace.digest().to_be_bytes());
+    }
+    golden.finish();
+}
