@@ -14,6 +14,7 @@ mod client;
 mod cut_link;
 mod disks;
 mod failover;
+mod fixture;
 mod front_door;
 mod growth;
 mod kill_all_holders;

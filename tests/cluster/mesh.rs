@@ -106,6 +106,8 @@ pub enum Share {
 
 /// A running mesh. Its processes end with it.
 pub struct Mesh {
+    /// The executable of nodes that are added or restarted from now on.
+    pub binary: PathBuf,
     /// `keyval local`; nobody where the story has put something between the nodes.
     local: Option<Child>,
     /// On the peer links.
@@ -129,11 +131,24 @@ impl Mesh {
 
     /// Starts `keyval local` as planned and waits for `mesh ready`; or the nodes one by one, where the links are to be bad.
     pub fn of(plan: Plan) -> Self {
+        let mut mesh = Self::without_nodes(plan);
+        if mesh.proxy.is_none() {
+            mesh.local = Some(local(&mesh.plan, mesh.port, mesh.folder.path()));
+            mesh.wait_until_ready();
+        } else {
+            mesh.start_one_by_one();
+        }
+        mesh
+    }
+
+    /// Reserves a folder and ports. Nodes are started with [`Mesh::add`].
+    pub fn without_nodes(plan: Plan) -> Self {
         let share = if plan.beside_others { Self::beside_others() } else { Self::alone() };
         let folder = tempfile::tempdir().expect("a temporary folder");
         let port = next_port();
         let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
-        let mut mesh = Self {
+        Self {
+            binary: binary().into(),
             local: None,
             proxy,
             nodes: Vec::new(),
@@ -143,14 +158,12 @@ impl Mesh {
             plan,
             complaint,
             _share: share,
-        };
-        if mesh.proxy.is_none() {
-            mesh.local = Some(local(&mesh.plan, port, mesh.folder.path()));
-            mesh.wait_until_ready();
-        } else {
-            mesh.start_one_by_one();
         }
-        mesh
+    }
+
+    /// The peer address that the node at this place has, or will have.
+    pub fn peer_address(&self, place: usize) -> String {
+        format!("127.0.0.1:{}", self.port + 10_000 + place as u16)
     }
 
     /// Waits until no other mesh runs; none does while this is held.
@@ -354,7 +367,7 @@ impl Mesh {
 
     /// The command that starts one node with these doors.
     pub fn command(&self, node: &Node, join: &str) -> Command {
-        let mut command = Command::new(binary());
+        let mut command = Command::new(&self.binary);
         command
             .arg("node")
             .env("KEYVAL__NODE__NAME", &node.name)
@@ -518,6 +531,11 @@ pub fn binary() -> &'static str {
     BINARY.get_or_init(|| std::env::var("KEYVAL_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_keyval").to_owned()))
 }
 
+/// The 0.1.0 release, if `KEYVAL_RELEASED_BINARY` names it.
+pub fn released_binary() -> Option<PathBuf> {
+    fs::canonicalize(std::env::var_os("KEYVAL_RELEASED_BINARY")?).ok()
+}
+
 /// How long a thread has run, by its folder in /proc; none once it has ended.
 pub fn has_run(thread: &Path) -> Option<Duration> {
     let text = fs::read_to_string(thread.join("schedstat")).ok()?;
@@ -578,7 +596,8 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
 
 /// Whether a living process of this number runs our binary. One that has ended, but was not waited for, has none.
 fn is_ours(pid: i32) -> bool {
-    fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == Path::new(binary()))
+    fs::read_link(format!("/proc/{pid}/exe"))
+        .is_ok_and(|exe| exe == Path::new(binary()) || Some(exe) == released_binary())
 }
 
 /// Its memory goes before its sockets do.

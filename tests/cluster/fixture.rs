@@ -1,0 +1,104 @@
+//! Data that release 0.1.0 wrote opens whole: data directories, a backup and both export forms.
+//!
+//! `tests/fixtures/generate.sh` made the fixture and writes the keys that `expected_keys` lists.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::backup::{keyval, verify};
+use crate::mesh::{Mesh, Plan};
+
+const EXPIRY_MS: i64 = 4_102_444_800_000;
+const NO_EXPIRY: i64 = -1;
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Key, value, and what PEXPIRETIME answers.
+fn expected_keys() -> Vec<(Vec<u8>, Vec<u8>, i64)> {
+    let numbered = |prefix, i, expiry| (format!("{prefix}:{i}").into(), format!("value-{i}").into(), expiry);
+    let special: [(&[u8], &[u8], i64); 9] = [
+        (b"binary\x00\xff\r\n", b"\x00\x01\xfe\xff", NO_EXPIRY),
+        (b"", b"empty-key", NO_EXPIRY),
+        (b"empty-value", b"", NO_EXPIRY),
+        (b"overwritten", b"second", NO_EXPIRY),
+        (b"persisted", b"kept", NO_EXPIRY),
+        (b"expires-later", b"kept", EXPIRY_MS),
+        (b"counter", b"42", NO_EXPIRY),
+        (b"medium", &b"0123456789".repeat(200), NO_EXPIRY),
+        (b"large", &b"0123456789".repeat(300_000), NO_EXPIRY),
+    ];
+    let mut keys = Vec::from(special.map(|(key, value, expiry)| (key.to_vec(), value.to_vec(), expiry)));
+    keys.extend((0..200).map(|i| numbered("plain", i, NO_EXPIRY)));
+    keys.extend((0..20).map(|i| numbered("expiring", i, EXPIRY_MS + i)));
+    keys
+}
+
+fn unpack(folder: &Path) {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0.tar.gz");
+    let status = Command::new("tar").arg("-xzf").arg(fixture).arg("-C").arg(folder).status();
+    assert!(status.expect("tar is installed").success());
+}
+
+fn bulk(bytes: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
+}
+
+/// Sends a command with one binary argument and compares the raw reply.
+fn assert_reply(stream: &mut TcpStream, command: &str, key: &[u8], expected: &[u8]) {
+    stream.write_all(&[b"*2\r\n".to_vec(), bulk(command.as_bytes()), bulk(key)].concat()).expect("it is sent");
+    let mut reply = vec![0; expected.len()];
+    let read = stream.read_exact(&mut reply);
+    let start = reply[..reply.len().min(80)].escape_ascii();
+    assert!(read.is_ok() && reply == expected, "{command} {}: {start} ({read:?})", key.escape_ascii());
+}
+
+/// Every node serves every key, and the mesh holds nothing else.
+fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
+    let keys = expected_keys();
+    for node in &mesh.nodes {
+        let mut stream = TcpStream::connect(&node.client).expect("a connection");
+        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+        for (key, value, expiry) in &keys {
+            assert_reply(&mut stream, "GET", key, &bulk(value));
+            assert_reply(&mut stream, "PEXPIRETIME", key, format!(":{expiry}\r\n").as_bytes());
+        }
+        assert_reply(&mut stream, "EXISTS", b"deleted:0", b":0\r\n");
+    }
+    let released = fs::read(fixture.join("verify.json")).expect("the fixture has its digest");
+    let (released, now): (Value, _) = (serde_json::from_slice(&released).expect("JSON"), verify(mesh));
+    assert_eq!((&now["digest"], &now["keys"]), (&released["digest"], &keys.len().into()));
+}
+
+#[test]
+fn released_data_directories_serve_every_key() {
+    let mut mesh = Mesh::without_nodes(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
+    unpack(mesh.folder());
+    // The recorded addresses are stale, so the nodes find each other through `mesh.join`.
+    let join = [0, 1, 2].map(|place| mesh.peer_address(place)).join(",");
+    for _ in 0..3 {
+        mesh.add_with(0, &[("KEYVAL__MESH__JOIN", &join)]);
+    }
+    (0..3).for_each(|node| mesh.until_well(node, 3, TIMEOUT));
+    assert_serves_fixture(&mesh, mesh.folder());
+}
+
+#[test]
+fn a_released_backup_and_both_export_forms_load_whole() {
+    let folder = tempfile::tempdir().expect("a folder");
+    unpack(folder.path());
+    let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "64"));
+    let loads: [(&[&str], &str); 3] =
+        [(&["restore"], "backup"), (&["ctl", "import"], "export.jsonl"), (&["ctl", "import", "--cbor"], "export.cbor")];
+    for (command, file) in loads {
+        let path = folder.path().join(file);
+        keyval(&[command, &[path.to_str().expect("text"), "--at", &mesh.nodes[0].client]].concat());
+        assert_serves_fixture(&mesh, folder.path());
+        mesh.ask(0, &["FLUSHALL"]).expect("a reply");
+        assert_eq!(verify(&mesh)["keys"], 0);
+    }
+}
