@@ -65,7 +65,7 @@ fn beside(name: &str, peer: &'static str) -> Vec<Goal> {
     let mut goals = Vec::new();
     let mut add = |figure: &str, pipeline, limit, ratio: fn(&Ratios) -> Spread| {
         for what in ["GET", "SET"] {
-            let title = format!("{figure} {what}, to {name}, pipeline {pipeline}");
+            let title = format!("{figure} {what} vs {name}, pipeline {pipeline}");
             goals.push(Goal::new(title, limit, move |it| to(it, "compare", what, (pipeline, 50), peer, ratio)));
         }
     };
@@ -89,35 +89,31 @@ fn of_writes() -> Vec<Goal> {
     };
     vec![
         Goal::new(
-            "two copies: rate of SET, to Redis Cluster with WAIT 1, pipeline 1",
+            "two copies: rate of SET vs Redis Cluster with WAIT 1, pipeline 1",
             AtLeast(2.0),
             copies(1, 50, rate),
         ),
+        Goal::new("two copies: CPU of a SET vs Redis Cluster with WAIT 1, pipeline 1", AtMost(1.0), copies(1, 50, cpu)),
         Goal::new(
-            "two copies: CPU of a SET, to Redis Cluster with WAIT 1, pipeline 1",
-            AtMost(1.0),
-            copies(1, 50, cpu),
-        ),
-        Goal::new(
-            "two copies: p50 of one connection, to Redis Cluster with WAIT 1",
+            "two copies: p50 of one connection vs Redis Cluster with WAIT 1",
             AtMost(1.0),
             copies(1, 1, |it| it.p50),
         ),
         Goal::new(
-            "two copies: p99 of one connection, to Redis Cluster with WAIT 1",
+            "two copies: p99 of one connection vs Redis Cluster with WAIT 1",
             AtMost(1.0),
             copies(1, 1, |it| it.p99),
         ),
-        Goal::new("two copies: rate of SET at pipeline 16, to etcd", AtLeast(50.0), move |results: &Results| {
+        Goal::new("two copies: rate of SET at pipeline 16 vs etcd", AtLeast(50.0), move |results: &Results| {
             to(results, "replicated", "SET, 2 copies, beside etcd", (16, 50), "etcd", rate)
         }),
-        Goal::new("through, 64 clients: rate of SET, to Redis with appendfsync always", AtLeast(1.0), |it| {
+        Goal::new("through, 64 clients: rate of SET vs Redis with appendfsync always", AtLeast(1.0), |it| {
             to(it, "archive", "SET, through", (1, 64), "redis, always", |it| it.rate)
         }),
-        Goal::new("through, 64 clients: rate of SET, to one client", AtLeast(10.0), |it| {
+        Goal::new("through, 64 clients: rate of SET vs one client", AtLeast(10.0), |it| {
             to(it, "archive", "SET, through", (1, 64), "keyval, one client", |it| it.rate)
         }),
-        Goal::new("behind, two copies: rate of SET at pipeline 16, to no archive", AtLeast(0.85), |it| {
+        Goal::new("behind, two copies: rate of SET at pipeline 16 vs no archive", AtLeast(0.85), |it| {
             to(it, "archive", "SET, 2 copies, behind", (16, 50), "keyval, off", |it| it.rate)
         }),
     ]
@@ -127,18 +123,14 @@ fn of_writes() -> Vec<Goal> {
 fn of_growth() -> Vec<Goal> {
     use Limit::{AtLeast, AtMost};
     vec![
-        Goal::new("memory beyond key and value, bytes a key, at 5 million", AtMost(32.0), |it| overhead(it, false)),
+        Goal::new("memory overhead at 5 million keys, bytes/key", AtMost(32.0), |it| overhead(it, false)),
         Goal::new("the same with expiry", AtMost(40.0), |it| overhead(it, true)),
-        Goal::new("longest wait while a table grows to 10 million keys, ms", AtMost(2.0), longest),
-        Goal::new(
-            "of these the longest that comes at the same number of keys in every round, ms",
-            AtMost(2.0),
-            recurring,
-        ),
+        Goal::new("max latency while growing to 10 million keys, ms", AtMost(2.0), longest),
+        Goal::new("max latency that recurs at the same key count in every round, ms", AtMost(2.0), recurring),
         Goal::new("a drone joins, unthrottled, MB/s", AtLeast(200.0), moved),
-        Goal::new("the same at the default budget: p99 of clients, to the one before", AtMost(2.0), noticed),
+        Goal::new("the same at the default budget: client p99 vs before the join", AtMost(2.0), noticed),
         Goal::new("an idle connection, bytes", AtMost(8_192.0), idle),
-        Goal::new("CPU of a GET beside 10,000 idle connections, to the one without", AtMost(1.1), beside_idle),
+        Goal::new("CPU of a GET beside 10,000 idle connections vs none", AtMost(1.1), beside_idle),
     ]
 }
 
@@ -197,7 +189,7 @@ fn moved(results: &Results) -> Option<Measured> {
         let ratios: Vec<f64> = results.moves.iter().filter_map(|moved| Some(moved.rate_mb_s / rate(moved)?)).collect();
         (!ratios.is_empty()).then(|| format!("{:.2} times {name}", Spread::of(ratios).median))
     };
-    let others = [beside("a bare copy", |it| it.bare_mb_s), beside("Redis Cluster", |it| it.redis_mb_s)];
+    let others = [beside("a plain TCP copy", |it| it.bare_mb_s), beside("Redis Cluster", |it| it.redis_mb_s)];
     let remark = others.into_iter().flatten().collect::<Vec<_>>().join(", ");
     let measured = of_moves(results, |moved| moved.budget == UNTHROTTLED, |moved| moved.rate_mb_s)?;
     Some(Measured { remark, ..measured })

@@ -63,6 +63,7 @@ fn parts(results: &Results) -> String {
     parts.dedup();
     let others = [
         ("memory", results.memory.is_empty()),
+        ("growth latency", results.stalls.is_empty()),
         ("moves", results.moves.is_empty()),
         ("failover", results.failovers.is_empty()),
     ];
@@ -94,13 +95,13 @@ fn between(page: &str, text: &str) -> Option<String> {
 fn text(all: &[Results], newest: &Results, drawn: &[(&str, &str)]) -> String {
     let parts = [
         of_goals(all),
-        "### The runs\n\nEach part is told below of the newest run that has it.\n\n".to_owned(),
+        "### Runs and hardware\n\nEach table shows the newest run of its part.\n\n".to_owned(),
         all.iter().rev().map(of_run).collect(),
         drawn.iter().map(|(file, title)| format!("![{title}](performance/{file})\n\n")).collect(),
-        of_cases("One node beside others", newest, "compare"),
-        of_cases("Beside a bare echo on the same runtime", newest, "echo"),
-        of_cases("Copies: three nodes", newest, "replicated"),
-        of_cases("With a disk", newest, "archive"),
+        of_cases("One node", newest, "compare"),
+        of_cases("Against an echo server on the same runtime", newest, "echo"),
+        of_cases("Replication on three nodes", newest, "replicated"),
+        of_cases("Persistence", newest, "archive"),
         of_idle(newest),
         of_memory(newest),
         of_stalls(newest),
@@ -110,19 +111,16 @@ fn text(all: &[Results], newest: &Results, drawn: &[(&str, &str)]) -> String {
     parts.concat()
 }
 
-/// Each goal by the newest run that measured it, and by the one before.
+/// Each goal with the result of the newest run that measured it.
 fn of_goals(all: &[Results]) -> String {
-    let mut text = String::from(
-        "\n### Goal and measured\n\n| | goal | measured | commit | the run before |\n|---|---|---|---|---|\n",
-    );
+    let mut text = String::from("\n### Goals\n\n| | goal | measured | run |\n|---|---|---|---|\n");
     for goal in goals::all() {
         let mut runs = all.iter().rev().filter_map(|results| Some((results, goal.measured(results)?)));
         let newest = runs.next().map_or("not measured |".to_owned(), |(results, measured)| {
             let verdict = if goal.limit.is_met(measured.figure) { "reached" } else { "**missed**" };
-            format!("{} {verdict} | {}{}", cell(&measured), results.commit, if results.quick { ", quick" } else { "" })
+            format!("{} {verdict} | {}{}", cell(&measured), results.date, if results.quick { ", quick" } else { "" })
         });
-        let before = runs.next().map(|(_, measured)| short(measured.figure)).unwrap_or_default();
-        let _ = writeln!(text, "| {} | {} | {newest} | {before} |", goal.what, goal.limit.told());
+        let _ = writeln!(text, "| {} | {} | {newest} |", goal.what, goal.limit.told());
     }
     text + "\n"
 }
@@ -144,17 +142,18 @@ fn short(figure: f64) -> String {
 
 fn of_run(results: &Results) -> String {
     let failed: String = results.failures.iter().map(|why| format!(" **Not finished**: {why}.")).collect();
-    let Results { machine, cores, rounds, seconds, date, commit, .. } = results;
+    let Results { machine, cores, rounds, seconds, date, .. } = results;
     let versions: Vec<String> =
         results.versions.iter().map(|(name, version)| format!("{name} {version}").trim().to_owned()).collect();
+    let versions = if versions.is_empty() { String::new() } else { format!(" Versions: {}.", versions.join(", ")) };
     let missing = match results.missing.is_empty() {
         true => String::new(),
         false => format!(" Not installed, so not measured: {}.", results.missing.join(", ")),
     };
     format!(
-        "{date}, commit {commit}{}: {}; {rounds} rounds of {seconds} s for each case and peer. {}, {} cores, \
-         {:.0} GiB, Linux {}, load {} before. Servers on core {:?}, client on {:?} (parts with several nodes: servers on all cores but one). \
-         Measured: {}.{missing}{failed}\n\n",
+        "- {date}{}: {}; {rounds} rounds of {seconds} s per case and server. {}, {} cores, \
+         {:.0} GiB, Linux {}, load {} at the start. Servers on core {:?}, client on {:?} (multi-node parts: servers on all cores but one).\
+         {versions}{missing}{failed}\n\n",
         if results.quick { ", quick" } else { "" },
         parts(results),
         machine.cpu,
@@ -164,7 +163,6 @@ fn of_run(results: &Results) -> String {
         machine.load,
         cores.server,
         cores.client,
-        if versions.is_empty() { "keyval alone".to_owned() } else { versions.join(", ") },
     )
 }
 
@@ -174,8 +172,8 @@ fn of_cases(title: &str, results: &Results, part: &str) -> String {
         return String::new();
     }
     let mut text = format!(
-        "### {title}\n\n| | pipeline | connections | value | peer | CPU, ns a command | a second | p50, µs | p99, µs | p99.9, µs | \
-         cores busy | client, ns | keyval to it: CPU | rate |\n|---|--:|--:|--:|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
+        "### {title}\n\n| | pipeline | connections | value | server | CPU, ns/op | ops/s | p50, µs | p99, µs | p99.9, µs | \
+         cores busy | client, ns/op | keyval's CPU ratio | keyval's rate ratio |\n|---|--:|--:|--:|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n"
     );
     for case in cases {
         let workers = if case.workers > 1 { format!(", {} workers", case.workers) } else { String::new() };
@@ -199,7 +197,8 @@ fn of_cases(title: &str, results: &Results, part: &str) -> String {
             );
         }
     }
-    text + "\n"
+    // Result files and `--filter` identify these cases by the names on the left.
+    text.replace("plain door", "client port").replace("cluster door", "cluster port") + "\n"
 }
 
 fn spread(spread: &Spread) -> String {
@@ -228,16 +227,8 @@ fn of_idle(results: &Results) -> String {
         row.extend(figures.map(|figure| format!("{figure:.0}")));
         row
     };
-    let head = [
-        "",
-        "idle",
-        "bytes each",
-        "50 busy, a second, without",
-        "with them",
-        "CPU, ns a command, without",
-        "with them",
-    ];
-    table("Connections that say nothing", &head, results.idle.iter().map(row).collect())
+    let head = ["", "idle", "bytes each", "ops/s without", "ops/s with", "CPU, ns/op without", "CPU, ns/op with"];
+    table("Idle connections", &head, results.idle.iter().map(row).collect())
 }
 
 fn of_memory(results: &Results) -> String {
@@ -247,7 +238,7 @@ fn of_memory(results: &Results) -> String {
         let keys = it.keys.to_string();
         vec![it.peer.clone(), it.moment.clone(), keys, it.value.to_string(), expiry.to_owned(), bytes, overhead]
     };
-    let head = ["", "when", "keys", "value", "expiry", "resident, MB", "beyond key and value, bytes a key"];
+    let head = ["", "when", "keys", "value", "expiry", "resident, MB", "overhead, bytes/key"];
     table("Memory", &head, results.memory.iter().map(row).collect())
 }
 
@@ -259,17 +250,8 @@ fn of_stalls(results: &Results) -> String {
         row.push(it.recurring_us.map(|wait| format!("{wait:.0}")).unwrap_or_default());
         row
     };
-    let head = [
-        "",
-        "keys",
-        "writes a second",
-        "GETs",
-        "p50, µs",
-        "p99, µs",
-        "longest, µs",
-        "longest in every round so far, µs",
-    ];
-    table("Waits while the table grows", &head, results.stalls.iter().map(row).collect())
+    let head = ["", "keys", "writes/s", "GETs", "p50, µs", "p99, µs", "max, µs", "max recurring, µs"];
+    table("Latency while the keyspace grows", &head, results.stalls.iter().map(row).collect())
 }
 
 fn of_moves(results: &Results) -> String {
@@ -281,7 +263,7 @@ fn of_moves(results: &Results) -> String {
         row
     };
     let ours = ["`placement.budget`", "held, MB", "sent, MB", "seconds", "MB/s", "p99 of GET, µs", "before, µs"];
-    let head = [&ours[..], &["a bare copy, MB/s", "Redis Cluster, MB/s"]].concat();
+    let head = [&ours[..], &["plain TCP copy, MB/s", "Redis Cluster, MB/s"]].concat();
     table("A drone joins", &head, results.moves.iter().map(row).collect())
 }
 
@@ -297,8 +279,8 @@ fn of_failovers(results: &Results) -> String {
         &title,
         &["", "seconds"],
         vec![
-            row("longest time without a write of some key", &gap),
-            row("until all was well, with the node started again", &well),
+            row("longest gap between writes to one key", &gap),
+            row("until the mesh is healthy, including the restart", &well),
         ],
     )
 }
@@ -316,14 +298,12 @@ struct Plot {
 fn draw(results: &Results, folder: &Path) -> Result<Vec<(&'static str, &'static str)>, String> {
     let plot = |file, title, unit, part, figure| Plot { file, title, unit, part, figure };
     let plots = [
-        plot("cpu.svg", "CPU of the server for one command, 64 B, 50 connections", "nanoseconds", "compare", |it| {
-            it.cpu_ns
-        }),
-        plot("rate.svg", "Commands a second of one core, 64 B, 50 connections", "a second", "compare", |it| it.rate),
+        plot("cpu.svg", "Server CPU per command, 64 B, 50 connections", "nanoseconds", "compare", |it| it.cpu_ns),
+        plot("rate.svg", "Commands per second on one core, 64 B, 50 connections", "ops/s", "compare", |it| it.rate),
         plot(
             "copies.svg",
-            "SETs a second, two copies, 50 connections, all nodes on the same cores",
-            "a second",
+            "SETs per second, two copies, 50 connections, all nodes on the same cores",
+            "ops/s",
             "replicated",
             |it| it.rate,
         ),
@@ -371,7 +351,7 @@ mod tests {
             });
             let failovers = failovers.iter().map(|gap| serde_json::json!({"gap_s": gap, "well_after_s": 1.0}));
             let run = serde_json::json!({
-                "at": 1, "date": "", "commit": name, "quick": false, "rounds": 1, "seconds": 1.0, "cores": {"server": [1], "client": [0]},
+                "at": 1, "date": name, "commit": name, "quick": false, "rounds": 1, "seconds": 1.0, "cores": {"server": [1], "client": [0]},
                 "machine": {"cpu": "", "cores": 2, "memory_gib": 1.0, "kernel": "", "load": ""}, "versions": {}, "missing": [], "cases": [],
                 "idle": [], "memory": [], "stalls": [], "failures": [],
                 "moves": moves.collect::<Vec<_>>(), "failovers": failovers.collect::<Vec<_>>(),
@@ -383,8 +363,8 @@ mod tests {
         assert_eq!((newest.commit.as_str(), newest.moves.len(), newest.failovers[0].gap_s), ("third", 1, 0.6));
         assert_eq!((parts(&all[0]), parts(&all[2])), ("moves, failover".to_owned(), "moves".to_owned()));
         let goals = of_goals(&all);
-        assert!(goals.contains("| ≥ 200 | 1.00: **missed** | third | 1.00 |"), "{goals}");
-        assert!(goals.contains("| ≤ 2 | 1.00: reached | first |  |"), "{goals}");
+        assert!(goals.contains("| ≥ 200 | 1.00: **missed** | third |"), "{goals}");
+        assert!(goals.contains("| ≤ 2 | 1.00: reached | first |"), "{goals}");
     }
 
     #[test]
