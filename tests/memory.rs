@@ -1,6 +1,6 @@
 //! What a key takes of a process's memory, as the system counts it, with the allocator of production.
 //!
-//! `cargo test --release --test memory -- --ignored --nocapture`; the figures stand in docs/decisions/0007-keyspace-in-pages.md.
+//! `cargo test --release --test memory -- --ignored --nocapture`; docs/decisions/0007-keyspace-in-pages.md explains the layout.
 
 use std::fs;
 
