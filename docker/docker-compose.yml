@@ -1,10 +1,9 @@
-# A mesh in containers: `make up`, `make scale N=5`, `make down`. For docker-compose 1.29 and `docker compose`.
+# A mesh in containers: `make up`, `make scale N=5`, `make down`. Works with docker-compose 1.29 and `docker compose`.
 #
-# The founder keeps its directory in a volume. It too lists the drones, so that it comes back to them if it lost the
-# volume, and founds a mesh only if nobody there knows one. Drones find the mesh by the services' names; a new one
-# needs nothing but to be started. One that is stopped or scaled away gives all it holds to others first, as far as
-# node.grace goes, and leaves the mesh; should it be started again, it joins as a new one. Data is in memory, and a moment
-# later in each container's archive: what is killed, even all at once, has it again when it is started again.
+# The founder keeps its data directory in a volume. It lists the drones in mesh.join, so that it rejoins them after losing the
+# volume, and founds a mesh only if there is none. Drones find the mesh through the service names. A drone that is stopped drains
+# for up to node.grace and leaves; if it is started again, it joins as a new node. A drone's archive is inside its container, so
+# it survives a kill but not the removal of the container.
 version: "3.8"
 
 x-node: &node
@@ -19,9 +18,9 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
     ports:
-      # For clients of this host; whoever else reaches them may read and write everything, unless KEYVAL__CLIENT__PASSWORD is set.
-      - "127.0.0.1:${KEYVAL_PORT:-6234}:6234" # plain door: any Redis client, any key
-      - "127.0.0.1:${KEYVAL_CONSOLE_PORT:-8234}:8234" # console
+      # Published on loopback only. Set KEYVAL__CLIENT__PASSWORD before publishing them more widely.
+      - "127.0.0.1:${KEYVAL_PORT:-6234}:6234" # client port
+      - "127.0.0.1:${KEYVAL_CONSOLE_PORT:-8234}:8234" # HTTP console
     environment:
       KEYVAL__NODE__NAME: founder
       KEYVAL__MESH__JOIN: drone:16234

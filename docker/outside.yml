@@ -1,8 +1,8 @@
-# Three nodes whose doors are mapped to the host, for clients outside: docker-compose -f docker/outside.yml up -d
+# Three nodes with ports published on the host, for clients outside Docker: docker-compose -f docker/outside.yml up -d
 #
-# A cluster-aware client is told addresses, so each node says the one under which the *clients* reach it (announce), and has
-# host ports of its own. HOST is the host's name or address as clients know it. Whoever reaches these ports may read and write
-# everything: set KEYVAL__CLIENT__PASSWORD at every node.
+# Cluster clients connect to the addresses that nodes announce, so each node has its own host ports and announces those. Set HOST
+# to the host's name or address as clients see it. Anyone who reaches these ports has full access: set KEYVAL__CLIENT__PASSWORD
+# on every node.
 version: "3.8"
 
 x-node: &node

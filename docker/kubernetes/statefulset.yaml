@@ -1,13 +1,9 @@
-# A mesh in Kubernetes: kubectl apply -f docker/kubernetes/statefulset.yaml; kubectl scale statefulset keyval --replicas=5
+# A mesh in Kubernetes: kubectl apply -f docker/kubernetes/statefulset.yaml. docs/install.md explains scaling up and down.
 #
-# Every pod runs the same image and settings. Pod 0 founds the mesh if nobody it can ask knows one. Each pod has a name of its own
-# (keyval-0.keyval...) that it announces, and a volume with its vote, the agreed log and the archive of what it holds in memory: give it
-# some times the room of that.
-# A pod that is stopped to be started again keeps its place on the roster (node.on_term = restart); the next one is stopped when every
-# range has all its copies again, for until then no pod is ready.
-# Pods are taken away for good one at a time, the last first, here keyval-4: kubectl scale statefulset keyval --replicas=4; when
-# kubectl exec keyval-0 -- keyval ctl status names nothing else any more, kubectl exec keyval-0 -- keyval ctl drop keyval-4. Its place on the
-# roster would be kept for node_expiry otherwise. (One that is drained instead ends, is started again at once, and joins anew.)
+# All pods share one image and configuration. Pod 0 founds the mesh if there is none. Each pod announces its stable DNS name and
+# has a volume for its Raft log and archive; docs/sizing.md says how large to make it.
+# A restarting pod stays on the roster (node.on_term = restart). No pod is ready until every range has all its replicas again,
+# which holds back the next step of a rolling update.
 apiVersion: v1
 kind: Service
 metadata:
@@ -15,7 +11,7 @@ metadata:
   labels: {app: keyval}
 spec:
   clusterIP: None
-  # Pods must find each other before any of them is ready, and none is while one is missing: a Service for clients needs this line as well.
+  # Pods must find each other before they are ready. A Service for clients needs this too: no pod is ready while one is missing.
   publishNotReadyAddresses: true
   selector: {app: keyval}
   ports:
@@ -29,7 +25,7 @@ kind: PodDisruptionBudget
 metadata:
   name: keyval
 spec:
-  maxUnavailable: 1 # with two copies of each range, one pod at a time
+  maxUnavailable: 1 # two replicas tolerate one missing pod
   selector:
     matchLabels: {app: keyval}
 ---
@@ -59,8 +55,8 @@ spec:
                   matchLabels: {app: keyval}
       containers:
         - name: keyval
-          image: registry.example/keyval:0.1.0 # yours: docker build -f docker/Dockerfile -t IT . && docker push IT
-          # Pod 0 alone founds; "$(POD)" is expanded by Kubernetes, the rest by the shell.
+          image: registry.example/keyval:0.1.0 # replace: docker build -f docker/Dockerfile -t IMAGE . && docker push IMAGE
+          # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
           command: ["/bin/sh", "-c"]
           args:
             - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; exec keyval node
@@ -78,7 +74,7 @@ spec:
             - {name: cluster, containerPort: 7234}
             - {name: console, containerPort: 8234}
             - {name: peer, containerPort: 16234}
-          # Ready to be followed by the next: a rolling update never takes the last copy of a range.
+          # Ready means that the next pod may restart, so a rolling update never stops the last replica of a range.
           readinessProbe:
             exec: {command: ["keyval", "ctl", "rolling", "--check"]}
             periodSeconds: 2

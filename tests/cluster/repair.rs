@@ -1,7 +1,7 @@
 //! What a repair costs: a holder that was away for a while receives what it missed, and a large range that lost a holder is
 //! copied without making anybody else wait.
 //!
-//! `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` make the meshes as large as those of docs/proof.md.
+//! `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` make the meshes larger (docs/proof.md).
 
 use std::collections::BTreeMap;
 use std::io;
