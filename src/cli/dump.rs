@@ -11,9 +11,9 @@ use serde::Serialize;
 
 use super::backup::Outlet;
 use super::output::{complain, say, table};
-use crate::actors::archive::directory::ARCHIVE;
-use crate::actors::archive::writer;
-use crate::actors::control::recovery::agreed;
+use crate::actors::archive::directory::ARCHIVE_DIR;
+use crate::actors::archive::reader;
+use crate::actors::control::recovery::committed_dictionary;
 use crate::archive::{Archive, Embedded};
 use crate::io::journal::{self, Kept};
 use crate::messages::election::{Entry, Payload};
@@ -98,7 +98,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 /// Of each copy as of its last write that was kept. What cannot be read is named, and all else is written.
 fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
-    let directory = arguments.directory.join(ARCHIVE);
+    let directory = arguments.directory.join(ARCHIVE_DIR);
     if !Embedded::is_in(&directory) {
         return Err(format!("{} has no archive of its own", arguments.directory.display()));
     }
@@ -107,7 +107,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let mut missing = 0;
     for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
-        match writer::read(Instant::default(), |each| archive.read(range, each)) {
+        match reader::build_keyspace(Instant::default(), |each| archive.read(range, each)) {
             Ok((copy, keyspace)) if copy.whole => outlet.put(&keyspace).map_err(|error| error.to_string())?,
             Ok(_) => missing += 1,
             Err(error) => {
@@ -127,7 +127,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
 
 fn read(arguments: &Arguments) -> Result<Dump, String> {
     let Kept { identity, mesh, recovered } = journal::look(&arguments.directory).map_err(|error| error.to_string())?;
-    let dictionary = agreed(&recovered)?;
+    let dictionary = committed_dictionary(&recovered)?;
     let roster = dictionary.iter().flat_map(|dictionary| dictionary.roster.values().map(Listed::of)).collect();
     Ok(Dump {
         node: identity.node.to_string(),
@@ -146,7 +146,7 @@ fn read(arguments: &Arguments) -> Result<Dump, String> {
 
 /// What its archive has, if there is one.
 fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
-    let directory = arguments.directory.join(ARCHIVE);
+    let directory = arguments.directory.join(ARCHIVE_DIR);
     // What all nodes share is elsewhere.
     if !Embedded::is_in(&directory) {
         return Ok(Vec::new());

@@ -62,7 +62,7 @@ impl Connection {
     }
 
     /// Says these bytes, and hears as many as fit there. No memory is taken for it.
-    pub async fn link_manager(&mut self, said: &[u8], heard: &mut [u8]) -> io::Result<()> {
+    pub async fn exchange(&mut self, said: &[u8], heard: &mut [u8]) -> io::Result<()> {
         self.stream.write_all(said).await?;
         self.stream.read_exact(heard).await.map(drop)
     }

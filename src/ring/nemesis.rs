@@ -7,7 +7,7 @@ use rand::seq::SliceRandom;
 
 use super::network::Happens;
 use super::world::World;
-use crate::actors::faults::{Fault, Target};
+use crate::actors::runtime::faults::{Fault, Target};
 use crate::sim::network::{Host, between};
 
 /// How long harm lasts that ends by itself.
@@ -89,12 +89,12 @@ impl World {
         let begun = place.node().filter(|node| node.election().is_some());
         match (kind, begun) {
             (Kind::Kill, _) => place.kill(),
-            (Kind::Panic, Some(node)) => victim.inject(&node, Fault::Panic),
+            (Kind::Panic, Some(node)) => node.faults.inject(victim, Fault::Panic),
             (Kind::Stop, Some(node)) => {
                 self.harmed[index] = true;
-                victim.inject(&node, Fault::Stop);
+                node.faults.inject(victim, Fault::Stop);
             }
-            (Kind::Stall, Some(node)) => victim.inject(&node, Fault::Stall(span)),
+            (Kind::Stall, Some(node)) => node.faults.inject(victim, Fault::Stall(span)),
             (Kind::Tell, Some(_)) => place.tell_to_end(),
             (Kind::Pause, _) => place.pause(true),
             (Kind::Break, _) => {

@@ -13,7 +13,6 @@ use std::sync::{Arc, Mutex, Once};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use actix::Actor;
 use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::Notify;
@@ -21,10 +20,11 @@ use tokio::task::LocalSet;
 
 use super::disk::Disk;
 use super::network::Network;
-use crate::actors::faults::PLANTED;
 use crate::actors::runtime::environment::{Environment, Simulated};
+use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::faults::PLANTED;
 use crate::actors::state::node::Node;
-use crate::actors::supervisor::{Exit, Listeners, Resources, Supervisor};
+use crate::actors::supervisor::{Listeners, Resources, Supervisor};
 use crate::io::journal::Journal;
 use crate::io::streams::Stream;
 use crate::messages::peer::PROTOCOL;
@@ -79,11 +79,11 @@ impl Simulated for Life {
         Box::pin(self.network.clone().connect(self.host, to))
     }
 
-    fn sync_takes(&self) -> Duration {
+    fn sync_latency(&self) -> Duration {
         between(&mut self.random.lock().expect("one thread"), SYNC)
     }
 
-    fn mailbox(&self) -> usize {
+    fn mailbox_capacity(&self) -> usize {
         self.mailbox
     }
 
@@ -91,15 +91,11 @@ impl Simulated for Life {
         self.versions
     }
 
-    fn told_to_end(&self) -> Arc<Notify> {
+    fn stop_signal(&self) -> Arc<Notify> {
         self.told.clone()
     }
 
-    fn began(&self, node: &Arc<Node>) {
-        *self.node.lock().expect("one thread") = Some(node.clone());
-    }
-
-    fn ends(&self, reason: &str, ending: Exit) {
+    fn exit(&self, reason: &str, ending: Exit) {
         self.over.lock().expect("one thread").get_or_insert(Over::Ended(reason.into(), ending));
     }
 }
@@ -198,8 +194,8 @@ impl Place {
         let new = NodeId(self.random.gen_range(1..u64::MAX));
         let journal = Journal::open_made_up(self.disk.clone(), new, wall_ms).map_err(|error| error.to_string())?;
         let door = |at| self.network.listen(self.host, at);
-        let doors = Listeners {
-            plain: door(self.settings.client.listen),
+        let listeners = Listeners {
+            client: door(self.settings.client.listen),
             cluster: door(self.settings.cluster.listen),
             peer: door(self.settings.peer.listen),
             console: door(self.settings.console.listen),
@@ -220,10 +216,14 @@ impl Place {
             environment: Environment::Simulated(life.clone()),
             journal,
             archive: None,
-            doors,
+            listeners,
         };
         let actors = LocalSet::new();
-        actors.spawn_local(async move { drop(Supervisor::new(resources).start()) });
+        let started = life.clone();
+        actors.spawn_local(async move {
+            let node = Supervisor::launch(resources);
+            *started.node.lock().expect("one thread") = Some(node);
+        });
         let process = Process { life, actors: Some(actors), paused: false, waker: None };
         let process = Rc::new(RefCell::new(process));
         tokio::task::spawn_local(Running(process.clone(), look));

@@ -10,8 +10,8 @@ use tokio::time::interval;
 use super::client::Connection;
 use super::place::Over;
 use super::world::{Plan, RANGES, WELL_WITHIN, World, play};
-use crate::actors::faults::{Fault, Target};
-use crate::actors::supervisor::Exit;
+use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::faults::{Fault, Target};
 use crate::messages::client::Reply;
 use crate::messages::peer::PROTOCOL;
 use crate::settings::OnTerm;
@@ -98,7 +98,7 @@ fn an_actor_that_stops_ends_its_node_and_no_other() {
     story(Plan::USUAL, async |world| {
         for (index, victim) in Target::ALL.into_iter().enumerate().map(|(count, victim)| (count % 3, victim)) {
             world.harmed[index] = true;
-            victim.inject(&world.places[index].node().expect("it lives"), Fault::Stop);
+            world.places[index].node().expect("it lives").faults.inject(victim, Fault::Stop);
             world.until("its node has ended", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
             let (host, over) = world.endings.pop().expect("just seen");
             assert_eq!(host, Host(index), "{victim:?}");
@@ -114,7 +114,7 @@ fn an_actor_that_stops_ends_its_node_and_no_other() {
 fn a_panic_of_an_actor_ends_its_node_at_once_and_no_other() {
     story(Plan::USUAL, async |world| {
         for (index, victim) in Target::ALL.into_iter().enumerate().map(|(count, victim)| (count % 3, victim)) {
-            victim.inject(&world.places[index].node().expect("it lives"), Fault::Panic);
+            world.places[index].node().expect("it lives").faults.inject(victim, Fault::Panic);
             world.pass(Duration::from_millis(25)).await?;
             let (host, over) = world.endings.pop().expect("it has ended");
             assert_eq!(host, Host(index), "{victim:?}");
@@ -179,11 +179,11 @@ fn full_mailboxes_lose_nothing() {
     story(Plan { mailbox: 2, clients: 24, ..Plan::USUAL }, async |world| {
         for (count, victim) in Target::ALL.into_iter().enumerate() {
             let node = world.places[count % 3].node().expect("it lives");
-            victim.inject(&node, Fault::Stall(Duration::from_millis(1500)));
+            node.faults.inject(victim, Fault::Stall(Duration::from_millis(1500)));
             world.pass(Duration::from_secs(1)).await?;
             // Peers' beacons and forwards come all the time; what others hear is said less often.
             let is_busy = matches!(victim, Target::Heartbeat | Target::Store);
-            assert!(!is_busy || victim.is_full(&node), "{victim:?}");
+            assert!(!is_busy || node.faults.is_mailbox_full(victim), "{victim:?}");
             world.pass(Duration::from_secs(2)).await?;
         }
         Ok(())
@@ -278,7 +278,7 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
         let mut turns = interval(Duration::from_millis(10));
         for _ in 0..1_000 {
             turns.tick().await;
-            connection.link_manager(said.as_bytes(), &mut heard).await.expect("it answers");
+            connection.exchange(said.as_bytes(), &mut heard).await.expect("it answers");
             assert_eq!(heard, expected.as_bytes());
         }
         turns.tick().await;
@@ -386,7 +386,11 @@ fn a_worker_that_stands_still_is_given_up_and_what_it_says_later_is_told_nobody(
         }
         let mut given_up = 0;
         for client in &mut clients {
-            Target::Store.inject(&world.places[0].node().expect("it lives"), Fault::Stall(Duration::from_secs(5)));
+            world.places[0]
+                .node()
+                .expect("it lives")
+                .faults
+                .inject(Target::Store, Fault::Stall(Duration::from_secs(5)));
             let told = client.ask(vec![add.clone(), get.clone()], Duration::from_secs(10)).await;
             let is = |told: &Told, code| matches!(told, Told::Reply(Reply::Error(text)) if text.starts_with(code));
             given_up += usize::from(is(&told[0], "UNCERTAIN") && is(&told[1], "TRYAGAIN"));

@@ -1,4 +1,6 @@
-//! The threads that write the archive and load from it.
+//! The threads that write a node's archive and read from it. The storage backends are in `crate::archive`.
 
 pub mod directory;
+mod group_commit;
+pub mod reader;
 pub mod writer;

@@ -1,8 +1,8 @@
-//! The clients' doors: accepts connections and deals them out to the workers, one session each.
+//! Accepts client connections and distributes them over the workers.
 //!
-//! One gateway on each worker thread owns the sessions of that thread; the first one also holds the two listeners. Once a
-//! second it looks for connections that have waited too long: without a first command, in the middle of one, or for a reader
-//! that does not read.
+//! Each worker has a gateway that owns the sessions of its thread. The first gateway also listens on the client and
+//! cluster ports. Once a second, each looks for sessions past their deadline: no first command, an incomplete command,
+//! or unread replies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,10 +15,14 @@ use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, 
 use actix_rt::time::sleep;
 use tokio::io::AsyncWriteExt;
 
+use crate::actors::client::router::Router;
 use crate::actors::client::session::{Overdue, Part, Session, Shelf};
+use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Thread;
-use crate::actors::runtime::machine_actor::{deliver, offer};
+use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::state::addresses::{GatewayAddress, for_client};
 use crate::actors::state::clients::Client;
+use crate::actors::state::messages::{Close, Evict};
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
 use crate::commands::errors;
@@ -27,18 +31,9 @@ use crate::io::streams::{Listener, Parcel, Stream};
 use crate::messages::client::Reply;
 use crate::resp::{self, Protocol};
 
-/// How often connections that have waited too long are looked for.
-const ROUND: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The listeners of the clients' doors.
-pub struct Doors {
-    /// The plain door.
-    pub plain: Listener,
-    /// The cluster door.
-    pub cluster: Listener,
-}
-
-/// A connection for a worker's gateway.
+/// A new connection for the gateway of its worker.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Accepted {
@@ -46,7 +41,7 @@ struct Accepted {
     client: Arc<Client>,
 }
 
-/// Listen at these doors and deal the connections out to all gateways.
+/// Starts accepting connections and distributing them over `gateways`.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Open {
@@ -54,48 +49,49 @@ struct Open {
     gateways: Vec<Addr<Gateway>>,
 }
 
-/// Accept nobody any more, and let the sessions part from their clients.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Close;
-
-/// A session has ended.
+/// The session of the client with this id has ended.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Ended(pub u64);
 
-/// All clients together hold too much, and the one with this id has to go.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Evict(pub u64);
-
-/// The actor at the clients' doors of one worker.
 pub struct Gateway {
     node: Arc<Node>,
     worker: usize,
+    router: Addr<Router>,
     sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
     sweeping: bool,
-    /// Of all sessions of this worker; made on its thread.
-    shelf: Rc<RefCell<Shelf>>,
+    /// Shared by the sessions of this worker.
+    reply_cache: Rc<RefCell<Shelf>>,
 }
 
 impl Gateway {
-    /// Starts one on each worker. Only when all are there, the first one opens the doors.
-    pub fn start_all(node: &Arc<Node>, doors: Doors) {
+    /// Starts a gateway on each worker, then starts accepting connections.
+    pub fn start_all(
+        node: &Arc<Node>,
+        routers: &[Addr<Router>],
+        client: Listener,
+        cluster: Listener,
+    ) -> Vec<Addr<Self>> {
         let start = |(worker, thread): (usize, &Thread)| {
-            let node = node.clone();
-            thread.start(move |_| Gateway {
+            let (node, router) = (node.clone(), routers[worker].clone());
+            thread.start(move |_| Self {
                 node,
                 worker,
+                router,
                 sessions: BTreeMap::new(),
                 sweeping: false,
-                shelf: Rc::default(),
+                reply_cache: Rc::default(),
             })
         };
-        let gateways: Vec<Addr<Gateway>> = node.actors().threads.iter().enumerate().map(start).collect();
-        node.set_gateways(gateways.clone());
-        let listeners = vec![(doors.plain, Door::Plain), (doors.cluster, Door::Cluster)];
+        let gateways: Vec<Addr<Self>> = node.actors().threads.iter().enumerate().map(start).collect();
+        let address = |gateway: &Addr<Self>| GatewayAddress {
+            close: gateway.clone().recipient(),
+            evict: gateway.clone().recipient(),
+        };
+        node.set_gateways(gateways.iter().map(address).collect());
+        let listeners = vec![(client, Door::Plain), (cluster, Door::Cluster)];
         deliver(&gateways[0], Open { listeners, gateways: gateways.clone() });
+        gateways
     }
 
     fn sweep(&mut self, context: &mut Context<Self>) {
@@ -107,43 +103,38 @@ impl Gateway {
         }
         self.sweeping = !self.sessions.is_empty();
         if self.sweeping {
-            context.run_later(ROUND, Self::sweep);
+            context.run_later(SWEEP_INTERVAL, Self::sweep);
         }
     }
 }
 
-async fn listen(node: Arc<Node>, listener: Listener, kind: Door, gateways: Vec<Addr<Gateway>>) {
+async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<Addr<Gateway>>) {
     let mut listener = match listener.open() {
         Ok(listener) => listener,
-        Err(error) => return node.fail(format!("a clients' door cannot be watched: {error}")),
+        Err(error) => return node.fail(format!("cannot listen on a client port: {error}")),
     };
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, "a client could not be accepted");
-                // Not a guess: most often too many open files, and clients may close theirs meanwhile.
-                sleep(Duration::from_millis(100)).await;
+                tracing::warn!(%error, "cannot accept a client connection");
+                // Not a guess: retry delay.
+                sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         if let Some(refusal) = refusal(&node, from) {
-            actix_rt::spawn(turn_away(stream, refusal));
+            actix_rt::spawn(reject(stream, refusal));
             continue;
         }
         let local = stream.local_addr().unwrap_or(from);
         let Ok(stream) = stream.pack() else { continue };
-        let client = node.clients.enter(from, local, kind, node.now().wall_ms);
-        deliver(of_client(&gateways, client.id), Accepted { stream, client });
+        let client = node.clients.register(from, local, port, node.now().wall_ms);
+        deliver(for_client(&gateways, client.id), Accepted { stream, client });
     }
 }
 
-/// Which of all gateways has the session of a client.
-pub fn of_client(gateways: &[Addr<Gateway>], id: u64) -> &Addr<Gateway> {
-    &gateways[(id % gateways.len() as u64) as usize]
-}
-
-/// Why this client is not heard at all.
+/// The error with which to reject a new connection, if any.
 fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     let settings = &node.settings.client;
     if node.clients.count() >= settings.max_clients {
@@ -155,7 +146,7 @@ fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     (!open).then(errors::protected)
 }
 
-async fn turn_away(mut stream: Stream, refusal: Reply) {
+async fn reject(mut stream: Stream, refusal: Reply) {
     let mut output = bytes::BytesMut::new();
     resp::encode(&refusal, Protocol::Resp2, &mut output);
     let _ = stream.write_all(&output).await;
@@ -166,12 +157,12 @@ impl Actor for Gateway {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        context.set_mailbox_capacity(self.node.environment.mailbox());
+        context.set_mailbox_capacity(self.node.environment.mailbox_capacity());
     }
 
     fn stopped(&mut self, _context: &mut Context<Self>) {
         if !self.node.is_closing() {
-            self.node.fail("a gateway stopped");
+            self.node.fail("the gateway actor stopped");
         }
     }
 }
@@ -180,8 +171,8 @@ impl Handler<Open> for Gateway {
     type Result = ();
 
     fn handle(&mut self, Open { listeners, gateways }: Open, context: &mut Context<Self>) {
-        for (listener, kind) in listeners {
-            context.spawn(listen(self.node.clone(), listener, kind, gateways.clone()).into_actor(self));
+        for (listener, port) in listeners {
+            context.spawn(listen(self.node.clone(), listener, port, gateways.clone()).into_actor(self));
         }
     }
 }
@@ -195,19 +186,19 @@ impl Handler<Accepted> for Gateway {
         let stream = match stream {
             Ok(stream) => stream,
             Err(error) => {
-                tracing::debug!(%error, "a client left before it was heard");
-                self.node.clients.leave(client.id);
+                tracing::debug!(%error, "a client disconnected before its session started");
+                self.node.clients.unregister(client.id);
                 return;
             }
         };
-        let door = self.node.actors().routers[self.worker].clone();
-        let worker = Worker::find(&self.node, self.worker).expect("a worker has its store before it has clients");
-        let (node, shared) = (self.node.clone(), (self.shelf.clone(), worker));
-        let session = Session::new(node, client.clone(), door, stream, context.address(), shared).start();
+        let worker = Worker::find(&self.node, self.worker).expect("stores start before gateways");
+        let (node, shared) = (self.node.clone(), (self.reply_cache.clone(), worker));
+        let session =
+            Session::new(node, client.clone(), self.router.clone(), stream, context.address(), shared).start();
         self.sessions.insert(client.id, (client, session));
         if !self.sweeping {
             self.sweeping = true;
-            context.run_later(ROUND, Self::sweep);
+            context.run_later(SWEEP_INTERVAL, Self::sweep);
         }
     }
 }
@@ -217,7 +208,7 @@ impl Handler<Ended> for Gateway {
 
     fn handle(&mut self, Ended(id): Ended, _context: &mut Context<Self>) {
         self.sessions.remove(&id);
-        self.node.clients.leave(id);
+        self.node.clients.unregister(id);
     }
 }
 
@@ -238,7 +229,7 @@ impl Handler<Close> for Gateway {
         for (_, session) in self.sessions.values() {
             deliver(session, Part);
         }
-        // The listeners close with this actor.
+        // Stopping drops the listeners.
         context.stop();
     }
 }

@@ -1,7 +1,8 @@
-//! Client connections: accepts them, parses commands and routes them.
+//! Client connections. A `Gateway` accepts them, a `Session` serves each one, and a `Router` sends commands to the node
+//! and worker that own their ranges.
 
-pub mod admin;
+mod admin;
 pub mod gateway;
 pub mod router;
-pub mod session;
-pub mod slot_map_delay;
+mod session;
+mod slot_map_delay;

@@ -1,19 +1,21 @@
-//! The postman of a door machine: one on each worker thread, for the sessions of that thread.
+//! The actor around the routing machine (`machines::door`). Each worker has one, for the sessions of its thread.
 //!
-//! A session hands in the commands of one read as one batch. The machine says what goes to the stores of this node (split by
-//! worker where there are several) and what is carried to others; what became known of one batch in a turn leaves as one message.
+//! A session submits the commands of one read as a batch. The machine decides which go to this node's stores and which
+//! are forwarded to other nodes. The replies that a batch gains in one turn return to the session as one message.
 
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
+use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 
 use crate::actors::client::session::Session;
-use crate::actors::control::heartbeat::Start;
-use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, deliver, offer};
+use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor};
+use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::node::Node;
-use crate::actors::store::actor::Batch;
+use crate::actors::store::addresses::Stores;
+use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Asker, Run};
 use crate::actors::store::worker::Worker;
 use crate::machines::door::{self, Effect, Input};
@@ -23,157 +25,114 @@ use crate::messages::heartbeat::Silence;
 use crate::messages::peer::PeerMessage;
 use crate::types::{NodeId, Now, Version};
 
-/// A session has commands.
+/// A batch of commands from a session.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Submit {
-    /// Which session.
     pub session: Addr<Session>,
-    /// Its number.
+    /// The client id.
     pub client: u64,
-    /// The commands.
     pub requests: Vec<Request>,
-    /// Whether this is the plain door.
+    /// Whether to forward commands for other nodes, as the client port does, instead of replying MOVED.
     pub passes_on: bool,
-    /// Whether this node may answer reads though another heads the range.
+    /// Whether this node may serve reads for ranges that another node heads.
     pub reads_here: bool,
 }
 
-/// What commands of a session's batch are told.
+/// Replies for a session, each with the position of its command in the batch.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Answers(pub Vec<(u32, Reply)>);
 
-/// What became of commands at one store in one turn. Of a batch that was split between stores few of them are neighbours.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Runs {
-    /// The door's name for the batch.
-    pub ticket: u64,
-    /// In their order.
-    pub runs: Vec<Run>,
-}
-
-struct Asked {
+struct PendingBatch {
     session: Addr<Session>,
-    left: usize,
+    unanswered: usize,
 }
 
-/// The actor around a door machine.
 pub struct Router {
     node: Arc<Node>,
+    stores: Stores,
+    /// This actor's address, shared so that a batch need not allocate a copy.
+    reply_to: Arc<Recipient<Runs>>,
     worker: usize,
-    /// The dictionary that this door goes by.
+    /// The version of the dictionary that the machine routes by.
     version: Version,
     driver: Driver<door::Door>,
-    last: u64,
-    asked: HashMap<u64, Asked>,
-    /// Answers that have not been sent on.
+    last_ticket: u64,
+    pending: HashMap<u64, PendingBatch>,
+    /// Replies by ticket, buffered until the mailbox is empty.
     answers: Vec<(u64, Vec<(u32, Reply)>)>,
-    /// Batches that no connection took, and whose they were.
+    /// Forwarded batches that no connection accepted, by peer and id.
     unsent: Vec<(NodeId, u64)>,
 }
 
 impl Router {
-    /// The one of this worker.
-    pub fn new(node: Arc<Node>, worker: usize, machine: door::Door) -> Self {
+    pub fn new(node: Arc<Node>, stores: Stores, worker: usize, address: Addr<Self>) -> Self {
+        let config = door::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
+        let machine = door::Door::new(config);
         Self {
             node,
+            stores,
+            reply_to: Arc::new(address.recipient()),
             worker,
             version: Version(0),
             driver: Driver::new(machine),
-            last: 0,
-            asked: HashMap::new(),
+            last_ticket: 0,
+            pending: HashMap::new(),
             answers: Vec::new(),
             unsent: Vec::new(),
         }
     }
 
-    fn keep(&mut self, ticket: u64, place: u32, reply: Reply) {
+    fn buffer_reply(&mut self, ticket: u64, place: u32, reply: Reply) {
         match self.answers.last_mut() {
             Some((last, answers)) if *last == ticket => answers.push((place, reply)),
             _ => self.answers.push((ticket, vec![(place, reply)])),
         }
     }
 
-    fn answer(&mut self, ticket: u64, answers: Vec<(u32, Reply)>) {
-        let Some(asked) = self.asked.get_mut(&ticket) else { return };
-        asked.left = asked.left.saturating_sub(answers.len());
-        deliver(&asked.session, Answers(answers));
-        if asked.left == 0 {
-            self.asked.remove(&ticket);
+    fn send_replies(&mut self, ticket: u64, answers: Vec<(u32, Reply)>) {
+        let Some(pending) = self.pending.get_mut(&ticket) else { return };
+        pending.unanswered = pending.unanswered.saturating_sub(answers.len());
+        deliver(&pending.session, Answers(answers));
+        if pending.unanswered == 0 {
+            self.pending.remove(&ticket);
         }
     }
 
-    /// The machine hears what was not sent before anything else: were it told first that the link broke, it would call that uncertain.
-    fn tell_unsent(&mut self, context: &mut Context<Self>) {
+    /// Must run before any other input. If the machine saw the link go down first, it would report these commands as
+    /// uncertain.
+    fn report_unsent(&mut self, context: &mut Context<Self>) {
         while let Some((peer, id)) = self.unsent.pop() {
             self.step_all([Input::NotSent { peer, id }], context);
         }
     }
 
-    /// To the stores of this node, each its own.
-    fn ask_stores(&self, ticket: u64, requests: Vec<Request>, context: &Context<Self>) {
-        let asker = Asker::Router { door: context.address(), ticket };
+    fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
+        let asker = Asker::Router { door: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, self.node.workers, &asker) {
-            // Told of a new head before it has heard of it, it would say that it is none: then the batch goes behind that news.
+            // A store with an older dictionary might deny being the head, so queue the batch behind its update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;
             match Worker::beside(&self.node, Some(self.worker), store).filter(is_up_to_date) {
                 Some(worker) => worker.carry_out(batch),
-                // Bounded by the clients of this node, as what they hand in is.
-                None => deliver(&self.node.actors().stores[store], batch),
+                // Bounded by the number of clients.
+                None => deliver(&self.stores[store], batch),
             }
         }
     }
 }
 
-/// A batch as its parts, store by store.
-pub fn split(requests: Vec<Request>, workers: usize, asker: &Asker) -> Vec<(usize, Batch)> {
-    if workers == 1 {
-        return vec![(0, Batch { asker: asker.clone(), requests, places: None })];
-    }
-    let mut parts: Vec<(Vec<Request>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
-    for (place, request) in requests.into_iter().enumerate() {
-        let (requests, places) = &mut parts[request.range.worker(workers)];
-        requests.push(request);
-        places.push(place as u32);
-    }
-    parts
-        .into_iter()
-        .enumerate()
-        .filter(|(_, (requests, _))| !requests.is_empty())
-        .map(|(store, (requests, places))| (store, Batch { asker: asker.clone(), requests, places: Some(places) }))
-        .collect()
-}
-
-impl Actor for Router {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Context<Self>) {
-        context.set_mailbox_capacity(self.node.environment.mailbox());
-        context.spawn(FlushOnIdle);
-    }
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("a door actor stopped");
-    }
-}
-
-impl Handler<Start> for Router {
-    type Result = ();
-
-    fn handle(&mut self, _: Start, context: &mut Context<Self>) {
-        self.arm_timer(context);
-    }
-}
+critical_actor!(Router, "router", |_, context| _ = context.spawn(FlushOnIdle));
+arm_timer_on_start!(Router);
 
 impl Handler<Submit> for Router {
     type Result = ();
 
     fn handle(&mut self, submit: Submit, context: &mut Context<Self>) {
-        self.last += 1;
-        let ticket = self.last;
-        self.asked.insert(ticket, Asked { session: submit.session.clone(), left: submit.requests.len() });
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        self.pending
+            .insert(ticket, PendingBatch { session: submit.session.clone(), unanswered: submit.requests.len() });
         let Submit { client: session, requests, passes_on, reads_here, .. } = submit;
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
         self.step(input, context);
@@ -186,7 +145,7 @@ impl Handler<Runs> for Router {
     fn handle(&mut self, Runs { ticket, runs }: Runs, context: &mut Context<Self>) {
         let input = |(from, outcomes): Run| Input::Outcomes { ticket, from, outcomes: outcomes.into_vec() };
         self.step_all(runs.into_iter().map(input), context);
-        self.tell_unsent(context);
+        self.report_unsent(context);
     }
 }
 
@@ -196,11 +155,11 @@ impl Handler<Input> for Router {
     fn handle(&mut self, input: Input, context: &mut Context<Self>) {
         match &input {
             Input::Adopt(adoption) => self.version = adoption.published.dictionary.version,
-            // Of what waits for the next connection nothing has left: it can be sent elsewhere.
+            // Commands still queued for the next connection were never sent, so they can go elsewhere.
             Input::LinkDown(peer) => {
                 let workers = self.node.workers as u64;
                 let is_ours = |number: u64| number % workers == self.worker as u64;
-                for number in self.node.connections.take_back(*peer, is_ours) {
+                for number in self.node.connections.cancel_forwards(*peer, is_ours) {
                     self.step(Input::NotSent { peer: *peer, id: number / workers }, context);
                 }
             }
@@ -227,21 +186,21 @@ impl MachineActor for Router {
 
     fn step(&mut self, input: Input, context: &mut Context<Self>) {
         self.step_all([input], context);
-        self.tell_unsent(context);
+        self.report_unsent(context);
     }
 
-    fn perform(&mut self, effect: Effect, context: &mut Context<Self>) {
+    fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         match effect {
-            Effect::Local { ticket, requests } => self.ask_stores(ticket, requests, context),
+            Effect::Local { ticket, requests } => self.send_to_stores(ticket, requests),
             Effect::Carry { to, id, requests } => {
-                // Outcomes must find the way back to this door: its number travels in the batch's.
+                // The id encodes this worker, so that the outcomes return to this router.
                 let number = id * self.node.workers as u64 + self.worker as u64;
                 let message = PeerMessage::Relay(RelayMessage::Carry { id: number, requests });
                 if self.node.send(to, message).is_err() {
                     self.unsent.push((to, id));
                 }
             }
-            Effect::Answer { ticket, place, reply } => self.keep(ticket, place, reply),
+            Effect::Answer { ticket, place, reply } => self.buffer_reply(ticket, place, reply),
             Effect::Unreachable(peer) => {
                 let input = heartbeat::Input::Unreachable(peer, Silence::Unreachable);
                 offer(&self.node.actors().heartbeat, input);
@@ -251,7 +210,7 @@ impl MachineActor for Router {
 
     fn flush(&mut self, _context: &mut Context<Self>) {
         for (ticket, answers) in std::mem::take(&mut self.answers) {
-            self.answer(ticket, answers);
+            self.send_replies(ticket, answers);
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Holding the map of the slots while the head of some has just been lost.
+//! Delays slot map replies just after the head of a range was lost.
 //!
-//! A killed process closes its connections at once, and its clients ask the survivors for the map within milliseconds, before
-//! any beacon is missed. Told the old map, they go back to the lost head, and give up. So a node whose own link to a head has just
-//! broken answers that question when the link is back, when the dictionary has settled who heads its ranges, or after a
-//! moment, whichever comes first. It decides nothing, it only waits.
+//! The clients of a killed node ask the survivors for the slot map within milliseconds, before any heartbeat is missed.
+//! Given the old map, they would return to the dead head and give up. So a node whose link to a head has just broken
+//! delays the reply until the link is back, the ranges have new heads, or a timeout passes.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
@@ -15,75 +13,53 @@ use actix_rt::time::timeout;
 use crate::actors::state::node::Node;
 use crate::types::{Instant, NodeId};
 
-/// The longest that a map is held: clients give up on it after a second.
-const LONGEST: Duration = Duration::from_millis(900);
+/// Just under the one second after which clients give up on the reply.
+const MAX_DELAY: Duration = Duration::from_millis(900);
 
-/// How many are held at a time; others are answered at once.
-const MOST: usize = 4096;
+/// Requests beyond this many are answered without delay.
+const MAX_DELAYED_REPLIES: usize = 4096;
 
-/// Peers that have just been lost.
-#[derive(Debug, Default)]
-pub struct Lost {
-    since: Mutex<BTreeMap<NodeId, Instant>>,
-    held: AtomicUsize,
-}
+/// How often to check whether the link is back.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl Lost {
-    /// The data link to a peer has broken.
-    pub fn broke(&self, peer: NodeId, now: Instant) {
-        self.lock().entry(peer).or_insert(now);
-    }
-
-    /// It is there again.
-    pub fn is_back(&self, peer: NodeId) {
-        self.lock().remove(&peer);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        self.since.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Until when the map is held because of one of them.
-    fn until(&self, node: &Node) -> Option<Instant> {
-        let longest = LONGEST.min(node.settings.client.park);
-        let since = self.lock().clone();
-        let published = node.adopted().filter(|_| !since.is_empty())?;
-        let heads = |peer: NodeId| {
-            published.dictionary.ranges().any(|(_, chain)| chain.head().is_some_and(|head| head.node == peer))
-        };
-        let now = node.now().instant;
-        let recent = since.into_iter().filter(|(peer, at)| now < *at + longest && heads(*peer));
-        recent.map(|(_, at)| at + longest).max()
-    }
-}
-
-/// A map that is held.
+/// One delayed reply.
 pub struct SlotMapDelay {
     node: Arc<Node>,
 }
 
 impl SlotMapDelay {
-    /// If it should be.
+    /// Returns a delay if a reply should wait now.
     pub fn of(node: &Arc<Node>) -> Option<Self> {
-        node.lost.until(node)?;
-        let held = node.lost.held.fetch_add(1, Ordering::Relaxed);
-        let hold = Self { node: node.clone() };
-        (held < MOST).then_some(hold)
+        deadline(node)?;
+        let delayed = node.lost_peers.delayed_replies.fetch_add(1, Ordering::Relaxed);
+        let delay = Self { node: node.clone() };
+        (delayed < MAX_DELAYED_REPLIES).then_some(delay)
     }
 
-    /// Waits as long as it should be.
     pub async fn wait(self, node: &Node) {
         loop {
             let changed = node.changed();
-            let Some(until) = node.lost.until(node) else { return };
-            let step = until.since(node.now().instant).min(Duration::from_millis(50));
-            let _ = timeout(step, changed).await;
+            let Some(deadline) = deadline(node) else { return };
+            let _ = timeout(deadline.since(node.now().instant).min(POLL_INTERVAL), changed).await;
         }
     }
 }
 
 impl Drop for SlotMapDelay {
     fn drop(&mut self) {
-        self.node.lost.held.fetch_sub(1, Ordering::Relaxed);
+        self.node.lost_peers.delayed_replies.fetch_sub(1, Ordering::Relaxed);
     }
+}
+
+/// When the delay ends at the latest, or `None` if no head was lost recently.
+fn deadline(node: &Node) -> Option<Instant> {
+    let max_delay = MAX_DELAY.min(node.settings.client.park);
+    let lost = node.lost_peers.snapshot();
+    let published = node.adopted().filter(|_| !lost.is_empty())?;
+    let is_head = |peer: NodeId| {
+        published.dictionary.ranges().any(|(_, chain)| chain.head().is_some_and(|head| head.node == peer))
+    };
+    let now = node.now().instant;
+    let recent = lost.into_iter().filter(|(peer, at)| now < *at + max_delay && is_head(*peer));
+    recent.map(|(_, at)| at + max_delay).max()
 }

@@ -1,3 +1,4 @@
-//! The HTTP console.
+//! The HTTP console: health checks and Prometheus metrics.
 
+mod metrics;
 pub mod server;

@@ -1,35 +1,31 @@
-//! The console, as small as it can be for now: `GET /health` for those who watch containers, `GET /metrics` for Prometheus.
+//! A minimal HTTP server for `GET /health` and `GET /metrics`, with one request per connection.
 //!
-//! One request a connection, a few hundred bytes, two seconds. Health is 200 when this node is on the roster, knows a
-//! commander and hears its workers, else 503 with the reasons.
+//! `/health` returns 200 if this node is on the roster, knows a commander and has no problem of its own. Otherwise it
+//! returns 503 with the reasons.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, WrapFuture};
-use actix_rt::time::{sleep, timeout};
+use actix_rt::time::timeout;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::Semaphore;
 
-use crate::actors::state::info;
+use super::metrics;
+use crate::actors::runtime::accept::accept_loop;
 use crate::actors::state::node::Node;
 use crate::io::streams::{Listener, Stream};
 
-/// Requests that are answered at once.
-const AT_ONCE: usize = 16;
-/// How long one may take.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long its first line and headers may be.
-const REQUEST: usize = 4096;
+const MAX_CONNECTIONS: usize = 16;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for the request line and headers.
+const MAX_REQUEST_BYTES: usize = 4096;
 
-/// The actor at the console's door.
 pub struct Console {
     node: Arc<Node>,
     listener: Option<Listener>,
 }
 
 impl Console {
-    /// At this listener.
     pub fn new(node: Arc<Node>, listener: Listener) -> Self {
         Self { node, listener: Some(listener) }
     }
@@ -45,30 +41,20 @@ impl Actor for Console {
 }
 
 async fn listen(node: Arc<Node>, listener: Listener) {
-    let mut listener = match listener.open() {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "the console's door cannot be watched"),
-    };
-    let room = Arc::new(Semaphore::new(AT_ONCE));
-    loop {
-        let place = room.clone().acquire_owned().await.expect("never closed");
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let node = node.clone();
-                actix_rt::spawn(async move {
-                    let _ = timeout(PATIENCE, answer(&node, stream)).await;
-                    drop(place);
-                });
-            }
-            // Not a guess: a pause before the next try, most often for want of open files.
-            Err(_) => sleep(Duration::from_millis(100)).await,
+    let serve = |stream, permit| {
+        let node = node.clone();
+        async move {
+            let _ = timeout(REQUEST_TIMEOUT, respond(&node, stream)).await;
+            drop(permit);
         }
-    }
+    };
+    let error = accept_loop(listener, MAX_CONNECTIONS, drop, serve).await;
+    tracing::error!(%error, "cannot listen on the console port");
 }
 
-async fn answer(node: &Node, mut stream: Stream) -> std::io::Result<()> {
+async fn respond(node: &Node, mut stream: Stream) -> std::io::Result<()> {
     let mut request = Vec::with_capacity(512);
-    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < REQUEST {
+    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
         if stream.read_buf(&mut request).await? == 0 {
             break;
         }
@@ -76,14 +62,14 @@ async fn answer(node: &Node, mut stream: Stream) -> std::io::Result<()> {
     let line = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let path =
         std::str::from_utf8(line).unwrap_or_default().strip_prefix("GET ").and_then(|rest| rest.split(' ').next());
-    let (status, kind, body) = match path {
+    let (status, content_type, body) = match path {
         Some("/health") => health(node),
-        Some("/metrics") => ("200 OK", "text/plain; version=0.0.4", info::metrics(node)),
-        Some(_) => ("404 Not Found", "text/plain", "there are /health and /metrics\n".into()),
-        None => ("400 Bad Request", "text/plain", "this console hears GET alone\n".into()),
+        Some("/metrics") => ("200 OK", "text/plain; version=0.0.4", metrics::render(node)),
+        Some(_) => ("404 Not Found", "text/plain", "not found; try /health or /metrics\n".into()),
+        None => ("400 Bad Request", "text/plain", "only GET is supported\n".into()),
     };
     let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );
     stream.write_all(head.as_bytes()).await?;
@@ -91,9 +77,25 @@ async fn answer(node: &Node, mut stream: Stream) -> std::io::Result<()> {
     stream.shutdown().await
 }
 
+/// Why this node is unhealthy. Empty if it is healthy.
+fn problems(node: &Node) -> Vec<String> {
+    let Some(published) = node.adopted() else {
+        return vec!["joining: this node belongs to no mesh yet".into()];
+    };
+    let mut problems = Vec::new();
+    if !published.dictionary.roster.contains_key(&node.me.id) {
+        problems.push("not on the roster".into());
+    }
+    if published.commander.is_none() {
+        problems.push("no commander is known".into());
+    }
+    problems.extend(node.health.problems.get().remove(&node.me.id).unwrap_or_default());
+    problems
+}
+
 fn health(node: &Node) -> (&'static str, &'static str, String) {
-    let ails = info::ails(node);
-    let status = if ails.is_empty() { "200 OK" } else { "503 Service Unavailable" };
-    let body = serde_json::json!({ "healthy": ails.is_empty(), "node": node.me.name, "reasons": ails });
+    let reasons = problems(node);
+    let status = if reasons.is_empty() { "200 OK" } else { "503 Service Unavailable" };
+    let body = serde_json::json!({ "healthy": reasons.is_empty(), "node": node.me.name, "reasons": reasons });
     (status, "application/json", format!("{body}\n"))
 }

@@ -1,9 +1,10 @@
-//! Finding members of the mesh elsewhere than the roster says: at the addresses of `mesh.join`.
+//! Finds members at the `mesh.join` addresses when the addresses on the roster are stale.
 //!
-//! When all nodes of a mesh come back with new addresses, as containers do, nobody finds anybody by the roster, and the roster
-//! cannot change before a majority has met. The names in `mesh.join` still lead to members: who answers there says its id, and
-//! its links call there too. At the start these addresses are asked once in any case: one that belongs to another mesh says
-//! that this data directory does not belong here.
+//! If all nodes restart with new addresses, as containers do, the roster leads nowhere, and it cannot change until a
+//! majority has connected. The names in `mesh.join` still lead to members. A member that answers there gives its id,
+//! and its links then dial that address too.
+//!
+//! The addresses are always probed once at startup, to detect a data directory that belongs to another mesh.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,73 +12,70 @@ use std::time::Duration;
 
 use actix_rt::time::sleep;
 
-use crate::actors::peer::handshake::{ConnectError, call_at, resolve};
+use crate::actors::peer::handshake::{ConnectError, connect_to_address, resolve};
 use crate::actors::state::node::Node;
 use crate::messages::peer::{Lane, PeerRefusal};
 use crate::wire::handshake::Side;
 
-/// Pauses between two rounds while members are missing: the first, and the longest.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+/// The bounds of the backoff between probes while members are unreachable.
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Asks at `mesh.join` now, and again as long as members are missing.
-pub async fn introduce(node: Arc<Node>) {
+/// Probes now, and again whenever members are unreachable.
+pub async fn run(node: Arc<Node>) {
     if node.settings.mesh.join.is_empty() {
         return;
     }
-    if let Err(why) = round(&node).await {
-        return node.fail(why);
+    if let Err(reason) = probe_all(&node).await {
+        return node.fail(reason);
     }
-    let mut pause = PAUSES.0;
+    let mut interval = MIN_INTERVAL;
     loop {
-        // Not a guess: the pause between two looks.
-        sleep(pause).await;
-        let missing = missing(&node);
-        if missing == 0 {
-            pause = PAUSES.0;
+        // Not a guess: poll interval.
+        sleep(interval).await;
+        if unreachable_peers(&node) == 0 {
+            interval = MIN_INTERVAL;
             continue;
         }
-        let _ = round(&node).await;
-        pause = (pause * 2).min(PAUSES.1);
+        let _ = probe_all(&node).await;
+        interval = (interval * 2).min(MAX_INTERVAL);
     }
 }
 
-/// How many peers of the roster cannot be spoken to; somebody, where the log has not come yet.
-fn missing(node: &Node) -> usize {
+/// The number of peers without a control link. Without a roster, one peer is assumed.
+fn unreachable_peers(node: &Node) -> usize {
     let peers = node.published().map_or(1, |published| published.dictionary.roster.len().saturating_sub(1));
-    peers.saturating_sub(node.connections.standing(Lane::Control).len())
+    peers.saturating_sub(node.connections.connected_peers(Lane::Control).len())
 }
 
-/// Asks everywhere.
-///
-/// # Errors
-/// When somebody there belongs to another mesh: what the operator is told.
-async fn round(node: &Arc<Node>) -> Result<(), String> {
+/// Fails with a message for the operator if an address belongs to another mesh.
+async fn probe_all(node: &Arc<Node>) -> Result<(), String> {
     for address in &node.settings.mesh.join {
-        for place in resolve(address).await.unwrap_or_default() {
-            ask(node, address, place).await?;
+        for target in resolve(address).await.unwrap_or_default() {
+            probe(node, address, target).await?;
         }
     }
     Ok(())
 }
 
-async fn ask(node: &Arc<Node>, address: &str, place: SocketAddr) -> Result<(), String> {
-    match call_at(node, place, None, Lane::Control).await {
-        Ok(established) => node.connections.found(established.peer.node, place),
+async fn probe(node: &Arc<Node>, address: &str, target: SocketAddr) -> Result<(), String> {
+    match connect_to_address(node, target, None, Lane::Control).await {
+        Ok(established) => node.connections.record_address(established.peer.node, target),
         Err(ConnectError::Refused(refused)) => {
             if let (PeerRefusal::WrongMesh { mine: Some(theirs) }, Some(mesh)) = (&refused.why, node.mesh()) {
                 let theirs = if *theirs == mesh { "another mesh".into() } else { format!("mesh {theirs}") };
                 return Err(format!(
-                    "WrongMesh: the data directory {} belongs to mesh {mesh}, but {address} (mesh.join) to {theirs}; give this \
-                     node another data directory, or other addresses to join",
+                    "WrongMesh: the data directory {} belongs to mesh {mesh}, but {address} (mesh.join) belongs to \
+                     {theirs}; use another data directory or change mesh.join",
                     node.settings.node.data_dir.display()
                 ));
             }
-            // A node that was removed before the log reached it is called by nobody: here it learns so.
+            // No peer dials a removed node, so this may be the only way for it to find out.
             if refused.by == Side::Theirs {
                 node.on_refusal(node.me.id, &refused.why);
             }
         }
-        Err(error) => tracing::debug!(%place, %error, "nobody to be introduced to"),
+        Err(error) => tracing::debug!(%target, %error, "no member found at a mesh.join address"),
     }
     Ok(())
 }

@@ -1,122 +1,89 @@
-//! The postman of the heartbeat machine; also asks the workers, twice in a failure_timeout, whether they still answer.
+//! The actor around the heartbeat machine. It also checks twice per failure timeout that the workers respond.
 //!
-//! Election and ownership share this actor's thread: were they stuck, no beacon would leave, and the mesh would know. The
-//! workers have threads of their own, so what they do not answer is said in the beacons (`Ailing`).
+//! The election and ownership actors need no such check: they share this thread, so if they hung, heartbeats would
+//! stop. An unresponsive worker is reported in the heartbeats instead.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{Actor, AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Context, Handler};
 
-use crate::actors::runtime::machine_actor::{Driver, MachineActor, deliver, offer};
+use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
+use crate::actors::runtime::macros::{critical_actor, step_on_input};
+use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::machines::heartbeat::{self, Effect, Input};
 use crate::machines::{door, election, ownership, store};
 use crate::messages::peer::PeerMessage;
 use crate::types::{Instant, Now};
 
-/// Begin: all actors know each other now.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Start;
-
-/// A worker is well.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct Healthy {
-    /// Which.
-    pub worker: usize,
-}
-
-/// Are you well? To a store, which answers `Well`.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct HealthCheck;
-
-/// The actor around the heartbeat machine.
 pub struct Heartbeat {
     node: Arc<Node>,
     driver: Driver<heartbeat::Heartbeat>,
-    /// When each worker last said that it is well.
-    well: Vec<Instant>,
-    ailing: Vec<String>,
+    /// When each worker last replied to a health check.
+    last_reply: Vec<Instant>,
+    problems: Vec<String>,
 }
 
 impl Heartbeat {
-    /// With a machine that has heard nothing yet.
-    pub fn new(node: Arc<Node>, machine: heartbeat::Heartbeat) -> Self {
-        let well = vec![node.now().instant; node.workers];
-        Self { node, driver: Driver::new(machine), well, ailing: Vec::new() }
+    pub fn new(node: Arc<Node>, seed: u64) -> Self {
+        let machine = heartbeat::Heartbeat::new(node.me.id, node.me.incarnation, seed);
+        let last_reply = vec![node.now().instant; node.workers];
+        Self { node, driver: Driver::new(machine), last_reply, problems: Vec::new() }
     }
 
-    /// Asks the workers how they are, and tells the machine when that has changed.
-    fn on_round(&mut self, context: &mut Context<Self>) {
+    /// Reports changes in this node's health to the machine, and sends the next health checks.
+    fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
         self.node.clients.measure(now);
         let timing = self.node.timing();
-        let patience = timing.failure_timeout * 2;
-        let ailing: Vec<String> = self
-            .well
+        let timeout = timing.failure_timeout * 2;
+        let problems: Vec<String> = self
+            .last_reply
             .iter()
             .enumerate()
-            .filter(|(_, at)| now.since(**at) > patience)
-            .map(|(worker, at)| format!("worker {worker} has not answered for {:.1} s", now.since(*at).as_secs_f32()))
-            .chain(self.node.ailing_archive(patience))
-            .chain(self.node.ailing_journal())
+            .filter(|(_, at)| now.since(**at) > timeout)
+            .map(|(worker, at)| format!("worker {worker} has not responded for {:.1} s", now.since(*at).as_secs_f32()))
+            .chain(self.node.health.archive_problem(now, timeout))
+            .chain(self.node.health.journal_error.get())
             .collect();
         let mut all = self.driver.machine().others_ailing(now);
-        all.insert(self.node.me.id, ailing.clone());
-        self.node.show_ailing(all);
-        // The wording has the time in it: it is said anew when the number of ailing workers changes.
-        if ailing.len() != self.ailing.len() {
-            self.ailing = ailing.clone();
-            self.step(Input::Ailing(ailing), context);
+        all.insert(self.node.me.id, problems.clone());
+        self.node.health.problems.set(all);
+        // The texts contain durations, so compare only their number.
+        if problems.len() != self.problems.len() {
+            self.problems = problems.clone();
+            self.step(Input::Ailing(problems), context);
         }
-        for store in &self.node.actors().stores {
+        for store in &self.node.actors().health_checks {
             offer(store, HealthCheck);
         }
-        let streamed = self.node.stats.iter().map(|tally| tally.bytes_streamed.load(Ordering::Relaxed)).sum();
+        let streamed = self.node.stats.iter().map(|stats| stats.bytes_streamed.load(Ordering::Relaxed)).sum();
         self.step(Input::Streamed(streamed), context);
-        let round = (timing.failure_timeout / 2).max(Duration::from_millis(100));
-        context.run_later(round, Self::on_round);
+        let interval = (timing.failure_timeout / 2).max(Duration::from_millis(100));
+        context.run_later(interval, Self::check_health);
     }
 }
 
-impl Actor for Heartbeat {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Context<Self>) {
-        context.set_mailbox_capacity(self.node.environment.mailbox());
-    }
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("the heartbeat actor stopped");
-    }
-}
+critical_actor!(Heartbeat, "heartbeat");
+step_on_input!(Heartbeat, Input);
 
 impl Handler<Start> for Heartbeat {
     type Result = ();
 
     fn handle(&mut self, _: Start, context: &mut Context<Self>) {
         self.arm_timer(context);
-        self.on_round(context);
+        self.check_health(context);
     }
 }
 
 impl Handler<Healthy> for Heartbeat {
     type Result = ();
 
-    fn handle(&mut self, well: Healthy, _context: &mut Context<Self>) {
-        self.well[well.worker] = self.node.now().instant;
-    }
-}
-
-impl Handler<Input> for Heartbeat {
-    type Result = ();
-
-    fn handle(&mut self, input: Input, context: &mut Context<Self>) {
-        self.step(input, context);
+    fn handle(&mut self, Healthy { worker }: Healthy, _context: &mut Context<Self>) {
+        self.last_reply[worker] = self.node.now().instant;
     }
 }
 
@@ -151,8 +118,8 @@ impl MachineActor for Heartbeat {
                 for store in &actors.stores {
                     deliver(store, store::Input::Adopt(adoption.clone()));
                 }
-                for door in &actors.routers {
-                    deliver(door, door::Input::Adopt(adoption.clone()));
+                for router in &actors.routers {
+                    deliver(router, door::Input::Adopt(adoption.clone()));
                 }
                 node.adopt(&adoption);
                 deliver(&actors.ownership, ownership::Input::Adopt(adoption));
@@ -183,10 +150,10 @@ impl MachineActor for Heartbeat {
                 for store in &actors.stores {
                     deliver(store, store::Input::Full(full.clone()));
                 }
-                node.show_full(full);
+                node.health.full.set(full);
             }
-            Effect::Progress(progress) => node.show_progress(progress),
-            Effect::Note(event) => node.note(event),
+            Effect::Progress(progress) => node.health.progress.set(progress),
+            Effect::Note(event) => node.record_event(event),
         }
     }
 }

@@ -1,39 +1,52 @@
-//! The postman of the joining machine: asks at addresses whether there is a mesh, until this node belongs to one.
+//! The actor around the joining machine. It contacts the `mesh.join` addresses until this node belongs to a mesh.
 //!
-//! A name may stand for many addresses: each is asked. A node that meets itself there has met one that belongs to no mesh.
+//! A name may resolve to several addresses, and each is tried. If the node reaches itself, that counts as a node
+//! without a mesh.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, WrapFuture};
+use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Message, Recipient, WrapFuture};
 use actix_rt::time::timeout;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::actors::peer::handshake::{ConnectError, Established, call_at, resolve};
-use crate::actors::runtime::machine_actor::{Driver, MachineActor, deliver};
+use crate::actors::peer::handshake::{ConnectError, Established, connect_to_address, resolve};
+use crate::actors::runtime::machine_actor::{Driver, MachineActor};
+use crate::actors::runtime::macros::step_on_input;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use crate::actors::supervisor::{Joined, Supervisor};
 use crate::machines::joining::{self, Effect, Input};
 use crate::messages::joining::{JoinAnswer, JoinMessage};
 use crate::messages::peer::{Lane, PeerRefusal};
-use crate::types::Now;
+use crate::types::{MeshId, Now};
 use crate::wire::frame::{self, Frames};
 
-/// How long an answer may take; the commander commits an admission before it answers.
-const PATIENCE: Duration = Duration::from_secs(6);
+/// Long enough for the commander to commit the admission before it replies.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The actor around the joining machine. It ends when this node belongs to a mesh.
+/// Reports the result of joining to the supervisor.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub enum Joined {
+    /// This node must create a new mesh.
+    Founder,
+    /// This node was admitted to an existing mesh.
+    Member(MeshId),
+}
+
+/// Stops once this node belongs to a mesh.
 pub struct Joining {
     node: Arc<Node>,
     driver: Driver<joining::Joining>,
-    supervisor: Addr<Supervisor>,
+    supervisor: Recipient<Joined>,
 }
 
 impl Joining {
-    /// With a machine that has asked nobody yet.
-    pub fn new(node: Arc<Node>, machine: joining::Joining, supervisor: Addr<Supervisor>) -> Self {
+    pub fn new(node: Arc<Node>, supervisor: Recipient<Joined>) -> Self {
+        let mesh = &node.settings.mesh;
+        let machine = joining::Joining::new(mesh.join.clone(), mesh.found, node.me.clone(), node.now());
         Self { node, driver: Driver::new(machine), supervisor }
     }
 }
@@ -46,13 +59,7 @@ impl Actor for Joining {
     }
 }
 
-impl Handler<Input> for Joining {
-    type Result = ();
-
-    fn handle(&mut self, input: Input, context: &mut Context<Self>) {
-        self.step(input, context);
-    }
-}
+step_on_input!(Joining, Input);
 
 impl MachineActor for Joining {
     type Machine = joining::Joining;
@@ -90,26 +97,26 @@ impl MachineActor for Joining {
 }
 
 async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
-    let places = match resolve(&address).await {
-        Ok(places) => places,
+    let targets = match resolve(&address).await {
+        Ok(targets) => targets,
         Err(error) => {
             return deliver(&joining, Input::Answered { address, answer: Err(error.to_string()) });
         }
     };
-    for place in places {
+    for target in targets {
         let (node, address, joining) = (node.clone(), address.clone(), joining.clone());
         actix_rt::spawn(async move {
-            let answer = match timeout(PATIENCE, ask(&node, place)).await {
+            let answer = match timeout(JOIN_TIMEOUT, ask(&node, target)).await {
                 Ok(Ok(answer)) => Ok(answer),
                 Ok(Err(ConnectError::Refused(refused)))
                     if refused.why == (PeerRefusal::WrongNode { mine: node.me.id }) =>
                 {
                     Ok(JoinAnswer::NoMesh)
                 }
-                // This node was removed, or runs twice: no other address will say otherwise.
+                // No other address would give a different answer.
                 Ok(Err(error)) if is_final(&error) => Ok(JoinAnswer::Refused(error.to_string())),
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("no answer in {PATIENCE:?}")),
+                Err(_) => Err(format!("no reply within {JOIN_TIMEOUT:?}")),
             };
             deliver(&joining, Input::Answered { address, answer });
         });
@@ -118,27 +125,27 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
 
 fn is_final(error: &ConnectError) -> bool {
     matches!(
-        error.against_us(),
+        error.refusal_by_peer(),
         Some(PeerRefusal::NotOnRoster { removed: true, .. } | PeerRefusal::BadSecret | PeerRefusal::BadVersion { .. })
     )
 }
 
-async fn ask(node: &Arc<Node>, place: SocketAddr) -> Result<JoinAnswer, ConnectError> {
-    let Established { mut stream, mut heard, .. } = call_at(node, place, None, Lane::Control).await?;
+async fn ask(node: &Arc<Node>, target: SocketAddr) -> Result<JoinAnswer, ConnectError> {
+    let Established { mut stream, mut input, .. } = connect_to_address(node, target, None, Lane::Control).await?;
     let mut output = BytesMut::new();
     frame::push(&JoinMessage::Ask(node.me.clone()), frame::HANDSHAKE_LIMIT, &mut output)
         .map_err(|error| std::io::Error::other(error.to_string()))?;
     stream.write_all_buf(&mut output).await?;
     loop {
         let malformed = |error: frame::FrameError| std::io::Error::other(error.to_string());
-        if let Some(frame) = Frames::of(Lane::Control).next(&mut heard).map_err(malformed)? {
+        if let Some(frame) = Frames::of(Lane::Control).next(&mut input).map_err(malformed)? {
             return match frame::join_message(&frame).map_err(malformed)? {
                 JoinMessage::Answer(answer) => Ok(answer),
-                JoinMessage::Ask(_) => Err(ConnectError::HungUp),
+                JoinMessage::Ask(_) => Err(ConnectError::Closed),
             };
         }
-        if stream.read_buf(&mut heard).await? == 0 {
-            return Err(ConnectError::HungUp);
+        if stream.read_buf(&mut input).await? == 0 {
+            return Err(ConnectError::Closed);
         }
     }
 }

@@ -1,8 +1,10 @@
-//! The control plane: election, heartbeats, range ownership and joining.
+//! The control plane: the actors around the joining, election, heartbeat and ownership machines. They share one thread,
+//! which handles no client data.
 
 pub mod discovery;
 pub mod election;
 pub mod heartbeat;
 pub mod joining;
+mod journal_writer;
 pub mod ownership;
 pub mod recovery;

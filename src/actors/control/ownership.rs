@@ -1,102 +1,72 @@
-//! The postman of the ownership machine: brings it strangers who ask to join and operators' orders, and their answers back.
+//! The actor around the ownership machine. It passes in join requests and operators' orders, and returns the results.
 //!
-//! All that waits in the mailbox is told at one instant. A commander looks at its ranges at most once in a short while, which it
-//! counts from the beginning of the last look. Where a look takes longer than that, each of hundreds of messages that came
-//! together would have one of its own, and this thread would miss its beats.
+//! All queued inputs are stepped at one instant. The commander reviews its ranges at most once per interval, measured
+//! from the start of the last review. If a review outlasts the interval, stepping hundreds of inputs one by one would
+//! trigger a review for each, and this thread would miss heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix::{Actor, AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Context, Handler};
 use tokio::sync::oneshot;
 
-use crate::actors::control::heartbeat::Start;
-use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, deliver};
+use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::{JoinRequest, OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
-use crate::actors::supervisor::Exit;
 use crate::machines::ownership::{self, Effect, Input};
 use crate::machines::{election, heartbeat, store};
 use crate::messages::joining::JoinAnswer;
-use crate::messages::ownership::{Candidate, Order};
 use crate::messages::peer::PeerMessage;
 use crate::messages::status::Verification;
 use crate::types::{Now, RangeId};
 
-/// A stranger asks to join, in a connection that waits for the answer.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct JoinRequest {
-    /// Who asks.
-    pub candidate: Candidate,
-    /// Where the answer goes.
-    pub answer: oneshot::Sender<JoinAnswer>,
-}
-
-/// An operator at this node orders something, and waits.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Ordering {
-    /// What.
-    pub order: Order,
-    /// Where the answer goes: lines for the operator, or why not.
-    pub answer: oneshot::Sender<Result<Vec<String>, String>>,
-}
-
-/// An operator at this node asks how copies compare, and waits.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct VerifyRequest {
-    /// Of this range, or of all.
-    pub range: Option<RangeId>,
-    /// Where the answer goes.
-    pub answer: oneshot::Sender<Result<Verification, String>>,
-}
-
-/// The actor around the ownership machine.
 pub struct Ownership {
     node: Arc<Node>,
     driver: Driver<ownership::Ownership>,
-    /// What came since the mailbox was last empty.
-    heard: Vec<Input>,
-    /// Names given to connections and orders.
-    last: u64,
-    joining: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
+    /// The inputs received since the mailbox was last empty.
+    inputs: Vec<Input>,
+    last_id: u64,
+    joins: BTreeMap<u64, oneshot::Sender<JoinAnswer>>,
     orders: BTreeMap<u64, oneshot::Sender<Result<Vec<String>, String>>>,
-    verifying: BTreeMap<u64, oneshot::Sender<Result<Verification, String>>>,
-    /// Askings that not all stores have answered: how many have, and for which ranges.
-    vouching: BTreeMap<u64, (usize, Vec<RangeId>)>,
+    verifications: BTreeMap<u64, oneshot::Sender<Result<Verification, String>>>,
+    /// For each `Vouch` in progress: how many stores have replied, and the ranges they vouched for.
+    pending_vouches: BTreeMap<u64, (usize, Vec<RangeId>)>,
 }
 
 impl Ownership {
-    /// With a machine that has heard nothing yet.
-    pub fn new(node: Arc<Node>, machine: ownership::Ownership) -> Self {
+    pub fn new(node: Arc<Node>, seed: u64) -> Self {
+        let budget = node.settings.placement.budget as u64;
+        let machine = ownership::Ownership::new(node.me.clone(), seed).within((budget > 0).then_some(budget));
         Self {
             node,
             driver: Driver::new(machine),
-            heard: Vec::new(),
-            last: 0,
-            joining: BTreeMap::new(),
+            inputs: Vec::new(),
+            last_id: 0,
+            joins: BTreeMap::new(),
             orders: BTreeMap::new(),
-            verifying: BTreeMap::new(),
-            vouching: BTreeMap::new(),
+            verifications: BTreeMap::new(),
+            pending_vouches: BTreeMap::new(),
         }
     }
 
-    fn next(&mut self) -> u64 {
-        self.last += 1;
-        self.last
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    /// The machine asked this node, not a store: it is told when all of them have answered.
+    /// Merges the stores' replies into the single one that the machine expects.
     fn on_vouched(&mut self, id: u64, ranges: Vec<RangeId>) {
-        let Some((answered, all)) = self.vouching.get_mut(&id) else { return };
+        let Some((answered, all)) = self.pending_vouches.get_mut(&id) else { return };
         *answered += 1;
         all.extend(ranges);
         if *answered == self.node.workers
-            && let Some((_, mut ranges)) = self.vouching.remove(&id)
+            && let Some((_, mut ranges)) = self.pending_vouches.remove(&id)
         {
             ranges.sort_unstable();
-            self.heard.push(Input::Vouched { id, ranges });
+            self.inputs.push(Input::Vouched { id, ranges });
         }
     }
 
@@ -105,26 +75,8 @@ impl Ownership {
     }
 }
 
-impl Actor for Ownership {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Context<Self>) {
-        context.set_mailbox_capacity(self.node.environment.mailbox());
-        context.spawn(FlushOnIdle);
-    }
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("the ownership actor stopped");
-    }
-}
-
-impl Handler<Start> for Ownership {
-    type Result = ();
-
-    fn handle(&mut self, _: Start, context: &mut Context<Self>) {
-        self.arm_timer(context);
-    }
-}
+critical_actor!(Ownership, "ownership", |_, context| _ = context.spawn(FlushOnIdle));
+arm_timer_on_start!(Ownership);
 
 impl Handler<Input> for Ownership {
     type Result = ();
@@ -132,7 +84,7 @@ impl Handler<Input> for Ownership {
     fn handle(&mut self, input: Input, _context: &mut Context<Self>) {
         match input {
             Input::Vouched { id, ranges } => self.on_vouched(id, ranges),
-            input => self.heard.push(input),
+            input => self.inputs.push(input),
         }
     }
 }
@@ -140,33 +92,33 @@ impl Handler<Input> for Ownership {
 impl Handler<JoinRequest> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, ask: JoinRequest, _context: &mut Context<Self>) {
-        // Those whose connection has ended wait for nothing any more.
-        self.joining.retain(|_, answer| !answer.is_closed());
-        let connection = self.next();
-        self.joining.insert(connection, ask.answer);
-        self.heard.push(Input::Joining { connection, candidate: ask.candidate });
+    fn handle(&mut self, request: JoinRequest, _context: &mut Context<Self>) {
+        // Forget the requests whose connections have closed.
+        self.joins.retain(|_, answer| !answer.is_closed());
+        let connection = self.next_id();
+        self.joins.insert(connection, request.answer);
+        self.inputs.push(Input::Joining { connection, candidate: request.candidate });
     }
 }
 
-impl Handler<Ordering> for Ownership {
+impl Handler<OrderRequest> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, ordering: Ordering, _context: &mut Context<Self>) {
+    fn handle(&mut self, request: OrderRequest, _context: &mut Context<Self>) {
         self.orders.retain(|_, answer| !answer.is_closed());
-        let id = self.next();
-        self.orders.insert(id, ordering.answer);
-        self.heard.push(Input::Order { id, order: ordering.order });
+        let id = self.next_id();
+        self.orders.insert(id, request.answer);
+        self.inputs.push(Input::Order { id, order: request.order });
     }
 }
 
 impl Handler<VerifyRequest> for Ownership {
     type Result = ();
 
-    fn handle(&mut self, verifying: VerifyRequest, _context: &mut Context<Self>) {
-        let id = self.next();
-        self.verifying.insert(id, verifying.answer);
-        self.heard.push(Input::Verify { id, range: verifying.range });
+    fn handle(&mut self, request: VerifyRequest, _context: &mut Context<Self>) {
+        let id = self.next_id();
+        self.verifications.insert(id, request.answer);
+        self.inputs.push(Input::Verify { id, range: request.range });
     }
 }
 
@@ -186,9 +138,9 @@ impl MachineActor for Ownership {
     }
 
     fn flush(&mut self, context: &mut Context<Self>) {
-        if !self.heard.is_empty() {
-            let heard = std::mem::take(&mut self.heard);
-            self.step_all(heard, context);
+        if !self.inputs.is_empty() {
+            let inputs = std::mem::take(&mut self.inputs);
+            self.step_all(inputs, context);
         }
     }
 
@@ -214,20 +166,20 @@ impl MachineActor for Ownership {
                 }
             }
             Effect::Answer { connection, answer } => {
-                if let Some(waiting) = self.joining.remove(&connection) {
-                    let _ = waiting.send(answer);
+                if let Some(reply) = self.joins.remove(&connection) {
+                    let _ = reply.send(answer);
                 }
             }
             Effect::Ordered { id, result } => {
-                if let Some(waiting) = self.orders.remove(&id) {
-                    let _ = waiting.send(result);
+                if let Some(reply) = self.orders.remove(&id) {
+                    let _ = reply.send(result);
                 }
             }
             Effect::Park { range, epoch } => {
                 deliver(&actors.stores[self.store_of(range)], store::Input::Park { range, epoch });
             }
             Effect::Vouch { id, ranges } => {
-                self.vouching.insert(id, (0, Vec::new()));
+                self.pending_vouches.insert(id, (0, Vec::new()));
                 for store in &actors.stores {
                     deliver(store, store::Input::Vouch { id, ranges: ranges.clone() });
                 }
@@ -242,15 +194,15 @@ impl MachineActor for Ownership {
                 deliver(&actors.stores[self.store_of(range)], input);
             }
             Effect::Verified { id, result } => {
-                if let Some(waiting) = self.verifying.remove(&id) {
-                    let _ = waiting.send(result);
+                if let Some(reply) = self.verifications.remove(&id) {
+                    let _ = reply.send(result);
                 }
             }
             Effect::Moves { done, left } => {
                 deliver(&actors.heartbeat, heartbeat::Input::Moves { done, left });
             }
-            Effect::Note(event) => self.node.note(event),
-            Effect::BeginAgain(why) => self.node.end(why, Exit::Restart),
+            Effect::Note(event) => self.node.record_event(event),
+            Effect::BeginAgain(reason) => self.node.exit(reason, Exit::Restart),
         }
     }
 }

@@ -1,32 +1,28 @@
-//! What a node that begins remembers of its mesh: the dictionary as its journal has it.
+//! Reads the last committed dictionary from the journal, without starting the election machine.
 
+use crate::io::journal::Journal;
 use crate::machines::dictionary::Dictionary;
 use crate::messages::election::{Payload, Recovered};
-use crate::types::NodeId;
 use crate::wire::codec;
 
-/// The dictionary as of the last record that was known to be committed; none before the node has one.
-///
-/// # Errors
-/// In words, where it cannot be read.
-pub fn agreed(recovered: &Recovered) -> Result<Option<Dictionary>, String> {
+/// The dictionary as of the last entry known to be committed, or `None` if the node has none yet.
+pub fn committed_dictionary(recovered: &Recovered) -> Result<Option<Dictionary>, String> {
     let Some(snapshot) = &recovered.snapshot else { return Ok(None) };
-    let unread = |error| format!("the dictionary cannot be read: {error}");
-    let mut dictionary: Dictionary = codec::decode(&snapshot.data).map_err(unread)?;
+    let unreadable = |error| format!("the dictionary cannot be read: {error}");
+    let mut dictionary: Dictionary = codec::decode(&snapshot.data).map_err(unreadable)?;
     for entry in recovered.entries.iter().filter(|entry| entry.index <= recovered.hard.commit) {
         if let Payload::Command(data) = &entry.payload {
-            dictionary.apply(&codec::decode(data).map_err(unread)?);
+            dictionary.apply(&codec::decode(data).map_err(unreadable)?);
         }
     }
     Ok(Some(dictionary))
 }
 
-/// Where the others listen for their peers.
-///
-/// # Errors
-/// In words, where it cannot be read.
-pub fn others(recovered: &Recovered, me: NodeId) -> Result<Vec<String>, String> {
-    let roster = agreed(recovered)?.map(|dictionary| dictionary.roster).unwrap_or_default();
+/// The peer addresses of the other nodes on the stored roster.
+pub fn peer_addresses(journal: &Journal) -> Result<Vec<String>, String> {
+    let recovered = journal.recover().map_err(|error| error.to_string())?;
+    let me = journal.identity().node;
+    let roster = committed_dictionary(&recovered)?.map(|dictionary| dictionary.roster).unwrap_or_default();
     let others = roster.into_iter().filter(|(id, _)| *id != me);
     Ok(others.map(|(_, member)| member.node.addresses.peer).collect())
 }

@@ -1,7 +1,7 @@
-//! One connection between two nodes, after the handshake: writes what its outbox holds, reads what comes, until it breaks.
+//! One established connection between two nodes. It writes from its outbox and reads into the dispatcher.
 //!
-//! Both directions live and die together. Reading waits for room in the mailboxes it delivers to, so that a node that is
-//! behind slows the sender down through TCP rather than losing what it said.
+//! If either direction fails, both stop. Reading waits for space in the receiving mailboxes, so a node that falls
+//! behind slows the sender through TCP instead of dropping messages.
 
 use std::io;
 use std::sync::Arc;
@@ -10,213 +10,157 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::state::connections::Heard;
-use crate::actors::state::outbox::{Bundle, Kind, Outbox, Taken};
+use crate::actors::runtime::read_buffer::{TRUSTED_BYTES, reserve_for_read};
+use crate::actors::state::connections::LastReceived;
+use crate::actors::state::outbox::{FrameBuffer, FrameKind, Outbox, Taken};
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::{Lane, PeerMessage};
 use crate::types::{Incarnation, NodeId};
 use crate::wire::frame::{self, FrameError, Frames};
 
-/// A read buffer begins with so much, and is given back when it has grown and is empty again.
-const FIRST: usize = 16 << 10;
+/// The read buffer returns to this size once it is empty.
+const INITIAL_BUFFER_BYTES: usize = 16 << 10;
 
-/// No less is read at a time.
-const SMALL: usize = 4 << 10;
+/// The capacity of the frame list that is kept between reads.
+const RETAINED_FRAMES: usize = 512;
 
-/// Room for this is made whatever has come.
-const USUAL: usize = 64 << 10;
+/// Delayed ACKs are requested again after this many reads, because the kernel turns them off when idle.
+const READS_PER_DELAY_ACKS: usize = 64;
 
-/// More is made at once for what was announced, up to so many times what has come of it.
-const PROMISED: usize = 16;
-
-/// Room for so many frames of chains is kept from one read to the next.
-const FRAMES: usize = 512;
-
-/// After so many reads the operating system is told again to delay its acknowledgements: it forgets that in each lull.
-const READS: usize = 64;
-
-/// Makes room to read on where so much is still wanting. A buffer that grows in small steps copies what it has at each, and all others of
-/// its thread wait meanwhile; yet nobody makes us spend by announcing alone.
-pub fn reserve_for_read(buffer: &mut BytesMut, wanting: usize) {
-    let (spare, promised) = (buffer.capacity() - buffer.len(), (buffer.len() * PROMISED).max(USUAL));
-    // The end of a large value is no reason to move all of it.
-    let least = if buffer.len() < USUAL { wanting.max(SMALL) } else { wanting };
-    if wanting > promised {
-        buffer.reserve(SMALL);
-    } else if spare < least {
-        buffer.reserve(least + SMALL);
-    }
-}
-
-/// Who is at the other end, and what the connection carries.
+/// The peer and lane of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Remote {
-    /// Which node.
     pub node: NodeId,
-    /// In which life.
     pub incarnation: Incarnation,
-    /// What is carried.
     pub lane: Lane,
 }
 
-/// Why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub enum Ended {
-    /// The other side closed it.
-    #[error("closed by the other side")]
+pub enum CloseReason {
+    #[error("closed by the peer")]
     Closed,
-    /// The operating system says so.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The other side said what it may not say.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A frame that may not be lost alone found no room on the way out.
-    #[error("more to say than the connection carries")]
+    /// The outbox had no space for a frame that must not be lost.
+    #[error("the send queue overflowed")]
     Overflow,
-    /// The life of the other side that it belonged to is over, or its address has changed.
-    #[error("that life of the other side is over")]
-    Outlived,
-    /// Nothing was said for long.
+    /// The peer has restarted, was removed or has a new address.
+    #[error("the peer has restarted, moved or left")]
+    Superseded,
     #[error("idle")]
     Idle,
-    /// What came could not be delivered within a second.
-    #[error("this node is too far behind to hear more")]
-    Deaf,
+    /// A mailbox stayed full for too long.
+    #[error("this node is too far behind to receive more")]
+    Overloaded,
 }
 
-/// A connection that stands.
 pub struct Connection {
-    /// Who is at the other end.
-    pub party: Remote,
-    /// Both directions.
+    pub remote: Remote,
     pub stream: Stream,
-    /// What came with the last bytes of the handshake, if anything did.
-    pub heard: BytesMut,
-    /// What is to leave.
+    /// Bytes that were read past the end of the handshake.
+    pub input: BytesMut,
     pub outbox: Arc<Outbox>,
-    /// When something last came.
-    pub last: Arc<Heard>,
+    pub last_received: Arc<LastReceived>,
 }
 
 impl Connection {
-    /// Carries both directions until one breaks. Tells the frames of which no byte has left.
-    pub async fn carry(self, dispatcher: &Dispatcher) -> (Ended, Vec<Kind>) {
+    /// Runs until either direction fails. Also returns the frames of which no byte was written.
+    pub async fn run(self, dispatcher: &Dispatcher) -> (CloseReason, Vec<FrameKind>) {
         let (reader, writer) = self.stream.split();
-        let mut leaving = Leaving::default();
-        let ended = tokio::select! {
+        let mut in_flight = InFlight::default();
+        let reason = tokio::select! {
             biased;
-            ended = read(reader, self.heard, self.party, dispatcher, &self.outbox, &self.last) => ended,
-            ended = write(writer, &self.outbox, &mut leaving) => ended,
+            reason = read(reader, self.input, self.remote, dispatcher, &self.outbox, &self.last_received) => reason,
+            reason = write(writer, &self.outbox, &mut in_flight) => reason,
         };
-        (ended, leaving.bundle.kinds_from(leaving.written).collect())
+        (reason, in_flight.frames.kinds_from(in_flight.written).collect())
     }
 }
 
 async fn read(
     mut reader: Reader,
     mut buffer: BytesMut,
-    party: Remote,
+    remote: Remote,
     dispatcher: &Dispatcher,
-    back: &Arc<Outbox>,
-    last: &Heard,
-) -> Ended {
-    let (mut has_grown, mut chains, mut reads) = (false, Vec::new(), 0_usize);
+    replies: &Arc<Outbox>,
+    last_received: &LastReceived,
+) -> CloseReason {
+    let (mut has_grown, mut chain_frames, mut reads) = (false, Vec::new(), 0_usize);
     loop {
-        if let Err(ended) = hear(&mut buffer, &mut chains, party, dispatcher, back).await {
-            return ended;
+        if let Err(reason) = dispatch(&mut buffer, &mut chain_frames, remote, dispatcher, replies).await {
+            return reason;
         }
-        // The same memory again is near.
-        if buffer.is_empty() && (std::mem::take(&mut has_grown) || !buffer.try_reclaim(FIRST)) {
-            buffer = BytesMut::with_capacity(FIRST);
+        // Reusing the allocation keeps it in the CPU cache.
+        if buffer.is_empty() && (std::mem::take(&mut has_grown) || !buffer.try_reclaim(INITIAL_BUFFER_BYTES)) {
+            buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
         }
-        let wanting = Frames::of(party.lane).wanting(&buffer);
-        reserve_for_read(&mut buffer, wanting);
-        has_grown |= buffer.capacity() > USUAL;
+        let missing = Frames::of(remote.lane).wanting(&buffer);
+        reserve_for_read(&mut buffer, missing);
+        has_grown |= buffer.capacity() > TRUSTED_BYTES;
         match reader.read_buf(&mut buffer).await {
-            Ok(0) => return Ended::Closed,
-            Ok(_) => last.again(dispatcher.now()),
+            Ok(0) => return CloseReason::Closed,
+            Ok(_) => last_received.record(dispatcher.now()),
             Err(error) => return error.into(),
         }
         reads += 1;
-        if party.lane == Lane::Data && reads.is_multiple_of(READS) {
+        if remote.lane == Lane::Data && reads.is_multiple_of(READS_PER_DELAY_ACKS) {
             reader.delay_acks();
         }
     }
 }
 
-/// Delivers all whole frames: what follows each other for the stores together, all in the order in which it came.
-/// `chains` is empty before and after: its memory serves for each read.
-async fn hear(
+/// Dispatches all complete frames in order, passing consecutive chain frames together. `chain_frames` is scratch space,
+/// empty before and after.
+async fn dispatch(
     buffer: &mut BytesMut,
-    chains: &mut Vec<ChainFrame>,
-    party: Remote,
+    chain_frames: &mut Vec<ChainFrame>,
+    remote: Remote,
     dispatcher: &Dispatcher,
-    back: &Arc<Outbox>,
-) -> Result<(), Ended> {
-    let frames = Frames::of(party.lane);
+    replies: &Arc<Outbox>,
+) -> Result<(), CloseReason> {
+    let frames = Frames::of(remote.lane);
     while let Some(frame) = frames.next(buffer)? {
-        match frame::message(&frame, party.lane)? {
-            PeerMessage::Chain(said) => chains.push(said),
+        match frame::message(&frame, remote.lane)? {
+            PeerMessage::Chain(frame) => chain_frames.push(frame),
             message => {
-                delivered(dispatcher.deliver_frames(party, chains).await)?;
-                delivered(dispatcher.deliver(party, message, back).await)?;
+                delivered(dispatcher.deliver_frames(remote, chain_frames).await)?;
+                delivered(dispatcher.deliver(remote, message, replies).await)?;
             }
         }
     }
-    delivered(dispatcher.deliver_frames(party, chains).await)?;
-    chains.shrink_to(FRAMES);
+    delivered(dispatcher.deliver_frames(remote, chain_frames).await)?;
+    chain_frames.shrink_to(RETAINED_FRAMES);
     Ok(())
 }
 
-fn delivered(is_delivered: bool) -> Result<(), Ended> {
-    if is_delivered { Ok(()) } else { Err(Ended::Deaf) }
+fn delivered(is_delivered: bool) -> Result<(), CloseReason> {
+    if is_delivered { Ok(()) } else { Err(CloseReason::Overloaded) }
 }
 
-/// What was taken from the outbox and is being written.
+/// Frames that were taken from the outbox and are being written.
 #[derive(Default)]
-struct Leaving {
-    bundle: Bundle,
-    /// How much of it the operating system has taken.
+struct InFlight {
+    frames: FrameBuffer,
+    /// The bytes that the kernel has accepted.
     written: usize,
 }
 
-async fn write(mut writer: Writer, outbox: &Outbox, leaving: &mut Leaving) -> Ended {
+async fn write(mut writer: Writer, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
     loop {
-        let taken = outbox.take(&mut leaving.bundle).await;
-        leaving.written = 0;
+        let taken = outbox.take(&mut in_flight.frames).await;
+        in_flight.written = 0;
         if taken == Taken::Broken {
-            return Ended::Overflow;
+            return CloseReason::Overflow;
         }
-        while leaving.written < leaving.bundle.bytes().len() {
-            match writer.write(&leaving.bundle.bytes()[leaving.written..]).await {
-                Ok(0) => return Ended::Closed,
-                Ok(count) => leaving.written += count,
+        while in_flight.written < in_flight.frames.bytes().len() {
+            match writer.write(&in_flight.frames.bytes()[in_flight.written..]).await {
+                Ok(0) => return CloseReason::Closed,
+                Ok(count) => in_flight.written += count,
                 Err(error) => return error.into(),
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_buffer_copies_little_of_a_large_value_and_none_for_a_promise() {
-        let (whole, mut buffer, mut copied) = ((60 << 20) + 17, BytesMut::new(), 0);
-        reserve_for_read(&mut buffer, whole);
-        assert!(buffer.capacity() < 2 * USUAL, "{}", buffer.capacity());
-        while buffer.len() < whole {
-            // A buffer that is moved is moved with its room.
-            let (place, length, room) = (buffer.as_ptr(), buffer.len(), buffer.capacity());
-            reserve_for_read(&mut buffer, whole - length);
-            if buffer.as_ptr() != place {
-                copied += room;
-            }
-            buffer.resize(whole.min(buffer.len() + SMALL), 7);
-        }
-        assert!(copied <= whole / 4, "{copied} bytes were copied");
     }
 }

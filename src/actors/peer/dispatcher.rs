@@ -1,51 +1,48 @@
-//! Where messages from peers are brought: each to the actor that hears it.
+//! Passes messages from peers to the actors that handle them.
 //!
-//! What the control plane cannot take is lost, which its machines bear. What the data plane cannot take is waited for, a
-//! second at most: then the connection breaks, and both ends know that something is missing.
+//! A control plane message is dropped if its mailbox is full, which those machines tolerate. A data message waits up to
+//! a second for space. After that the connection is closed, so that both sides know that something is missing.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::dev::{MessageResponse, ToEnvelope};
-use actix::{Actor, Addr, Handler, Message};
+use actix::prelude::SendError;
 use actix_rt::time::sleep;
 
-use crate::actors::client::router::split;
 use crate::actors::peer::connection::Remote;
-use crate::actors::runtime::machine_actor::{deliver, offer};
+use crate::actors::runtime::mailbox::{Mailbox, deliver};
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
 use crate::actors::store::actor::PeerFrames;
+use crate::actors::store::addresses::Stores;
+use crate::actors::store::batches::split;
 use crate::actors::store::waiting::Asker;
 use crate::actors::store::worker::Worker;
-use crate::machines::{door, election, heartbeat, ownership, store};
+use crate::machines::{door, store};
 use crate::messages::chain::ChainFrame;
 use crate::messages::client::{NotApplied, Outcome, RelayMessage};
 use crate::messages::peer::PeerMessage;
 use crate::types::Instant;
 
-/// How long what came waits for room in a mailbox.
-const PATIENCE: Duration = Duration::from_secs(1);
+const MAILBOX_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Between two looks whether there is room.
-const STEP: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Where messages from peers are brought.
 #[derive(Clone)]
 pub struct Dispatcher {
     node: Arc<Node>,
-    /// On whose thread: its store is told directly.
+    stores: Stores,
+    /// The worker whose thread this runs on, or `None` on the control thread. That worker's store is called directly.
     worker: Option<usize>,
 }
 
 impl Dispatcher {
-    /// For a connection on the thread of this worker, or on the control thread.
-    pub fn new(node: Arc<Node>, worker: Option<usize>) -> Self {
-        Self { node, worker }
+    pub fn new(node: Arc<Node>, stores: Stores, worker: Option<usize>) -> Self {
+        Self { node, stores, worker }
     }
 
-    /// Tells all stores of a connection, by the same ways as what comes by it.
-    pub fn tell_stores(&self, input: impl Fn() -> store::Input) {
+    /// Reports a link change to all stores, on the same path as the connection's frames so that the order is kept.
+    pub fn notify_stores(&self, input: impl Fn() -> store::Input) {
         for (number, store) in self.node.actors().stores.iter().enumerate() {
             match Worker::beside(&self.node, self.worker, number) {
                 Some(worker) => worker.tell([input()]),
@@ -54,40 +51,25 @@ impl Dispatcher {
         }
     }
 
-    /// This instant, as this node sees it.
     pub fn now(&self) -> Instant {
         self.node.now().instant
     }
 
-    /// Brings a message to whom it concerns. False: it could not be, and may not be lost.
-    pub async fn deliver(&self, from: Remote, message: PeerMessage, back: &Arc<Outbox>) -> bool {
-        let Remote { node: peer, incarnation, .. } = from;
-        let actors = self.node.actors();
+    /// Returns false if the message could not be delivered and the connection must be closed.
+    pub async fn deliver(&self, from: Remote, message: PeerMessage, replies: &Arc<Outbox>) -> bool {
         match message {
-            PeerMessage::Heartbeat(message) => {
-                offer(&actors.heartbeat, heartbeat::Input::Peer { from: peer, incarnation, message });
-                true
-            }
-            PeerMessage::Ownership(message) => {
-                offer(&actors.ownership, ownership::Input::Peer { from: peer, incarnation, message });
-                true
-            }
-            PeerMessage::Election(message) => {
-                // Before this node has joined a mesh nobody here listens yet; it is said again.
-                if let Some(election) = self.node.election() {
-                    offer(election, election::Input::Peer { from: peer, message });
-                }
+            PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => {
+                self.node.offer_to_control_plane(from.node, from.incarnation, message);
                 true
             }
             PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
-            PeerMessage::Relay(message) => self.on_relay(from, message, back).await,
+            PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
         }
     }
 
-    /// Takes frames that came together to the stores, one message each. False: they could not be, and may not be lost.
+    /// Delivers and drains `frames`, with one message per store. Returns false if the connection must be closed.
     pub async fn deliver_frames(&self, from: Remote, frames: &mut Vec<ChainFrame>) -> bool {
         let Remote { node: peer, incarnation, .. } = from;
-        let actors = self.node.actors();
         if frames.is_empty() {
             return true;
         }
@@ -102,41 +84,40 @@ impl Dispatcher {
                 worker.hear(peer, incarnation, &mut frames);
                 continue;
             }
-            if !patiently(&actors.stores[store], PeerFrames { from: peer, incarnation, frames }).await {
+            if !send_or_wait(&self.stores[store], PeerFrames { from: peer, incarnation, frames }).await {
                 return false;
             }
         }
         true
     }
 
-    async fn on_relay(&self, from: Remote, message: RelayMessage, back: &Arc<Outbox>) -> bool {
-        let actors = self.node.actors();
+    async fn on_relay(&self, from: Remote, message: RelayMessage, replies: &Arc<Outbox>) -> bool {
         let workers = self.node.workers;
         match message {
             RelayMessage::Carry { id, requests } => {
-                // Who asks for more than it takes back has to ask again.
-                if !back.has_room() {
+                // The peer is not reading its replies fast enough, so it must retry.
+                if !replies.has_room() {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
-                    Asker::Peer { node: from.node, back: back.clone(), id }
+                    Asker::Peer { node: from.node, back: replies.clone(), id }
                         .answer([(0, vec![busy; requests.len()].into())]);
                     return true;
                 }
-                let asker = Asker::Peer { node: from.node, back: back.clone(), id };
+                let asker = Asker::Peer { node: from.node, back: replies.clone(), id };
                 for (store, batch) in split(requests, workers, &asker) {
                     if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
                         worker.carry_out(batch);
                         continue;
                     }
-                    if !patiently(&actors.stores[store], batch).await {
+                    if !send_or_wait(&self.stores[store], batch).await {
                         return false;
                     }
                 }
                 true
             }
             RelayMessage::Carried { id, from: place, outcomes } => {
-                let door = &actors.routers[(id % workers as u64) as usize];
+                let router = &self.node.actors().routers[(id % workers as u64) as usize];
                 let id = id / workers as u64;
-                patiently(door, door::Input::Carried { peer: from.node, id, from: place, outcomes }).await
+                send_or_wait(router, door::Input::Carried { peer: from.node, id, from: place, outcomes }).await
             }
         }
     }
@@ -151,23 +132,17 @@ fn by_store(frames: &mut Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<Cha
     parts
 }
 
-async fn patiently<A, M>(to: &Addr<A>, message: M) -> bool
-where
-    A: Actor + Handler<M>,
-    A::Context: ToEnvelope<A, M>,
-    M: Message + Send + 'static,
-    M::Result: Send + MessageResponse<A, M>,
-{
-    let mut message = message;
+/// Waits up to `MAILBOX_TIMEOUT` for space in the mailbox. Returns whether the message was sent.
+async fn send_or_wait<M>(to: &impl Mailbox<M>, mut message: M) -> bool {
     let mut waited = Duration::ZERO;
     loop {
         match to.try_send(message) {
             Ok(()) => return true,
-            Err(actix::prelude::SendError::Closed(_)) => return false,
-            Err(actix::prelude::SendError::Full(back)) if waited < PATIENCE => message = back,
-            Err(actix::prelude::SendError::Full(_)) => return false,
+            Err(SendError::Closed(_)) => return false,
+            Err(SendError::Full(returned)) if waited < MAILBOX_TIMEOUT => message = returned,
+            Err(SendError::Full(_)) => return false,
         }
-        sleep(STEP).await; // not a guess: between two looks
-        waited += STEP;
+        sleep(POLL_INTERVAL).await; // not a guess: poll interval
+        waited += POLL_INTERVAL;
     }
 }

@@ -1,7 +1,7 @@
-//! Dialling a peer, answering one that dials, and the handshake in both cases.
+//! Opens and accepts peer connections, and runs the handshake on them.
 //!
-//! `wire::handshake` decides who is heard; here its bytes are carried, within its time limit. What is to be said to a side
-//! that is refused is said before the connection is closed.
+//! `wire::handshake` decides who is accepted. This module moves its bytes within the time limit, and sends a refusal
+//! before it closes the connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,32 +19,27 @@ use crate::messages::peer::{Lane, PeerRefusal};
 use crate::types::NodeId;
 use crate::wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
 
-/// How long a connection may take to be had, before the handshake.
-const CONNECT: Duration = Duration::from_secs(1);
+/// The time limit for the TCP connect, which precedes the handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why there is no connection.
+/// Why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The operating system says so.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Nobody answered in time.
-    #[error("no answer in {0:?}")]
-    Slow(Duration),
-    /// The other side hung up in the middle of the handshake.
-    #[error("closed in the middle of the handshake")]
-    HungUp,
-    /// One side would not speak with the other.
+    #[error("no reply within {0:?}")]
+    Timeout(Duration),
+    #[error("connection closed during the handshake")]
+    Closed,
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// A name that stands for nothing.
-    #[error("the name stands for no address")]
+    #[error("the name resolves to no address")]
     NoAddress,
 }
 
 impl ConnectError {
-    /// What the other side said against us, if it did.
-    pub fn against_us(&self) -> Option<&PeerRefusal> {
+    /// The peer's reason, if the peer refused this node.
+    pub fn refusal_by_peer(&self) -> Option<&PeerRefusal> {
         match self {
             Self::Refused(Refused { by: Side::Theirs, why }) => Some(why),
             _ => None,
@@ -52,60 +47,52 @@ impl ConnectError {
     }
 }
 
-/// A connection on which the handshake has succeeded.
+/// A connection whose handshake has succeeded.
 pub struct Established {
-    /// Who is there.
     pub peer: Peer,
-    /// The connection.
     pub stream: Stream,
-    /// What has come behind the handshake.
-    pub heard: BytesMut,
+    /// Bytes that were read past the end of the handshake.
+    pub input: BytesMut,
 }
 
-/// All addresses that `host:port` stands for now.
-///
-/// # Errors
-/// When it cannot be resolved.
+/// Resolves `host:port` to sorted, distinct addresses.
 pub async fn resolve(address: &str) -> Result<Vec<SocketAddr>, ConnectError> {
-    let found = timeout(CONNECT * 2, lookup_host(address)).await.map_err(|_| ConnectError::Slow(CONNECT * 2))??;
+    let found = timeout(CONNECT_TIMEOUT * 2, lookup_host(address))
+        .await
+        .map_err(|_| ConnectError::Timeout(CONNECT_TIMEOUT * 2))??;
     let mut addresses: Vec<SocketAddr> = found.collect();
     addresses.sort_unstable();
     addresses.dedup();
     if addresses.is_empty() { Err(ConnectError::NoAddress) } else { Ok(addresses) }
 }
 
-/// Calls a node at the address that the roster gives for it: at each that the name stands for, until it answers at one.
-///
-/// # Errors
-/// The last thing that went wrong.
-pub async fn call(node: &Arc<Node>, address: &str, to: NodeId, lane: Lane) -> Result<Established, ConnectError> {
-    let mut last = ConnectError::NoAddress;
+/// Connects to a node, trying each address that `address` resolves to. Returns the last error if all fail.
+pub async fn connect(node: &Arc<Node>, address: &str, to: NodeId, lane: Lane) -> Result<Established, ConnectError> {
+    let mut last_error = ConnectError::NoAddress;
     for address in resolve(address).await? {
-        match call_at(node, address, Some(to), lane).await {
+        match connect_to_address(node, address, Some(to), lane).await {
             Ok(established) => return Ok(established),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-/// Calls whoever is at one address.
-///
-/// # Errors
-/// When there is nobody, or one side refuses the other.
-pub async fn call_at(
+/// Connects to one address. With `to` set, only that node is accepted.
+pub async fn connect_to_address(
     node: &Arc<Node>,
     address: SocketAddr,
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
-    let stream =
-        timeout(CONNECT, node.environment.connect(address)).await.map_err(|_| ConnectError::Slow(CONNECT))??;
-    stream.tune_peer(node.patience())?;
-    timeout(TIME_LIMIT, greet(node, stream, to, lane)).await.map_err(|_| ConnectError::Slow(TIME_LIMIT))?
+    let stream = timeout(CONNECT_TIMEOUT, node.environment.connect(address))
+        .await
+        .map_err(|_| ConnectError::Timeout(CONNECT_TIMEOUT))??;
+    stream.tune_peer(node.peer_ack_timeout())?;
+    timeout(TIME_LIMIT, initiate(node, stream, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
-async fn greet(
+async fn initiate(
     node: &Arc<Node>,
     mut stream: Stream,
     to: Option<NodeId>,
@@ -118,40 +105,37 @@ async fn greet(
     loop {
         stream.write_all_buf(&mut output).await?;
         if stream.read_buf(&mut input).await? == 0 {
-            return Err(ConnectError::HungUp);
+            return Err(ConnectError::Closed);
         }
-        let heard = caller.hear(&known, &mut input, &mut output);
-        if let Some(peer) = heard? {
+        let result = caller.hear(&known, &mut input, &mut output);
+        if let Some(peer) = result? {
             stream.write_all_buf(&mut output).await?;
-            return Ok(Established { peer, stream, heard: input });
+            return Ok(Established { peer, stream, input });
         }
     }
 }
 
-/// Answers one that has called.
-///
-/// # Errors
-/// When one side refuses the other, or it takes too long.
-pub async fn answer(node: &Arc<Node>, stream: Stream) -> Result<Established, ConnectError> {
-    stream.tune_peer(node.patience())?;
-    timeout(TIME_LIMIT, be_greeted(node, stream)).await.map_err(|_| ConnectError::Slow(TIME_LIMIT))?
+/// Runs the handshake on an inbound connection.
+pub async fn accept(node: &Arc<Node>, stream: Stream) -> Result<Established, ConnectError> {
+    stream.tune_peer(node.peer_ack_timeout())?;
+    timeout(TIME_LIMIT, respond(node, stream)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
-async fn be_greeted(node: &Arc<Node>, mut stream: Stream) -> Result<Established, ConnectError> {
+async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, ConnectError> {
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
-    // As of one instant: both proofs sign what was known when the handshake began.
+    // Take one snapshot, because both proofs sign the state at the start of the handshake.
     let known = node.known();
     let mut called = Called::new(node.environment.random());
     loop {
         if stream.read_buf(&mut input).await? == 0 {
-            return Err(ConnectError::HungUp);
+            return Err(ConnectError::Closed);
         }
-        let heard = called.hear(&known, &mut input, &mut output);
+        let result = called.hear(&known, &mut input, &mut output);
         stream.write_all_buf(&mut output).await?;
-        match heard {
+        match result {
             Ok(None) => {}
-            Ok(Some(peer)) => return Ok(Established { peer, stream, heard: input }),
+            Ok(Some(peer)) => return Ok(Established { peer, stream, input }),
             Err(refused) => {
                 let _ = stream.shutdown().await;
                 return Err(refused.into());

@@ -1,253 +1,242 @@
-//! A link: our side of one lane to one peer. It dials, keeps the connection, dials again when it breaks, and says who is
-//! there and who is gone.
+//! A link: the outbound connection of one lane to one peer. It dials, reconnects, and reports when it is up or down.
 //!
-//! A link whose connection breaks dials again at once. If that fails, the heartbeat machine is told (control lane), what
-//! waited goes back to the doors, and it tries again with growing pauses, a second at most; a call from the peer ends a pause, and
-//! a call to it that is not answered: what was said while the two were cut off from each other is said again seconds later.
-//! Stores and doors hear of each break and of each new connection of the data lanes, in this order.
+//! A broken connection is redialled at once. If that fails, a control link reports it to the heartbeat machine, queued
+//! commands return to the routers, and the link retries with backoff. An inbound connection from the peer cuts the
+//! backoff short. It also restarts an unanswered dial, which TCP would retry only seconds after a partition heals.
+//!
+//! Stores and routers learn of every break and reconnection of the data lane, in order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
 use tokio::sync::Notify;
 
-use crate::actors::peer::connection::{Connection, Ended, Remote};
+use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, call, call_at};
-use crate::actors::runtime::machine_actor::deliver;
-use crate::actors::state::connections::Heard;
+use crate::actors::peer::handshake::{ConnectError, Established, connect, connect_to_address};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
-use crate::actors::state::outbox::{Kind, LinkState, Outbox};
+use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
 use crate::machines::{door, heartbeat, store};
 use crate::messages::peer::Lane;
 use crate::types::NodeId;
 
-/// Pauses between two calls: the first, and the longest.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_secs(1));
+const MIN_BACKOFF: Duration = Duration::from_millis(25);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-/// A call that was not answered for so long may have been lost.
-const ANSWERED: Duration = Duration::from_millis(100);
+/// A dial that is unanswered for this long may have been lost.
+const REDIAL_AFTER: Duration = Duration::from_millis(100);
 
-/// A bulk connection that has had nothing to say for so long is given up.
-const IDLE: Duration = Duration::from_secs(30);
+/// A bulk connection is closed after this long without traffic.
+const BULK_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where a peer listens, by the roster, for those who keep its links. They are woken in the order in which they wait.
+/// A peer's address on the roster, shared by its links. Waiters are woken in FIFO order.
 #[derive(Debug)]
-pub struct Address {
-    place: Mutex<Option<String>>,
+pub struct PeerAddress {
+    address: Mutex<Option<String>>,
     changed: Notify,
 }
 
-impl Address {
-    /// There.
-    pub fn new(place: String) -> Self {
-        Self { place: Mutex::new(Some(place)), changed: Notify::new() }
+impl PeerAddress {
+    pub fn new(address: String) -> Self {
+        Self { address: Mutex::new(Some(address)), changed: Notify::new() }
     }
 
-    /// There from now on, or nowhere: the peer is off the roster.
-    pub fn set(&self, place: Option<&str>) {
-        let mut known = self.lock();
-        if known.as_deref() != place {
-            *known = place.map(str::to_owned);
+    /// `None` means that the peer has left the roster.
+    pub fn set(&self, address: Option<&str>) {
+        let mut known = lock(&self.address);
+        if known.as_deref() != address {
+            *known = address.map(str::to_owned);
             drop(known);
             self.changed.notify_waiters();
         }
     }
 
-    fn now(&self) -> Option<String> {
-        self.lock().clone()
+    fn get(&self) -> Option<String> {
+        lock(&self.address).clone()
     }
 
-    async fn none(&self) {
-        self.until(|place| place.is_none()).await;
+    async fn cleared(&self) {
+        self.wait_until(|address| address.is_none()).await;
     }
 
-    async fn other_than(&self, known: &str) {
-        self.until(|place| place != Some(known)).await;
+    async fn changed_from(&self, known: &str) {
+        self.wait_until(|address| address != Some(known)).await;
     }
 
-    async fn until(&self, is: impl Fn(Option<&str>) -> bool) {
+    async fn wait_until(&self, condition: impl Fn(Option<&str>) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if is(self.lock().as_deref()) {
+            if condition(lock(&self.address).as_deref()) {
                 return;
             }
             changed.await;
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Option<String>> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
-/// One lane to one peer.
+/// The actor that runs one link.
 pub struct Link {
-    /// This node.
     pub node: Arc<Node>,
-    /// To whom.
     pub peer: NodeId,
-    /// Which lane.
     pub lane: Lane,
-    /// Where it listens.
-    pub address: Arc<Address>,
-    /// What is to be said.
+    pub address: Arc<PeerAddress>,
     pub outbox: Arc<Outbox>,
-    /// The peer has called us: it is there.
-    pub hurry: Arc<Notify>,
-    /// On whose thread it is; none for the control thread.
-    pub worker: Option<usize>,
+    /// Notified when the peer connects to this node or is found at another address.
+    pub peer_seen: Arc<Notify>,
+    pub dispatcher: Dispatcher,
 }
 
 impl Actor for Link {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        let line = Line {
+        let task = LinkTask {
             node: self.node.clone(),
             peer: self.peer,
             lane: self.lane,
             address: self.address.clone(),
             dialled: String::new(),
             outbox: self.outbox.clone(),
-            hurry: self.hurry.clone(),
-            dispatcher: Dispatcher::new(self.node.clone(), self.worker),
-            stood: false,
-            lost: false,
-            said: None,
+            peer_seen: self.peer_seen.clone(),
+            dispatcher: self.dispatcher.clone(),
+            was_connected: false,
+            has_lost_frames: false,
+            logged_error: None,
         };
-        context.spawn(line.keep().into_actor(self).map(|(), _, context| context.stop()));
+        context.spawn(task.run().into_actor(self).map(|(), _, context| context.stop()));
     }
 }
 
-/// The link at work.
-struct Line {
+struct LinkTask {
     node: Arc<Node>,
     peer: NodeId,
     lane: Lane,
-    address: Arc<Address>,
-    /// Where it was last dialled.
+    address: Arc<PeerAddress>,
+    /// The address that was dialled last.
     dialled: String,
     outbox: Arc<Outbox>,
-    hurry: Arc<Notify>,
+    peer_seen: Arc<Notify>,
     dispatcher: Dispatcher,
-    /// Whether a connection stood before this attempt.
-    stood: bool,
-    /// Whether something may have been lost since a connection last stood, so that stores must be told of the next one.
-    lost: bool,
-    /// What was last said in the log about why there is none.
-    said: Option<String>,
+    /// Whether the previous attempt ended with a broken connection.
+    was_connected: bool,
+    /// Whether frames may have been lost since the last connection, so that stores must learn of the next one.
+    has_lost_frames: bool,
+    /// The last connection error that was logged, to avoid repeating it.
+    logged_error: Option<String>,
 }
 
-impl Line {
-    /// Until the peer is off the roster.
-    async fn keep(mut self) {
-        let mut pause = PAUSES.0;
+impl LinkTask {
+    /// Runs until the peer leaves the roster.
+    async fn run(mut self) {
+        let mut backoff = MIN_BACKOFF;
         loop {
             let address = self.address.clone();
-            let ended = tokio::select! {
+            let is_removed = tokio::select! {
                 biased;
-                () = address.none() => true,
-                () = self.once(&mut pause) => false,
+                () = address.cleared() => true,
+                () = self.connect_once(&mut backoff) => false,
             };
-            if ended {
+            if is_removed {
                 break;
             }
         }
-        self.give_back(self.outbox.stand(LinkState::Down));
-        self.tell_down();
+        self.return_to_routers(self.outbox.set_state(LinkState::Down));
+        self.report_down();
     }
 
-    /// One connection, or one attempt and the pause after it.
-    async fn once(&mut self, pause: &mut Duration) {
-        if self.lane == Lane::Bulk && !self.stood && !self.lost {
-            self.outbox.stand(LinkState::Idle);
-            self.outbox.wanted().await;
+    /// Serves one connection, or makes one failed attempt and backs off.
+    async fn connect_once(&mut self, backoff: &mut Duration) {
+        if self.lane == Lane::Bulk && !self.was_connected && !self.has_lost_frames {
+            self.outbox.set_state(LinkState::Idle);
+            self.outbox.wait_for_demand().await;
         } else {
-            self.outbox.stand(LinkState::Dialling);
+            self.outbox.set_state(LinkState::Dialling);
         }
-        self.dialled = self.address.now().unwrap_or_default();
+        self.dialled = self.address.get().unwrap_or_default();
         let dialled = tokio::select! {
             biased;
             dialled = self.dial(&self.dialled) => Some(dialled),
-            () = self.called() => None,
+            () = self.peer_dialled_in() => None,
         };
         let dialled = match dialled {
             Some(dialled) => dialled,
-            // Once: two that call each other might else hang up on each other for ever.
+            // Restart only once, or two nodes that dial each other could keep cancelling their attempts.
             None => {
-                self.dialled = self.address.now().unwrap_or_default();
+                self.dialled = self.address.get().unwrap_or_default();
                 self.dial(&self.dialled).await
             }
         };
         match dialled {
             Ok(established) => {
-                *pause = PAUSES.0;
-                self.converse(established).await;
+                *backoff = MIN_BACKOFF;
+                self.serve(established).await;
             }
             Err(error) => {
                 self.on_failure(&error);
-                self.pause(*pause).await;
-                *pause = (*pause * 2).min(PAUSES.1);
+                self.back_off(*backoff).await;
+                *backoff = (*backoff * 2).min(MAX_BACKOFF);
             }
         }
     }
 
-    /// The peer has called us, while it should have answered.
-    async fn called(&self) {
-        let answered = sleep(ANSWERED); // not a guess: the span itself is what counts
-        self.hurry.notified().await;
-        answered.await;
+    /// Completes when the peer has connected to this node although its answer to the dial is overdue.
+    async fn peer_dialled_in(&self) {
+        let redial = sleep(REDIAL_AFTER); // not a guess: the time allowed for an answer
+        self.peer_seen.notified().await;
+        redial.await;
     }
 
-    /// Where the roster says, then where the peer was met.
+    /// Tries the address on the roster, then the one at which discovery found the peer.
     async fn dial(&self, address: &str) -> Result<Established, ConnectError> {
-        let error = match call(&self.node, address, self.peer, self.lane).await {
+        let error = match connect(&self.node, address, self.peer, self.lane).await {
             Ok(established) => return Ok(established),
             Err(error) => error,
         };
-        let Some(place) = self.node.connections.found_at(self.peer) else { return Err(error) };
-        call_at(&self.node, place, Some(self.peer), self.lane).await.map_err(|_| error)
+        let Some(address) = self.node.connections.discovered_address(self.peer) else { return Err(error) };
+        connect_to_address(&self.node, address, Some(self.peer), self.lane).await.map_err(|_| error)
     }
 
-    async fn converse(&mut self, established: Established) {
-        let Established { peer, stream, heard } = established;
+    async fn serve(&mut self, established: Established) {
+        let Established { peer, stream, input } = established;
         tracing::debug!(peer = %self.peer, lane = ?self.lane, incarnation = %peer.incarnation, "link up");
-        self.said = None;
-        let party = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
-        self.outbox.stand(LinkState::Up);
-        // A bulk connection that is had because something is to be said interrupts nothing.
-        if self.lane == Lane::Data || std::mem::take(&mut self.lost) {
-            self.tell_up();
+        self.logged_error = None;
+        let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
+        self.outbox.set_state(LinkState::Up);
+        // Opening a bulk connection on demand loses nothing, so it is not reported.
+        if self.lane == Lane::Data || std::mem::take(&mut self.has_lost_frames) {
+            self.report_up();
         }
-        let last = Arc::new(Heard::new(self.node.now().instant));
-        let connection = Connection { party, stream, heard, outbox: self.outbox.clone(), last };
-        let outlived = self.node.clone().outlived(party);
-        let (why, mut untouched) = tokio::select! {
+        let last_received = Arc::new(LastReceived::new(self.node.now().instant));
+        let connection = Connection { remote, stream, input, outbox: self.outbox.clone(), last_received };
+        let superseded = self.node.superseded(remote.node, remote.incarnation);
+        let (why, mut unsent) = tokio::select! {
             biased;
-            carried = connection.carry(&self.dispatcher) => carried,
-            () = self.address.other_than(&self.dialled) => (Ended::Outlived, Vec::new()),
-            () = outlived => (Ended::Outlived, Vec::new()),
-            () = self.idle() => (Ended::Idle, Vec::new()),
+            result = connection.run(&self.dispatcher) => result,
+            () = self.address.changed_from(&self.dialled) => (CloseReason::Superseded, Vec::new()),
+            () = superseded => (CloseReason::Superseded, Vec::new()),
+            () = self.idle() => (CloseReason::Idle, Vec::new()),
         };
-        let idle = matches!(why, Ended::Idle);
-        self.stood = !idle;
+        let idle = matches!(why, CloseReason::Idle);
+        self.was_connected = !idle;
         tracing::debug!(peer = %self.peer, lane = ?self.lane, %why, "link down");
-        untouched.extend(self.outbox.stand(LinkState::Down));
-        let interrupted = !idle || !untouched.is_empty();
-        self.give_back(untouched);
+        unsent.extend(self.outbox.set_state(LinkState::Down));
+        let interrupted = !idle || !unsent.is_empty();
+        self.return_to_routers(unsent);
         if interrupted {
-            self.lost = true;
-            self.tell_lost();
+            self.has_lost_frames = true;
+            self.report_loss();
         }
     }
 
-    /// A bulk connection ends when nothing has been said for long.
+    /// Completes when a bulk connection is idle. Never completes on other lanes.
     async fn idle(&self) {
         loop {
-            sleep(IDLE).await; // not a guess: the span itself is what counts
+            sleep(BULK_IDLE_TIMEOUT).await; // not a guess: the idle timeout
             if self.lane == Lane::Bulk && self.outbox.was_idle() {
                 return;
             }
@@ -255,75 +244,75 @@ impl Line {
     }
 
     fn on_failure(&mut self, error: &ConnectError) {
-        let waiting = self.outbox.stand(LinkState::Down);
-        let lost = waiting.contains(&Kind::InOrder);
-        self.give_back(waiting);
-        if lost && !std::mem::replace(&mut self.lost, true) {
-            self.tell_lost();
+        let waiting = self.outbox.set_state(LinkState::Down);
+        let has_lost_frames = waiting.contains(&FrameKind::Chain);
+        self.return_to_routers(waiting);
+        if has_lost_frames && !std::mem::replace(&mut self.has_lost_frames, true) {
+            self.report_loss();
         }
-        // Only the loss of a link that stood is news; a node that never answered is missed by its beacons.
-        if std::mem::take(&mut self.stood) && self.lane == Lane::Control {
+        // Report only a link that was up. A peer that never answered is detected by its missing heartbeats.
+        if std::mem::take(&mut self.was_connected) && self.lane == Lane::Control {
             deliver(&self.node.actors().heartbeat, heartbeat::Input::LinkBroken(self.peer));
         }
         let cause = error.to_string();
-        if self.lane == Lane::Control && self.said.as_ref() != Some(&cause) {
-            tracing::info!(peer = %self.node.name_of(self.peer), at = self.dialled, "no link: {cause}");
-            self.said = Some(cause);
+        if self.lane == Lane::Control && self.logged_error.as_ref() != Some(&cause) {
+            tracing::info!(peer = %self.node.name_of(self.peer), at = self.dialled, "cannot connect to peer: {cause}");
+            self.logged_error = Some(cause);
         }
-        if let Some(refusal) = error.against_us() {
+        if let Some(refusal) = error.refusal_by_peer() {
             self.node.on_refusal(self.peer, refusal);
         }
     }
 
-    async fn pause(&mut self, pause: Duration) {
+    async fn back_off(&mut self, backoff: Duration) {
         tokio::select! {
             biased;
-            () = self.address.other_than(&self.dialled) => {}
-            () = self.hurry.notified() => {}
-            () = sleep(pause) => {} // not a guess: the pause between two calls
+            () = self.address.changed_from(&self.dialled) => {}
+            () = self.peer_seen.notified() => {}
+            () = sleep(backoff) => {} // not a guess: backoff
         }
     }
 
-    /// Commands of which nothing has left go back to the doors, which send them elsewhere or hold them.
-    fn give_back(&self, frames: Vec<Kind>) {
+    /// Returns unsent commands to their routers, which reroute or park them.
+    fn return_to_routers(&self, frames: Vec<FrameKind>) {
         let workers = self.node.workers as u64;
         for kind in frames {
-            if let Kind::Carry(number) = kind {
-                let door = &self.node.actors().routers[(number % workers) as usize];
-                deliver(door, door::Input::NotSent { peer: self.peer, id: number / workers });
+            if let FrameKind::Forward(number) = kind {
+                let router = &self.node.actors().routers[(number % workers) as usize];
+                deliver(router, door::Input::NotSent { peer: self.peer, id: number / workers });
             }
         }
     }
 
-    /// Something that was said is lost. What goes by the data lane does not wait for the bulk lane to be had again: stores compare at once
-    /// what they have, and go on.
-    fn tell_lost(&self) {
-        if self.lane == Lane::Bulk { self.tell_up() } else { self.tell_down() }
+    /// Reports lost frames. For the bulk lane this is a `LinkUp`, so that the stores resynchronise at once and the data
+    /// lane need not wait for a new bulk connection.
+    fn report_loss(&self) {
+        if self.lane == Lane::Bulk { self.report_up() } else { self.report_down() }
     }
 
-    fn tell_up(&self) {
+    fn report_up(&self) {
         if self.lane == Lane::Control {
             return;
         }
-        self.dispatcher.tell_stores(|| store::Input::LinkUp(self.peer));
+        self.dispatcher.notify_stores(|| store::Input::LinkUp(self.peer));
         if self.lane == Lane::Data {
-            self.node.lost.is_back(self.peer);
-            for door in &self.node.actors().routers {
-                deliver(door, door::Input::LinkUp(self.peer));
+            self.node.lost_peers.link_up(self.peer);
+            for router in &self.node.actors().routers {
+                deliver(router, door::Input::LinkUp(self.peer));
             }
         }
     }
 
-    fn tell_down(&self) {
+    fn report_down(&self) {
         if self.lane == Lane::Control {
             return;
         }
         if self.lane == Lane::Data {
-            self.node.lost.broke(self.peer, self.node.now().instant);
-            for door in &self.node.actors().routers {
-                deliver(door, door::Input::LinkDown(self.peer));
+            self.node.lost_peers.link_down(self.peer, self.node.now().instant);
+            for router in &self.node.actors().routers {
+                deliver(router, door::Input::LinkDown(self.peer));
             }
         }
-        self.dispatcher.tell_stores(|| store::Input::LinkDown(self.peer));
+        self.dispatcher.notify_stores(|| store::Input::LinkDown(self.peer));
     }
 }

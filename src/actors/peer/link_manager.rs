@@ -1,49 +1,45 @@
-//! The exchange keeps one link for each peer of the roster and lane, and none for others.
+//! Keeps one link per lane to each peer on the roster, and none to other nodes.
 //!
-//! Links of the control lane live on the control thread, those of the data and the bulk lane on the workers', so that no
-//! beacon waits behind data.
+//! Control links run on the control thread and the others on a worker, so that no heartbeat waits behind data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, Context, Handler};
 use tokio::sync::Notify;
 
-use crate::actors::peer::link::{Address, Link};
+use crate::actors::peer::dispatcher::Dispatcher;
+use crate::actors::peer::link::{Link, PeerAddress};
+use crate::actors::runtime::macros::critical_actor;
 use crate::actors::state::connections::Lanes;
+use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
-use crate::actors::state::outbox::{Bounds, LinkState, Outbox};
-use crate::machines::election::Published;
+use crate::actors::state::outbox::{LinkState, Outbox};
+use crate::actors::store::addresses::Stores;
 use crate::messages::peer::Lane;
 use crate::types::NodeId;
 
-/// The roster may have changed.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Roster(pub Arc<Published>);
-
-/// The actor that keeps the links.
 pub struct LinkManager {
     node: Arc<Node>,
-    /// Where each linked peer listens; without an address its links end.
-    peers: BTreeMap<NodeId, Arc<Address>>,
+    stores: Stores,
+    /// The address of each linked peer. Clearing it stops the peer's links.
+    peers: BTreeMap<NodeId, Arc<PeerAddress>>,
 }
 
 impl LinkManager {
-    /// With no link yet.
-    pub fn new(node: Arc<Node>) -> Self {
-        Self { node, peers: BTreeMap::new() }
+    pub fn new(node: Arc<Node>, stores: Stores) -> Self {
+        Self { node, stores, peers: BTreeMap::new() }
     }
 
-    fn link(&mut self, peer: NodeId, index: u16, address: &str) {
-        tracing::debug!(%peer, at = address, "linking");
-        let known = Arc::new(Address::new(address.to_string()));
+    fn start_links(&mut self, peer: NodeId, index: u16, address: &str) {
+        tracing::debug!(%peer, at = address, "starting links");
+        let shared_address = Arc::new(PeerAddress::new(address.to_string()));
         let lanes = Lanes {
-            control: outbox(Lane::Control, LinkState::Down),
-            data: outbox(Lane::Data, LinkState::Down),
-            bulk: outbox(Lane::Bulk, LinkState::Down),
+            control: Outbox::for_lane(Lane::Control, LinkState::Down),
+            data: Outbox::for_lane(Lane::Data, LinkState::Down),
+            bulk: Outbox::for_lane(Lane::Bulk, LinkState::Down),
         };
-        let hurry = Arc::new(Notify::new());
+        let peer_seen = Arc::new(Notify::new());
         let threads = &self.node.actors().threads;
         let thread = usize::from(index) % threads.len();
         for lane in [Lane::Control, Lane::Data, Lane::Bulk] {
@@ -52,48 +48,31 @@ impl LinkManager {
                 node: self.node.clone(),
                 peer,
                 lane,
-                address: known.clone(),
+                address: shared_address.clone(),
                 outbox: lanes.of(lane).clone(),
-                hurry: hurry.clone(),
-                worker,
+                peer_seen: peer_seen.clone(),
+                dispatcher: Dispatcher::new(self.node.clone(), self.stores.clone(), worker),
             };
             match worker {
                 None => drop(link.start()),
                 Some(thread) => drop(threads[thread].start(|_| link)),
             }
         }
-        self.node.connections.link(peer, lanes, hurry);
-        self.peers.insert(peer, known);
+        self.node.connections.add_links(peer, lanes, peer_seen);
+        self.peers.insert(peer, shared_address);
     }
 }
 
-/// An outbox with the bounds of its lane.
-pub fn outbox(lane: Lane, standing: LinkState) -> Arc<Outbox> {
-    let bounds = match lane {
-        Lane::Control => Bounds { frames: 4096, bytes: 32 << 20 },
-        // Clients bring in more than a link takes away for as long as a burst lasts, and wait for it: that is no reason to break the link.
-        Lane::Data => Bounds { frames: 262_144, bytes: 512 << 20 },
-        Lane::Bulk => Bounds { frames: 1024, bytes: 64 << 20 },
-    };
-    Arc::new(Outbox::new(bounds, standing))
-}
+critical_actor!(LinkManager, "link manager");
 
-impl Actor for LinkManager {
-    type Context = Context<Self>;
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("the exchange actor stopped");
-    }
-}
-
-impl Handler<Roster> for LinkManager {
+impl Handler<RosterChanged> for LinkManager {
     type Result = ();
 
-    fn handle(&mut self, Roster(published): Roster, _context: &mut Context<Self>) {
+    fn handle(&mut self, RosterChanged(published): RosterChanged, _context: &mut Context<Self>) {
         let roster = &published.dictionary.roster;
-        let gone: Vec<NodeId> = self.peers.keys().filter(|peer| !roster.contains_key(peer)).copied().collect();
-        for peer in gone {
-            self.node.connections.unlink(peer);
+        let removed: Vec<NodeId> = self.peers.keys().filter(|peer| !roster.contains_key(peer)).copied().collect();
+        for peer in removed {
+            self.node.connections.remove_links(peer);
             if let Some(address) = self.peers.remove(&peer) {
                 address.set(None);
             }
@@ -102,8 +81,8 @@ impl Handler<Roster> for LinkManager {
         for (peer, member) in roster.iter().filter(|(peer, _)| **peer != me) {
             let address = &member.node.addresses.peer;
             match self.peers.get(peer) {
-                Some(known) => known.set(Some(address)),
-                None => self.link(*peer, member.index, address),
+                Some(shared_address) => shared_address.set(Some(address)),
+                None => self.start_links(*peer, member.index, address),
             }
         }
     }

@@ -1,26 +1,27 @@
-//! The peer door: hears who calls, and sees each caller to the thread of its lane.
+//! Accepts connections on the peer port and moves each to the thread of its lane.
 //!
-//! A stranger is told why it is not heard, and closed. One that belongs to no mesh may ask to join, once, and is closed after
-//! the answer. All others deliver until their connection breaks, their life is over, or the roster drops them.
+//! A refused caller is sent the reason and disconnected. A node without a mesh may send one join request. Any other
+//! connection is served until it breaks or its peer restarts or leaves the roster.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
-use actix_rt::time::{sleep, timeout};
+use actix_rt::time::timeout;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
-use crate::actors::control::ownership::JoinRequest;
-use crate::actors::peer::connection::{Connection, Ended, Remote};
+use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
-use crate::actors::peer::handshake::{ConnectError, Established, answer};
-use crate::actors::peer::link_manager::outbox;
-use crate::actors::runtime::machine_actor::offer;
-use crate::actors::state::connections::{Call, Heard};
+use crate::actors::peer::handshake::{ConnectError, Established, accept};
+use crate::actors::runtime::accept::accept_loop;
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::state::connections::{Inbound, LastReceived};
+use crate::actors::state::messages::JoinRequest;
 use crate::actors::state::node::Node;
-use crate::actors::state::outbox::LinkState;
+use crate::actors::state::outbox::{LinkState, Outbox};
+use crate::actors::store::addresses::Stores;
 use crate::io::streams::{Listener, Stream};
 use crate::machines::store;
 use crate::messages::joining::{JoinAnswer, JoinMessage};
@@ -28,23 +29,21 @@ use crate::messages::peer::Lane;
 use crate::types::NodeId;
 use crate::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
-/// Handshakes that go on at once. More callers wait in the operating system's queue.
-const AT_ONCE: usize = 512;
+/// The limit on concurrent handshakes.
+const MAX_HANDSHAKES: usize = 512;
 
-/// How long a node that asks to join may take, and how long the commander.
-const ASKING: Duration = Duration::from_secs(2);
-const ADMITTING: Duration = Duration::from_secs(5);
+const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The actor at the peer door.
 pub struct PeerListener {
     node: Arc<Node>,
+    stores: Stores,
     listener: Option<Listener>,
 }
 
 impl PeerListener {
-    /// At this listener.
-    pub fn new(node: Arc<Node>, listener: Listener) -> Self {
-        Self { node, listener: Some(listener) }
+    pub fn new(node: Arc<Node>, stores: Stores, listener: Listener) -> Self {
+        Self { node, stores, listener: Some(listener) }
     }
 }
 
@@ -53,145 +52,136 @@ impl Actor for PeerListener {
 
     fn started(&mut self, context: &mut Context<Self>) {
         let listener = self.listener.take().expect("started once");
-        let listening = listen(self.node.clone(), listener);
+        let listening = listen(self.node.clone(), self.stores.clone(), listener);
         context.spawn(listening.into_actor(self).map(|(), _, context| context.stop()));
     }
 
     fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("the peer door closed");
+        self.node.fail("the peer listener stopped");
     }
 }
 
-async fn listen(node: Arc<Node>, listener: Listener) {
-    let mut listener = match listener.open() {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "the peer door cannot be watched"),
+async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
+    let serve = |stream, permit| {
+        let (node, stores) = (node.clone(), stores.clone());
+        async move {
+            let handshake = accept(&node, stream).await;
+            drop(permit);
+            on_handshake(node, stores, handshake).await;
+        }
     };
-    let room = Arc::new(Semaphore::new(AT_ONCE));
-    loop {
-        let place = room.clone().acquire_owned().await.expect("never closed");
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let node = node.clone();
-                actix_rt::spawn(async move {
-                    let heard = answer(&node, stream).await;
-                    drop(place);
-                    receive(node, heard).await;
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "a peer could not be accepted");
-                // Not a guess: most often too many open files, and others may close theirs meanwhile.
-                sleep(Duration::from_millis(100)).await;
+    let on_error = |error| tracing::warn!(%error, "cannot accept a peer connection");
+    let error = accept_loop(listener, MAX_HANDSHAKES, on_error, serve).await;
+    tracing::error!(%error, "cannot listen on the peer port");
+}
+
+async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Established, ConnectError>) {
+    match handshake {
+        Ok(inbound) if inbound.peer.joining => {
+            if let Err(error) = answer_join(&node, inbound).await {
+                tracing::debug!(%error, "cannot answer a join request");
             }
         }
+        Ok(inbound) => spawn_connection(node, stores, inbound),
+        Err(error @ ConnectError::Refused(_)) => tracing::info!("inbound peer handshake failed: {error}"),
+        Err(error) => tracing::debug!("inbound peer handshake failed: {error}"),
     }
 }
 
-async fn receive(node: Arc<Node>, heard: Result<Established, ConnectError>) {
-    match heard {
-        Ok(caller) if caller.peer.joining => {
-            if let Err(error) = welcome(&node, caller).await {
-                tracing::debug!(%error, "a node that asked to join was not answered");
-            }
-        }
-        Ok(caller) => see_to_its_thread(node, caller),
-        Err(error @ ConnectError::Refused(_)) => tracing::info!("a caller at the peer door: {error}"),
-        Err(error) => tracing::debug!("a caller at the peer door: {error}"),
-    }
-}
-
-/// A stranger asks to join; the connection ends with the answer.
-async fn welcome(node: &Arc<Node>, caller: Established) -> Result<(), ConnectError> {
-    let Established { mut stream, mut heard, .. } = caller;
-    let asked = timeout(ASKING, ask(&mut stream, &mut heard)).await.map_err(|_| ConnectError::Slow(ASKING))?;
-    let Some(JoinMessage::Ask(candidate)) = asked? else { return Err(ConnectError::HungUp) };
+/// Answers one join request and closes the connection.
+async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), ConnectError> {
+    let Established { mut stream, mut input, .. } = inbound;
+    let request = timeout(JOIN_REQUEST_TIMEOUT, read_join_request(&mut stream, &mut input))
+        .await
+        .map_err(|_| ConnectError::Timeout(JOIN_REQUEST_TIMEOUT))?;
+    let Some(JoinMessage::Ask(candidate)) = request? else { return Err(ConnectError::Closed) };
     let answer = if node.mesh().is_none() {
         let settings = &node.settings.mesh;
         let founds = settings.found || settings.join.is_empty();
         if founds { JoinAnswer::Founding { node: node.me.id } } else { JoinAnswer::NoMesh }
     } else {
         let (sender, receiver) = oneshot::channel();
-        offer(&node.actors().ownership, JoinRequest { candidate, answer: sender });
-        match timeout(ADMITTING, receiver).await {
+        offer(&node.actors().joins, JoinRequest { candidate, answer: sender });
+        match timeout(ADMISSION_TIMEOUT, receiver).await {
             Ok(Ok(answer)) => answer,
-            _ => JoinAnswer::Later { mesh: node.mesh().expect("looked at above") },
+            _ => JoinAnswer::Later { mesh: node.mesh().expect("checked above") },
         }
     };
     let mut output = BytesMut::new();
-    frame::push(&JoinMessage::Answer(answer), frame::CONTROL_LIMIT, &mut output).expect("an answer is short");
+    frame::push(&JoinMessage::Answer(answer), frame::CONTROL_LIMIT, &mut output)
+        .expect("a join answer fits in a frame");
     stream.write_all_buf(&mut output).await?;
     stream.shutdown().await?;
     Ok(())
 }
 
-async fn ask(stream: &mut Stream, heard: &mut BytesMut) -> Result<Option<JoinMessage>, ConnectError> {
+async fn read_join_request(stream: &mut Stream, input: &mut BytesMut) -> Result<Option<JoinMessage>, ConnectError> {
     loop {
-        match Frames::new(HANDSHAKE_LIMIT).next(heard) {
+        match Frames::new(HANDSHAKE_LIMIT).next(input) {
             Ok(Some(frame)) => return Ok(frame::join_message(&frame).ok()),
             Ok(None) => {}
             Err(_) => return Ok(None),
         }
-        if stream.read_buf(heard).await? == 0 {
-            return Err(ConnectError::HungUp);
+        if stream.read_buf(input).await? == 0 {
+            return Err(ConnectError::Closed);
         }
     }
 }
 
-/// Control stays on this thread; what carries data goes to a worker's.
-fn see_to_its_thread(node: Arc<Node>, caller: Established) {
-    let Established { peer, stream, heard } = caller;
-    let party = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
-    if party.lane == Lane::Control {
-        let dispatcher = Dispatcher::new(node.clone(), None);
-        actix_rt::spawn(attend(node, dispatcher, party, stream, heard));
+/// Serves a control connection on this thread, and any other on a worker.
+fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
+    let Established { peer, stream, input } = inbound;
+    let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
+    if remote.lane == Lane::Control {
+        let dispatcher = Dispatcher::new(node.clone(), stores, None);
+        actix_rt::spawn(serve(node, dispatcher, remote, stream, input));
         return;
     }
     let stream = match stream.pack() {
         Ok(stream) => stream,
-        Err(error) => return tracing::warn!(%error, "a peer's connection was lost on its way to a worker"),
+        Err(error) => return tracing::warn!(%error, "cannot move a peer connection to a worker"),
     };
     let threads = &node.actors().threads;
-    let worker = (party.node.0 % threads.len() as u64) as usize;
-    let dispatcher = Dispatcher::new(node.clone(), Some(worker));
+    let worker = (remote.node.0 % threads.len() as u64) as usize;
+    let dispatcher = Dispatcher::new(node.clone(), stores, Some(worker));
     threads[worker].clone().spawn(async move {
         match stream.unpack() {
-            Ok(stream) => attend(node, dispatcher, party, stream, heard).await,
-            Err(error) => tracing::warn!(%error, "a peer's connection was lost on its way to a worker"),
+            Ok(stream) => serve(node, dispatcher, remote, stream, input).await,
+            Err(error) => tracing::warn!(%error, "cannot move a peer connection to a worker"),
         }
     });
 }
 
-/// Hears a peer until its connection ends.
-async fn attend(node: Arc<Node>, dispatcher: Dispatcher, party: Remote, stream: Stream, heard: BytesMut) {
-    let back = outbox(party.lane, LinkState::Up);
-    let last = Arc::new(Heard::new(node.now().instant));
-    let call = Call { incarnation: party.incarnation, back: back.clone(), heard: last.clone() };
-    node.connections.called(party.node, party.lane, call);
-    tell_stores(&dispatcher, party, store::Input::LinkUp);
-    let connection = Connection { party, stream, heard, outbox: back.clone(), last };
-    let outlived = node.clone().outlived(party);
-    let why = tokio::select! {
+async fn serve(node: Arc<Node>, dispatcher: Dispatcher, remote: Remote, stream: Stream, input: BytesMut) {
+    let replies = Outbox::for_lane(remote.lane, LinkState::Up);
+    let last_received = Arc::new(LastReceived::new(node.now().instant));
+    let entry =
+        Inbound { incarnation: remote.incarnation, replies: replies.clone(), last_received: last_received.clone() };
+    node.connections.add_inbound(remote.node, remote.lane, entry);
+    notify_stores(&dispatcher, remote, store::Input::LinkUp);
+    let connection = Connection { remote, stream, input, outbox: replies.clone(), last_received };
+    let superseded = node.superseded(remote.node, remote.incarnation);
+    let reason = tokio::select! {
         biased;
-        (why, _) = connection.carry(&dispatcher) => why,
-        () = outlived => Ended::Outlived,
+        (reason, _) = connection.run(&dispatcher) => reason,
+        () = superseded => CloseReason::Superseded,
     };
-    back.stand(LinkState::Down);
-    let peer = node.name_of(party.node);
-    match why {
-        Ended::Closed | Ended::Io(_) | Ended::Outlived => {
-            tracing::debug!(peer, lane = ?party.lane, "call ended: {why}")
+    replies.set_state(LinkState::Down);
+    let peer = node.name_of(remote.node);
+    match reason {
+        CloseReason::Closed | CloseReason::Io(_) | CloseReason::Superseded => {
+            tracing::debug!(peer, lane = ?remote.lane, "inbound peer connection closed: {reason}")
         }
-        _ => tracing::warn!(peer, lane = ?party.lane, "call ended: {why}"),
+        _ => tracing::warn!(peer, lane = ?remote.lane, "inbound peer connection closed: {reason}"),
     }
-    if node.connections.hung_up(party.node, party.lane, &back) {
-        tell_stores(&dispatcher, party, store::Input::LinkDown);
+    if node.connections.remove_inbound(remote.node, remote.lane, &replies) {
+        notify_stores(&dispatcher, remote, store::Input::LinkDown);
     }
 }
 
-/// What a peer said to our stores may have been lost with its connection too, not only what they said to it.
-fn tell_stores(dispatcher: &Dispatcher, party: Remote, input: fn(NodeId) -> store::Input) {
-    if party.lane == Lane::Data {
-        dispatcher.tell_stores(|| input(party.node));
+/// Stores must also learn of inbound connections, because a peer's frames can be lost with them.
+fn notify_stores(dispatcher: &Dispatcher, remote: Remote, event: fn(NodeId) -> store::Input) {
+    if remote.lane == Lane::Data {
+        dispatcher.notify_stores(|| event(remote.node));
     }
 }

@@ -1,8 +1,12 @@
 //! Connections between nodes.
+//!
+//! Two nodes talk over three lanes (control, data and bulk), and each side dials its own connection per lane.
+//! `LinkManager` keeps a `Link` for each outbound one, and `PeerListener` accepts the inbound ones. After the
+//! `handshake`, both run a `Connection`, whose messages the `Dispatcher` passes to the actors.
 
-pub mod connection;
-pub mod dispatcher;
+mod connection;
+mod dispatcher;
 pub mod handshake;
-pub mod link;
+mod link;
 pub mod link_manager;
 pub mod listener;

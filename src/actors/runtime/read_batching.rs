@@ -1,9 +1,9 @@
-//! A thread to which many clients speak hears them in turns.
+//! Batches socket reads on a busy worker to save wake-ups and system calls.
 //!
-//! Who has nothing to do waits for the next word, is woken by it, answers, and waits again. To be woken costs about half as much as to answer
-//! a command, and costs the client who does it as much. So where many speak, a thread that has nothing to do looks away for a moment,
-//! and then hears all that came meanwhile, as network cards do with their interrupts. Where few speak, or one that sends much, nobody waits
-//! for that. Nor does anybody after a long turn: while it lasted, enough has come for the next.
+//! Waking a thread costs about half as much as running a command, and the client that wakes it pays the same again. So
+//! with many active clients, an idle thread sleeps briefly and then reads everything that has arrived, like interrupt
+//! coalescing in a network card. It does not sleep with few clients, nor after a long turn, during which enough input
+//! has already arrived.
 
 use std::cell::Cell;
 use std::thread;
@@ -14,109 +14,106 @@ use tokio::runtime::{Builder, Runtime};
 use crate::io::clock;
 use crate::types::Instant;
 
-/// In such a span those are counted who speak.
-const SPAN: Duration = Duration::from_millis(1);
+/// Active clients are counted per window of this length.
+const WINDOW: Duration = Duration::from_millis(1);
 
-/// So many speak in a span that two or more of them do while a thread looks away.
-const MANY: u32 = 24;
+/// With this many clients per window, at least two send during one sleep.
+const MANY_CLIENTS: u32 = 24;
 
-/// So many speak in a span that one who speaks is seldom the only one in that turn.
-const SEVERAL: u32 = 6;
+/// With this many clients per window, a turn usually serves more than one.
+const SEVERAL_CLIENTS: u32 = 6;
 
-/// How long a thread looks away. The system adds its timer slack, 50 us where nobody has changed that.
-const MOMENT: Duration = Duration::from_micros(20);
+/// The kernel adds its timer slack, which is 50 us by default.
+const BATCHING_SLEEP: Duration = Duration::from_micros(20);
 
-/// In a turn of this length more comes than while a thread looks away.
-const LONG: Duration = Duration::from_micros(100);
+/// More input arrives during a turn of this length than during a sleep.
+const LONG_TURN: Duration = Duration::from_micros(100);
 
-/// Those who speak to one thread.
 #[derive(Debug, Default)]
-struct Turns {
-    /// When this span began.
-    begun: Cell<Instant>,
-    /// Its number.
-    span: Cell<u32>,
-    /// How many have spoken in it.
-    spoke: Cell<u32>,
-    /// Whether they were many in the one before.
+struct ThreadActivity {
+    window_start: Cell<Instant>,
+    /// The number of the current window.
+    window: Cell<u32>,
+    active_clients: Cell<u32>,
+    /// Whether the previous window reached `MANY_CLIENTS`.
     many: Cell<bool>,
-    /// Or several, at least.
+    /// Whether the previous window reached `SEVERAL_CLIENTS`.
     several: Cell<bool>,
-    /// Until then the thread does not look away.
-    attentive: Cell<Instant>,
-    /// When this turn began, where many speak.
-    woken: Cell<Instant>,
+    suspended_until: Cell<Instant>,
+    /// Tracked only while there are many clients.
+    turn_start: Cell<Instant>,
 }
 
 thread_local! {
-    static TURNS: Turns = Turns::default();
+    static ACTIVITY: ThreadActivity = ThreadActivity::default();
 }
 
-/// When somebody spoke last, in spans of the thread. Belongs to one client.
+/// The last window in which one client was active.
 #[derive(Debug, Default)]
 pub struct ClientActivity(u32);
 
 impl ClientActivity {
-    /// A client speaks to this thread.
+    /// Counts this client as active on the current thread.
     pub fn record(&mut self) {
-        TURNS.with(|turns| turns.hear(self));
+        ACTIVITY.with(|activity| activity.record(self));
     }
 }
 
-/// Whether many speak to this thread these days.
+/// Whether this thread is busy enough to sleep between turns.
 pub fn has_many_clients() -> bool {
-    TURNS.with(|turns| turns.many.get())
+    ACTIVITY.with(|activity| activity.many.get())
 }
 
-/// Whether several do: then it is worth while to do for all of a turn together what each would do alone.
+/// Whether it pays to defer work and do it once for all clients of a turn.
 pub fn has_several_clients() -> bool {
-    TURNS.with(|turns| turns.several.get())
+    ACTIVITY.with(|activity| activity.several.get())
 }
 
-/// This thread expects a word for which many clients may wait, as that of its archive: it does not look away for a while.
+/// Disables sleeping briefly, because many clients may be waiting for an expected message such as an archive
+/// acknowledgement.
 pub fn suspend(now: Instant) {
-    TURNS.with(|turns| turns.attentive.set(now + SPAN * 2));
+    ACTIVITY.with(|activity| activity.suspended_until.set(now + WINDOW * 2));
 }
 
-/// What a worker's actors run on.
+/// Builds the single-threaded runtime of an actor thread.
 pub fn runtime() -> Runtime {
-    let look_away = || {
-        if TURNS.with(|turns| turns.looks_away(clock::now().instant)) {
-            thread::sleep(MOMENT); // not a guess: whoever speaks now is heard after it
+    let on_park = || {
+        if ACTIVITY.with(|activity| activity.should_sleep(clock::now().instant)) {
+            thread::sleep(BATCHING_SLEEP); // not a guess: the batching delay
         }
     };
-    let woken = || {
+    let on_unpark = || {
         if has_many_clients() {
-            TURNS.with(|turns| turns.woken.set(clock::now().instant));
+            ACTIVITY.with(|activity| activity.turn_start.set(clock::now().instant));
         }
     };
-    let built = Builder::new_current_thread().enable_all().on_thread_park(look_away).on_thread_unpark(woken).build();
-    built.expect("a runtime can be had when the process starts")
+    let built = Builder::new_current_thread().enable_all().on_thread_park(on_park).on_thread_unpark(on_unpark).build();
+    built.expect("a runtime can be built at startup")
 }
 
-impl Turns {
-    fn hear(&self, who: &mut ClientActivity) {
-        // The first span has the number 1: nobody has spoken in it yet.
-        let span = self.span.get() + 1;
-        if std::mem::replace(&mut who.0, span) != span {
-            self.spoke.update(|spoke| spoke + 1);
+impl ThreadActivity {
+    fn record(&self, client: &mut ClientActivity) {
+        // Windows are numbered from 1, so that a new client counts.
+        let window = self.window.get() + 1;
+        if std::mem::replace(&mut client.0, window) != window {
+            self.active_clients.update(|active_clients| active_clients + 1);
         }
     }
 
-    /// Whether a thread does that has ended a turn now. It has not yet looked whether more has come.
-    fn looks_away(&self, now: Instant) -> bool {
-        self.has_many_clients(now) && now >= self.attentive.get() && now.since(self.woken.get()) < LONG
+    /// Whether to sleep at the end of a turn, before polling for input.
+    fn should_sleep(&self, now: Instant) -> bool {
+        self.has_many_clients(now) && now >= self.suspended_until.get() && now.since(self.turn_start.get()) < LONG_TURN
     }
 
-    /// Whether many speak these days.
+    /// Starts a new window if the current one is over.
     fn has_many_clients(&self, now: Instant) -> bool {
-        let took = now.since(self.begun.get());
-        if took >= SPAN {
-            let most = u128::from(MANY) * took.as_nanos() / SPAN.as_nanos();
-            self.several.set(self.spoke.get() >= SEVERAL);
-            self.many.set(u128::from(self.spoke.take()) >= most);
-            self.span.update(|span| span.wrapping_add(1) % u32::MAX);
-            self.begun.set(now);
+        let took = now.since(self.window_start.get());
+        if took >= WINDOW {
+            let threshold = u128::from(MANY_CLIENTS) * took.as_nanos() / WINDOW.as_nanos();
+            self.several.set(self.active_clients.get() >= SEVERAL_CLIENTS);
+            self.many.set(u128::from(self.active_clients.take()) >= threshold);
+            self.window.update(|window| window.wrapping_add(1) % u32::MAX);
+            self.window_start.set(now);
         }
         self.many.get()
     }
@@ -127,34 +124,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_is_spoken_to_by_many_looks_away() {
-        let (turns, mut now) = (Turns::default(), Instant(1_000_000_000));
+    fn only_a_thread_with_many_active_clients_sleeps() {
+        let (activity, mut now) = (ThreadActivity::default(), Instant(1_000_000_000));
         let mut clients: Vec<ClientActivity> = (0..100).map(|_| ClientActivity::default()).collect();
-        let mut after = |speakers: usize, times: usize, took: Duration| {
-            turns.has_many_clients(now);
+        let mut after = |senders: usize, times: usize, took: Duration| {
+            activity.has_many_clients(now);
             for _ in 0..times {
-                clients[..speakers].iter_mut().for_each(|client| turns.hear(client));
+                clients[..senders].iter_mut().for_each(|client| activity.record(client));
             }
             now = now + took;
-            turns.has_many_clients(now)
+            activity.has_many_clients(now)
         };
-        assert!(!after(0, 0, SPAN));
-        assert!(after(MANY as usize, 1, SPAN));
-        assert!(!after(MANY as usize - 1, 1, SPAN));
-        assert!(!after(1, 1000, SPAN), "one that sends much waits for its answers");
-        assert!(!after(50, 1, SPAN * 5), "50 in five spans are 10 in one");
-        assert!(after(50, 1, SPAN));
-        assert!(after(0, 0, SPAN / 2), "that is not over yet");
-        assert!(!after(0, 0, SPAN));
+        assert!(!after(0, 0, WINDOW));
+        assert!(after(MANY_CLIENTS as usize, 1, WINDOW));
+        assert!(!after(MANY_CLIENTS as usize - 1, 1, WINDOW));
+        assert!(!after(1, 1000, WINDOW), "one busy client counts once");
+        assert!(!after(50, 1, WINDOW * 5), "50 in five windows are 10 in one");
+        assert!(after(50, 1, WINDOW));
+        assert!(after(0, 0, WINDOW / 2), "the window is not over yet");
+        assert!(!after(0, 0, WINDOW));
     }
 
     #[test]
-    fn after_a_long_turn_nobody_waits() {
-        let (turns, now) = (Turns::default(), Instant(1_000_000_000));
-        turns.begun.set(now);
-        turns.many.set(true);
-        turns.woken.set(now);
-        assert!(turns.looks_away(now + LONG / 2));
-        assert!(!turns.looks_away(now + LONG));
+    fn a_thread_does_not_sleep_after_a_long_turn() {
+        let (activity, now) = (ThreadActivity::default(), Instant(1_000_000_000));
+        activity.window_start.set(now);
+        activity.many.set(true);
+        activity.turn_start.set(now);
+        assert!(activity.should_sleep(now + LONG_TURN / 2));
+        assert!(!activity.should_sleep(now + LONG_TURN));
     }
 }

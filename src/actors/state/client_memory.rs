@@ -1,67 +1,68 @@
-//! What all clients of a node together have it hold for them, and who is cut off when that is too much (`client.memory_limit`).
+//! Tracks the buffer memory of all clients, and picks one to disconnect above `client.memory_limit`.
 //!
-//! Each connection has bounds of its own, but ten thousand that stay within them would take any memory. Those go who hold the most: so
-//! clients with short commands and replies never do, and as few as may be of the others. Another client has to be told, and holds what it has until
-//! it hears; so the one that asks for too much goes itself, at once, unless another holds twice as much.
+//! Per-connection limits are not enough, because ten thousand connections within them could use any amount of memory.
+//! The largest users are evicted, so clients with short commands and replies are safe. Another client keeps its memory
+//! until it gets the message, so the client that crosses the limit is evicted itself unless another uses twice as much.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
-/// What a client holds is counted in whole steps of so many bytes: most never have to say anything.
+use crate::actors::runtime::sync::lock;
+
+/// Usage is counted in whole steps of this size, so most clients never report any.
 pub const STEP: usize = 16 << 10;
 
-/// For all threads.
 #[derive(Debug, Default)]
-pub struct Buffers(Mutex<Held>);
+pub struct ClientMemory(Mutex<Usage>);
 
 #[derive(Debug, Default)]
-struct Held {
-    /// Bytes by the ids of those clients that hold any.
-    each: BTreeMap<u64, usize>,
-    all: usize,
-    /// Those that have to go, and are not gone yet. They count no more, or others would go for them.
+struct Usage {
+    /// Bytes by client id, without the clients at zero.
+    by_client: BTreeMap<u64, usize>,
+    total: usize,
+    /// Clients that were picked but have not disconnected yet. They no longer count, or others would be evicted for
+    /// them.
     evicted: BTreeSet<u64>,
 }
 
-impl Buffers {
-    /// A client holds so many bytes now. Gives the id of who has to go for that. One is enough: it holds no less than was added.
+impl ClientMemory {
+    /// Sets a client's usage and returns the client to evict, if any. One is enough, since it uses at least what was
+    /// added.
     pub fn hold(&self, client: u64, bytes: usize, limit: usize) -> Option<u64> {
-        let mut held = self.lock();
-        if held.evicted.contains(&client) {
+        let mut usage = self.lock();
+        if usage.evicted.contains(&client) {
             return Some(client);
         }
-        held.set(client, bytes);
-        if held.all <= limit {
+        usage.set(client, bytes);
+        if usage.total <= limit {
             return None;
         }
-        let (&largest, &most) = held.each.iter().max_by_key(|(_, bytes)| **bytes)?;
-        let goes = if most / 2 >= bytes { largest } else { client };
-        held.set(goes, 0);
-        held.evicted.insert(goes);
-        Some(goes)
+        let (&largest, &largest_bytes) = usage.by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
+        let victim = if largest_bytes / 2 >= bytes { largest } else { client };
+        usage.set(victim, 0);
+        usage.evicted.insert(victim);
+        Some(victim)
     }
 
-    /// A client is gone.
     pub fn forget(&self, client: u64) {
-        let mut held = self.lock();
-        held.set(client, 0);
-        held.evicted.remove(&client);
+        let mut usage = self.lock();
+        usage.set(client, 0);
+        usage.evicted.remove(&client);
     }
 
-    /// What all hold, in bytes.
     pub fn bytes(&self) -> usize {
-        self.lock().all
+        self.lock().total
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        lock(&self.0)
     }
 }
 
-impl Held {
+impl Usage {
     fn set(&mut self, client: u64, bytes: usize) {
-        let before = if bytes == 0 { self.each.remove(&client) } else { self.each.insert(client, bytes) };
-        self.all = self.all - before.unwrap_or(0) + bytes;
+        let before = if bytes == 0 { self.by_client.remove(&client) } else { self.by_client.insert(client, bytes) };
+        self.total = self.total - before.unwrap_or(0) + bytes;
     }
 }
 
@@ -70,18 +71,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_holds_the_most_goes_and_no_more_than_have_to() {
-        let buffers = Buffers::default();
+    fn the_largest_client_is_evicted_and_no_more_than_necessary() {
+        let memory = ClientMemory::default();
         for (client, bytes) in [(1, 10), (2, 60), (3, 20), (3, 30)] {
-            assert_eq!(buffers.hold(client, bytes, 100), None);
+            assert_eq!(memory.hold(client, bytes, 100), None);
         }
-        assert_eq!(buffers.hold(4, 31, 100), Some(4), "it asks for about as much as anybody has");
-        assert_eq!(buffers.hold(5, 5, 100), Some(2), "not the one that came last");
-        assert_eq!(buffers.hold(3, 80, 100), None);
-        assert_eq!(buffers.hold(2, 20, 100), Some(2), "it has not heard of it yet, and nobody else goes for that");
-        assert_eq!(buffers.bytes(), 95);
-        [2, 3, 4].into_iter().for_each(|client| buffers.forget(client));
-        assert_eq!(buffers.hold(1, 0, 100), None);
-        assert_eq!((buffers.bytes(), buffers.lock().evicted.len()), (5, 0));
+        assert_eq!(memory.hold(4, 31, 100), Some(4), "no other client uses twice as much");
+        assert_eq!(memory.hold(5, 5, 100), Some(2), "the largest client, not the latest");
+        assert_eq!(memory.hold(3, 80, 100), None);
+        assert_eq!(memory.hold(2, 20, 100), Some(2), "an evicted client causes no further eviction");
+        assert_eq!(memory.bytes(), 95);
+        [2, 3, 4].into_iter().for_each(|client| memory.forget(client));
+        assert_eq!(memory.hold(1, 0, 100), None);
+        assert_eq!((memory.bytes(), memory.lock().evicted.len()), (5, 0));
     }
 }

@@ -1,17 +1,18 @@
-//! Who can be spoken to, and by which connection: for all threads.
+//! The connection table: finds the outbox through which a message reaches a peer.
 //!
-//! The exchange keeps one link for each peer and lane; whoever has something to say finds its outbox here, encodes the frame
-//! on its own thread and puts it in. A peer that is not on the roster as we know it has no link; but when it has called us
-//! (we have just joined and wait for the log), what we say goes back by its own connection.
+//! A sender encodes its frame on its own thread, into the outbox of the link for that peer and lane. A peer that is not
+//! on the known roster has no link, as happens while a new node waits for the log. Messages to it use its inbound
+//! connection.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock};
 
 use tokio::sync::Notify;
 
-use crate::actors::state::outbox::{Kind, LinkState, Outbox, SendError};
+use crate::actors::runtime::sync::{read, write};
+use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
 use crate::messages::client::RelayMessage;
 use crate::messages::peer::{Lane, PeerMessage};
 use crate::types::{Incarnation, Instant, NodeId};
@@ -20,16 +21,15 @@ use crate::wire::frame;
 /// The outboxes of one peer's three lanes.
 #[derive(Clone, Debug)]
 pub struct Lanes {
-    /// Beacons, votes, the log, orders.
+    /// Heartbeats, votes, the Raft log and orders.
     pub control: Arc<Outbox>,
-    /// Clients' commands, forwards, acknowledgements.
+    /// Forwarded commands, replicated writes and acknowledgements.
     pub data: Arc<Outbox>,
-    /// Snapshots and chunks.
+    /// Snapshots and full-sync chunks.
     pub bulk: Arc<Outbox>,
 }
 
 impl Lanes {
-    /// The one of a lane.
     pub fn of(&self, lane: Lane) -> &Arc<Outbox> {
         match lane {
             Lane::Control => &self.control,
@@ -39,277 +39,257 @@ impl Lanes {
     }
 }
 
-/// A connection by which a peer has called us.
+/// A connection that a peer has opened to this node.
 #[derive(Clone, Debug)]
-pub struct Call {
-    /// In which life.
+pub struct Inbound {
     pub incarnation: Incarnation,
-    /// What leaves on it.
-    pub back: Arc<Outbox>,
-    /// When something last came by it.
-    pub heard: Arc<Heard>,
+    pub replies: Arc<Outbox>,
+    pub last_received: Arc<LastReceived>,
 }
 
-/// The instant at which something last came by a connection.
+/// When a connection last received data.
 #[derive(Debug)]
-pub struct Heard(AtomicU64);
+pub struct LastReceived(AtomicU64);
 
-impl Heard {
-    /// Now.
+impl LastReceived {
     pub fn new(now: Instant) -> Self {
         Self(AtomicU64::new(now.0))
     }
 
-    /// Again.
-    pub fn again(&self, now: Instant) {
+    pub fn record(&self, now: Instant) {
         self.0.store(now.0, Ordering::Relaxed);
     }
 
-    /// When.
     pub fn at(&self) -> Instant {
         Instant(self.0.load(Ordering::Relaxed))
     }
 }
 
-/// All connections by which something can be said.
 #[derive(Debug, Default)]
 pub struct ConnectionTable {
-    links: RwLock<BTreeMap<NodeId, Linked>>,
-    /// The connections by which a peer has called us, lane by lane, the newest last. A peer has several for a moment, such as when it
-    /// asks who is at an address (`introductions`).
-    calls: RwLock<BTreeMap<(NodeId, Lane), Vec<Call>>>,
-    /// Where members were found other than where the roster says.
-    found: RwLock<BTreeMap<NodeId, SocketAddr>>,
+    links: RwLock<BTreeMap<NodeId, Links>>,
+    /// Oldest first. A peer can briefly have several on one lane, for example during discovery.
+    inbound: RwLock<BTreeMap<(NodeId, Lane), Vec<Inbound>>>,
+    /// The addresses at which discovery has found members.
+    discovered: RwLock<BTreeMap<NodeId, SocketAddr>>,
 }
 
 #[derive(Debug)]
-struct Linked {
+struct Links {
     lanes: Lanes,
-    hurry: Arc<Notify>,
+    peer_seen: Arc<Notify>,
 }
 
 impl ConnectionTable {
-    /// Says something to a peer, by the lane it belongs to.
-    ///
-    /// # Errors
-    /// When no connection takes it: then no byte of it will leave.
+    /// Sends a message on its lane. After an error, no byte of the message will be sent.
     pub fn send(&self, to: NodeId, message: PeerMessage) -> Result<(), SendError> {
-        let outbox = self.way(to, &message).ok_or(SendError::Down)?;
+        let outbox = self.outbox_for(to, &message).ok_or(SendError::Down)?;
         push(&outbox, &message)
     }
 
-    /// Says frames of chains, and leaves the list empty. Those for one connection leave in their order, and are put there together: each lock
-    /// waits for all that the thread has written to memory before.
+    /// Sends chain frames and leaves the list empty. The frames for one connection keep their order and are queued
+    /// under one lock, because each lock waits for the thread's pending memory writes.
     pub fn send_frames(&self, frames: &mut Vec<(NodeId, PeerMessage)>) {
         let connection = |(to, frame): &(NodeId, PeerMessage)| (*to, frame.lane());
         frames.sort_by_key(connection);
-        for together in frames.chunk_by(|one, next| connection(one) == connection(next)) {
-            let (to, first) = &together[0];
-            let Some(outbox) = self.way(*to, first) else { continue };
-            outbox.push_in_order(together.iter().map(|(_, said)| |bytes: &mut _| frame::push_message(said, bytes)));
+        for group in frames.chunk_by(|one, next| connection(one) == connection(next)) {
+            let (to, first) = &group[0];
+            let Some(outbox) = self.outbox_for(*to, first) else { continue };
+            outbox.push_chain_frames(group.iter().map(|(_, sent)| |bytes: &mut _| frame::push_message(sent, bytes)));
         }
         frames.clear();
     }
 
-    /// Where this waits for a peer.
-    fn way(&self, to: NodeId, message: &PeerMessage) -> Option<Arc<Outbox>> {
+    fn outbox_for(&self, to: NodeId, message: &PeerMessage) -> Option<Arc<Outbox>> {
         let lane = message.lane();
-        let link = read(&self.links).get(&to).map(|linked| linked.lanes.of(lane).clone());
-        // One that came back at another address must hear who commands before the roster can say where it is. Nothing else is said so: a node
-        // that nobody can dial is not to seem fit for anything.
-        let serves =
-            |link: &Arc<Outbox>| !matches!(message, PeerMessage::Election(_)) || link.standing() == LinkState::Up;
+        let link = read(&self.links).get(&to).map(|links| links.lanes.of(lane).clone());
+        // A peer with a new address must learn of the commander before the roster can be updated, so election messages
+        // fall back to its inbound connection. Other messages do not, or a node that cannot be dialled would look
+        // healthy.
+        let is_usable =
+            |link: &Arc<Outbox>| !matches!(message, PeerMessage::Election(_)) || link.state() == LinkState::Up;
         match link {
-            Some(link) if serves(&link) => Some(link),
-            link => self.called_by(to, lane).or(link),
+            Some(link) if is_usable(&link) => Some(link),
+            link => self.inbound_outbox(to, lane).or(link),
         }
     }
 
-    /// The way back to a peer that has called us.
-    fn called_by(&self, peer: NodeId, lane: Lane) -> Option<Arc<Outbox>> {
-        read(&self.calls).get(&(peer, lane))?.last().map(|call| call.back.clone())
+    fn inbound_outbox(&self, peer: NodeId, lane: Lane) -> Option<Arc<Outbox>> {
+        read(&self.inbound).get(&(peer, lane))?.last().map(|entry| entry.replies.clone())
     }
 
-    /// Takes back commands that wait for a peer, by their numbers.
-    pub fn take_back(&self, peer: NodeId, is_meant: impl Fn(u64) -> bool) -> Vec<u64> {
-        let link = read(&self.links).get(&peer).map(|linked| linked.lanes.data.clone());
-        link.map(|link| link.take_back(is_meant)).unwrap_or_default()
+    /// Removes the matching command batches that are queued for a peer, and returns their ids.
+    pub fn cancel_forwards(&self, peer: NodeId, matches: impl Fn(u64) -> bool) -> Vec<u64> {
+        let link = read(&self.links).get(&peer).map(|links| links.lanes.data.clone());
+        link.map(|link| link.cancel_forwards(matches)).unwrap_or_default()
     }
 
-    /// A peer has links now; `hurry` ends their pauses.
-    pub fn link(&self, peer: NodeId, lanes: Lanes, hurry: Arc<Notify>) {
-        write(&self.links).insert(peer, Linked { lanes, hurry });
+    /// `peer_seen` is notified when the links should redial without delay.
+    pub fn add_links(&self, peer: NodeId, lanes: Lanes, peer_seen: Arc<Notify>) {
+        write(&self.links).insert(peer, Links { lanes, peer_seen });
     }
 
-    /// A peer has none any more.
-    pub fn unlink(&self, peer: NodeId) {
+    pub fn remove_links(&self, peer: NodeId) {
         write(&self.links).remove(&peer);
     }
 
-    /// A peer has called: it is there, and need not be waited for.
-    pub fn called(&self, peer: NodeId, lane: Lane, call: Call) {
-        write(&self.calls).entry((peer, lane)).or_default().push(call);
-        if let Some(linked) = read(&self.links).get(&peer) {
-            linked.hurry.notify_waiters();
+    pub fn add_inbound(&self, peer: NodeId, lane: Lane, entry: Inbound) {
+        write(&self.inbound).entry((peer, lane)).or_default().push(entry);
+        if let Some(links) = read(&self.links).get(&peer) {
+            links.peer_seen.notify_waiters();
         }
     }
 
-    /// A caller's connection has ended. True: it was the newest of its lane.
-    pub fn hung_up(&self, peer: NodeId, lane: Lane, back: &Arc<Outbox>) -> bool {
-        let mut all = write(&self.calls);
-        let Some(calls) = all.get_mut(&(peer, lane)) else { return false };
-        let is_this = |call: &Call| Arc::ptr_eq(&call.back, back);
-        let newest = calls.last().is_some_and(is_this);
-        calls.retain(|call| !is_this(call));
-        if calls.is_empty() {
+    /// Returns whether the connection was the newest of its lane.
+    pub fn remove_inbound(&self, peer: NodeId, lane: Lane, replies: &Arc<Outbox>) -> bool {
+        let mut all = write(&self.inbound);
+        let Some(inbound) = all.get_mut(&(peer, lane)) else { return false };
+        let is_this = |entry: &Inbound| Arc::ptr_eq(&entry.replies, replies);
+        let newest = inbound.last().is_some_and(is_this);
+        inbound.retain(|entry| !is_this(entry));
+        if inbound.is_empty() {
             all.remove(&(peer, lane));
         }
         newest
     }
 
-    /// A member was met at this address.
-    pub fn found(&self, peer: NodeId, place: SocketAddr) {
-        write(&self.found).insert(peer, place);
-        if let Some(linked) = read(&self.links).get(&peer) {
-            linked.hurry.notify_waiters();
+    pub fn record_address(&self, peer: NodeId, address: SocketAddr) {
+        write(&self.discovered).insert(peer, address);
+        if let Some(links) = read(&self.links).get(&peer) {
+            links.peer_seen.notify_waiters();
         }
     }
 
-    /// Where a member was met.
-    pub fn found_at(&self, peer: NodeId) -> Option<SocketAddr> {
-        read(&self.found).get(&peer).copied()
+    pub fn discovered_address(&self, peer: NodeId) -> Option<SocketAddr> {
+        read(&self.discovered).get(&peer).copied()
     }
 
-    /// Who has called us and has been heard on the control lane since then, and in which life.
-    pub fn heard_since(&self, since: Instant) -> BTreeMap<NodeId, Incarnation> {
-        read(&self.calls)
+    /// The peers whose inbound control connections have received data since `since`.
+    pub fn active_since(&self, since: Instant) -> BTreeMap<NodeId, Incarnation> {
+        read(&self.inbound)
             .iter()
             .filter(|((_, lane), _)| *lane == Lane::Control)
-            .flat_map(|((node, _), calls)| calls.iter().map(|call| (*node, call)))
-            .filter(|(_, call)| call.heard.at() >= since)
-            .map(|(node, call)| (node, call.incarnation))
+            .flat_map(|((node, _), inbound)| inbound.iter().map(|entry| (*node, entry)))
+            .filter(|(_, entry)| entry.last_received.at() >= since)
+            .map(|(node, entry)| (node, entry.incarnation))
             .collect()
     }
 
-    /// Which peers have a link on this lane that stands.
-    pub fn standing(&self, lane: Lane) -> Vec<NodeId> {
+    /// The peers whose link on this lane is up.
+    pub fn connected_peers(&self, lane: Lane) -> Vec<NodeId> {
         let links = read(&self.links);
-        let up = links.iter().filter(|(_, linked)| linked.lanes.of(lane).standing() == LinkState::Up);
+        let up = links.iter().filter(|(_, links)| links.lanes.of(lane).state() == LinkState::Up);
         up.map(|(node, _)| *node).collect()
     }
 }
 
-// A poisoned lock is no reason to stop here: what it guards is only ever replaced whole.
-fn read<T>(lock: &RwLock<T>) -> RwLockReadGuard<'_, T> {
-    lock.read().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn write<T>(lock: &RwLock<T>) -> RwLockWriteGuard<'_, T> {
-    lock.write().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Encodes a message and puts it into an outbox.
-///
-/// # Errors
-/// When it is not taken: then no byte of it will leave.
+/// Encodes a message into an outbox. After an error, no byte of the message will be sent.
 pub fn push(outbox: &Outbox, message: &PeerMessage) -> Result<(), SendError> {
     outbox.push(kind(message), |bytes| frame::push_message(message, bytes))
 }
 
-fn kind(message: &PeerMessage) -> Kind {
+fn kind(message: &PeerMessage) -> FrameKind {
     match message {
-        PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => Kind::Word,
-        PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
-        PeerMessage::Relay(RelayMessage::Carried { .. }) => Kind::Answer,
-        PeerMessage::Chain(_) => Kind::InOrder,
+        PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => FrameKind::Control,
+        PeerMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
+        PeerMessage::Relay(RelayMessage::Carried { .. }) => FrameKind::Reply,
+        PeerMessage::Chain(_) => FrameKind::Chain,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::peer::link_manager::outbox;
-    use crate::actors::state::outbox::Bundle;
+    use crate::actors::state::outbox::FrameBuffer;
     use crate::messages::chain::{ChainFrame, ChainMessage};
     use crate::messages::election::{ElectionMessage, MessageKind};
     use crate::types::{Epoch, RangeId, Term};
 
-    fn call(heard: u64) -> Call {
-        let back = outbox(Lane::Control, LinkState::Up);
-        Call { incarnation: Incarnation(1), back, heard: Arc::new(Heard::new(Instant(heard))) }
+    fn entry(last_received: u64) -> Inbound {
+        let replies = Outbox::for_lane(Lane::Control, LinkState::Up);
+        Inbound {
+            incarnation: Incarnation(1),
+            replies,
+            last_received: Arc::new(LastReceived::new(Instant(last_received))),
+        }
     }
 
     #[test]
-    fn a_call_that_has_ended_leaves_the_one_before_it() {
+    fn closing_the_newest_inbound_connection_falls_back_to_the_previous() {
         let (connections, peer) = (ConnectionTable::default(), NodeId(2));
-        let (link, introduction) = (call(5), call(7));
-        connections.called(peer, Lane::Control, link.clone());
-        connections.called(peer, Lane::Control, introduction.clone());
-        assert!(connections.hung_up(peer, Lane::Control, &introduction.back), "it was the newest");
-        let back = connections.called_by(peer, Lane::Control).expect("the link still stands");
-        assert!(Arc::ptr_eq(&back, &link.back));
-        assert_eq!(connections.heard_since(Instant(5)), BTreeMap::from([(peer, Incarnation(1))]));
-        assert!(connections.hung_up(peer, Lane::Control, &link.back));
-        assert!(connections.called_by(peer, Lane::Control).is_none() && connections.heard_since(Instant(0)).is_empty());
+        let (link, probe) = (entry(5), entry(7));
+        connections.add_inbound(peer, Lane::Control, link.clone());
+        connections.add_inbound(peer, Lane::Control, probe.clone());
+        assert!(connections.remove_inbound(peer, Lane::Control, &probe.replies), "it was the newest");
+        let replies = connections.inbound_outbox(peer, Lane::Control).expect("the older connection is still open");
+        assert!(Arc::ptr_eq(&replies, &link.replies));
+        assert_eq!(connections.active_since(Instant(5)), BTreeMap::from([(peer, Incarnation(1))]));
+        assert!(connections.remove_inbound(peer, Lane::Control, &link.replies));
+        assert!(
+            connections.inbound_outbox(peer, Lane::Control).is_none()
+                && connections.active_since(Instant(0)).is_empty()
+        );
     }
 
     #[test]
-    fn an_older_call_may_end_first() {
+    fn an_older_inbound_connection_may_close_first() {
         let (connections, peer) = (ConnectionTable::default(), NodeId(2));
-        let (older, newer) = (call(1), call(2));
-        connections.called(peer, Lane::Data, older.clone());
-        connections.called(peer, Lane::Data, newer.clone());
-        assert!(!connections.hung_up(peer, Lane::Data, &older.back));
-        assert!(connections.called_by(peer, Lane::Data).is_some());
+        let (older, newer) = (entry(1), entry(2));
+        connections.add_inbound(peer, Lane::Data, older.clone());
+        connections.add_inbound(peer, Lane::Data, newer.clone());
+        assert!(!connections.remove_inbound(peer, Lane::Data, &older.replies));
+        assert!(connections.inbound_outbox(peer, Lane::Data).is_some());
     }
 
     #[test]
-    fn one_that_came_back_elsewhere_hears_who_commands() {
+    fn a_peer_at_a_new_address_receives_election_messages() {
         let (connections, peer) = (ConnectionTable::default(), NodeId(2));
-        let [control, data, bulk] = [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| outbox(lane, LinkState::Down));
-        connections.link(peer, Lanes { control: control.clone(), data, bulk }, Arc::default());
-        let said = || PeerMessage::Election(beat());
-        assert_eq!(connections.send(peer, said()), Err(SendError::Down));
-        let call = call(1);
-        connections.called(peer, Lane::Control, call.clone());
-        assert_eq!(connections.send(peer, said()), Ok(()));
-        assert!(!call.back.was_idle() && control.was_idle());
-        control.stand(LinkState::Up);
-        assert_eq!(connections.send(peer, said()), Ok(()));
+        let [control, data, bulk] =
+            [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| Outbox::for_lane(lane, LinkState::Down));
+        connections.add_links(peer, Lanes { control: control.clone(), data, bulk }, Arc::default());
+        let message = || PeerMessage::Election(raft_heartbeat());
+        assert_eq!(connections.send(peer, message()), Err(SendError::Down));
+        let entry = entry(1);
+        connections.add_inbound(peer, Lane::Control, entry.clone());
+        assert_eq!(connections.send(peer, message()), Ok(()));
+        assert!(!entry.replies.was_idle() && control.was_idle());
+        control.set_state(LinkState::Up);
+        assert_eq!(connections.send(peer, message()), Ok(()));
         assert!(!control.was_idle());
     }
 
     #[test]
-    fn frames_that_are_said_together_keep_their_order_on_each_connection() {
-        let (connections, mut said, mut ways) = (ConnectionTable::default(), Vec::new(), Vec::new());
+    fn frames_sent_together_keep_their_order_on_each_connection() {
+        let (connections, mut sent, mut outboxes) = (ConnectionTable::default(), Vec::new(), Vec::new());
         for peer in [NodeId(2), NodeId(3)] {
-            let [control, data, bulk] = [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| outbox(lane, LinkState::Up));
-            ways.extend([(peer, Lane::Data, data.clone()), (peer, Lane::Bulk, bulk.clone())]);
-            connections.link(peer, Lanes { control, data, bulk }, Arc::default());
+            let [control, data, bulk] =
+                [Lane::Control, Lane::Data, Lane::Bulk].map(|lane| Outbox::for_lane(lane, LinkState::Up));
+            outboxes.extend([(peer, Lane::Data, data.clone()), (peer, Lane::Bulk, bulk.clone())]);
+            connections.add_links(peer, Lanes { control, data, bulk }, Arc::default());
         }
-        // One has no link: what is for it keeps nobody else from theirs.
+        // Node 1 has no link, which must not affect the others.
         for (part, peer) in (0..300).zip([3, 1, 2].into_iter().cycle()) {
             let message = match part % 2 {
                 0 => ChainMessage::Received { streaming: 1, part },
                 _ => ChainMessage::Chunk { streaming: 1, part, entries: Vec::new(), complete: None },
             };
-            said.push((NodeId(peer), PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(1), message })));
+            sent.push((NodeId(peer), PeerMessage::Chain(ChainFrame { range: RangeId(1), epoch: Epoch(1), message })));
         }
-        let mut left = said.clone();
+        let mut left = sent.clone();
         connections.send_frames(&mut left);
         assert!(left.is_empty());
-        for (peer, lane, outbox) in ways {
-            let (mut expected, mut bundle) = (bytes::BytesMut::new(), Bundle::default());
-            for (_, message) in said.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
+        for (peer, lane, outbox) in outboxes {
+            let (mut expected, mut buffer) = (bytes::BytesMut::new(), FrameBuffer::default());
+            for (_, message) in sent.iter().filter(|(to, message)| (*to, message.lane()) == (peer, lane)) {
                 frame::push_message(message, &mut expected).expect("it is short");
             }
-            assert!(!outbox.was_idle(), "nothing waits for {peer} on {lane:?}");
-            actix_rt::System::new().block_on(outbox.take(&mut bundle));
-            assert!(bundle.bytes() == expected, "{peer} on {lane:?}");
+            assert!(!outbox.was_idle(), "nothing is queued for {peer} on {lane:?}");
+            actix_rt::System::new().block_on(outbox.take(&mut buffer));
+            assert!(buffer.bytes() == expected, "{peer} on {lane:?}");
         }
     }
 
-    fn beat() -> ElectionMessage {
+    fn raft_heartbeat() -> ElectionMessage {
         ElectionMessage {
             kind: MessageKind::Heartbeat,
             term: Term(1),

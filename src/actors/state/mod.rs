@@ -1,8 +1,17 @@
-//! State shared by all actors of a node.
+//! State that the actors of a node share across threads.
+//!
+//! Everything imports this module, so it imports none of its users: actors are reached through the type-erased
+//! addresses in `addresses`, with the plain messages in `messages`.
 
+pub mod addresses;
+pub mod archive;
 pub mod client_memory;
 pub mod clients;
 pub mod connections;
+pub mod health;
 pub mod info;
+pub mod lost_peers;
+pub mod messages;
 pub mod node;
 pub mod outbox;
+pub mod stats;

@@ -1,177 +1,171 @@
-//! What waits to leave on one connection: a bounded queue of frames, filled by any thread, emptied by the connection's own.
+//! The bounded send queue of one peer connection. Any thread fills it, and the connection's thread drains it.
 //!
-//! Frames are encoded by whoever says them, each behind the last, so that the connection writes all that waits as it stands: it
-//! takes the whole bundle and leaves an empty one. The bound counts frames and bytes that wait, not those being written. What happens when it is reached depends on what is said: a word of the control plane is lost, which all
-//! its machines bear; a client's command is given back, since none of its bytes has left; a frame of a chain may not be lost
-//! alone, so its connection is broken, and both ends know. What waits then leaves before that: were it lost, the same would be said again, and
-//! come no further. What became of commands is always taken: there is to be room before they are carried out.
+//! Senders encode their frames into one contiguous buffer, which the connection swaps for an empty one and writes as it
+//! is. The limits count queued frames, not those being written. At the limit, the outcome depends on the frame:
+//!
+//! - A control frame is dropped, which the control plane tolerates.
+//! - A forwarded command is refused, and can be rerouted because no byte of it was sent.
+//! - A chain frame must not be lost unnoticed, so the connection is broken. The queued frames are written first, or the
+//!   same frames would be resent forever without progress.
+//! - A reply is always accepted. Check [`Outbox::has_room`] before running its command.
 
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
+use crate::actors::runtime::sync::lock;
+use crate::messages::peer::Lane;
 use crate::wire::frame::FrameError;
 
-/// A bundle with more room than this gives its memory back when it needed less than a quarter of it...
-const LARGE: usize = 256 << 10;
+/// A larger buffer is freed if less than a quarter of it was used.
+const LARGE_BUFFER_BYTES: usize = 256 << 10;
 
-/// ...and one with more than this whenever it is empty again.
-const HUGE: usize = 16 << 20;
+/// A larger buffer is always freed after use.
+const MAX_RETAINED_BYTES: usize = 16 << 20;
 
-/// While so many bytes wait, no more commands are carried out whose answers would leave behind them.
-const ANSWERS: usize = 32 << 20;
+/// Forwarded commands are not run while this many bytes are queued ahead of their replies.
+const MAX_REPLY_BACKLOG: usize = 32 << 20;
 
-/// Bounds of an outbox.
 #[derive(Clone, Copy, Debug)]
-pub struct Bounds {
-    /// At most so many frames.
-    pub frames: usize,
-    /// At most so many bytes; of a frame that is longer than a quarter of that a quarter counts, so that a few large values may wait, and
-    /// none keeps others from what they say.
-    pub bytes: usize,
+struct Limits {
+    frames: usize,
+    /// A frame counts for at most a quarter of this, so that one large value does not block other frames.
+    bytes: usize,
 }
 
-/// Encoded frames, one behind the other.
+/// Encoded frames, back to back.
 #[derive(Debug, Default)]
-pub struct Bundle {
+pub struct FrameBuffer {
     bytes: BytesMut,
-    /// Where each begins, and what it is.
-    frames: Vec<(usize, Kind)>,
-    /// What they count toward the bound.
+    /// The offset and kind of each frame.
+    frames: Vec<(usize, FrameKind)>,
+    /// The bytes that count toward the limit.
     weight: usize,
 }
 
-impl Bundle {
-    /// All bytes.
+impl FrameBuffer {
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// What the frames are that begin there or behind it.
-    pub fn kinds_from(&self, place: usize) -> impl Iterator<Item = Kind> {
-        self.frames.iter().filter(move |(start, _)| *start >= place).map(|(_, kind)| *kind)
+    /// The kinds of the frames that start at or after `offset`.
+    pub fn kinds_from(&self, offset: usize) -> impl Iterator<Item = FrameKind> {
+        self.frames.iter().filter(move |(start, _)| *start >= offset).map(|(_, kind)| *kind)
     }
 
-    /// Moves frames of some kinds behind those of another bundle.
-    fn hand_out(&mut self, to: &mut Self, is_wanted: impl Fn(Kind) -> bool) {
+    /// Moves the frames of the wanted kinds to the end of another buffer.
+    fn move_to(&mut self, to: &mut Self, is_wanted: impl Fn(FrameKind) -> bool) {
         let all = std::mem::take(self);
         let ends = all.frames.iter().skip(1).map(|(start, _)| *start).chain([all.bytes.len()]);
         for ((start, kind), end) in all.frames.iter().zip(ends) {
-            let bundle = if is_wanted(*kind) { &mut *to } else { &mut *self };
-            bundle.frames.push((bundle.bytes.len(), *kind));
-            bundle.bytes.extend_from_slice(&all.bytes[*start..end]);
+            let buffer = if is_wanted(*kind) { &mut *to } else { &mut *self };
+            buffer.frames.push((buffer.bytes.len(), *kind));
+            buffer.bytes.extend_from_slice(&all.bytes[*start..end]);
         }
-        // What each counts is not kept: those that are left count for all until they leave.
+        // Weights are not kept per frame, so the remaining frames keep the total.
         self.weight = if self.frames.is_empty() { 0 } else { all.weight };
     }
 
     fn clear(&mut self) {
-        let (room, needed) = (self.bytes.capacity(), self.bytes.len());
+        let (capacity, needed) = (self.bytes.capacity(), self.bytes.len());
         self.frames.clear();
         self.bytes.clear();
         self.weight = 0;
-        if room > HUGE || room > LARGE && needed < room / 4 {
+        if capacity > MAX_RETAINED_BYTES || capacity > LARGE_BUFFER_BYTES && needed < capacity / 4 {
             *self = Self::default();
         }
     }
 }
 
-/// What a frame is, as far as its loss is concerned.
+/// Decides what happens to a frame that cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// May be lost.
-    Word,
-    /// Clients' commands, by the number of their batch: given back if none of their bytes has left.
-    Carry(u64),
-    /// What became of commands: taken whatever the bounds, and lost only with its connection.
-    Answer,
-    /// Lost only with its connection.
-    InOrder,
+pub enum FrameKind {
+    Control,
+    /// Forwarded client commands, with the id of their batch.
+    Forward(u64),
+    /// The outcomes of forwarded commands.
+    Reply,
+    Chain,
 }
 
-/// How a connection stands, as seen by those who want to say something.
+/// The state of a connection, as senders see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
-    /// There is none, and it is not the time to try.
+    /// Not connected. Frames are refused.
     Down,
-    /// There is none because nobody has needed one for long. What is said now has it dialled, and leaves when it is there.
+    /// Not connected for lack of traffic. A frame is queued and triggers a dial.
     Idle,
-    /// It is being dialled again after it broke. What is said now leaves when it is there, but for what belongs to a connection that was.
+    /// Reconnecting. Frames are queued, except those that belong to the previous connection.
     Dialling,
-    /// It is there.
     Up,
 }
 
-/// Why a frame was not taken.
+/// Why a frame was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SendError {
-    /// There is no connection.
     Down,
-    /// The bound is reached.
     Full,
-    /// No frame is that long.
     TooLong,
 }
 
-/// What waits to leave on one connection.
 #[derive(Debug)]
 pub struct Outbox {
-    bounds: Bounds,
+    limits: Limits,
     state: Mutex<State>,
     wake: Notify,
 }
 
 #[derive(Debug)]
 struct State {
-    standing: LinkState,
-    waiting: Bundle,
-    /// The connection must be broken: a frame that may not be lost alone was.
+    link: LinkState,
+    queued: FrameBuffer,
+    /// A chain frame was dropped, so the connection must be closed.
     broken: bool,
-    /// Dialled on demand: somebody wants to say something.
+    /// A frame was refused for lack of a connection.
     wanted: bool,
-    /// Something was said since somebody last looked.
+    /// A frame was queued since the last `was_idle`.
     busy: bool,
 }
 
-/// What the connection finds when it looks.
+/// The result of [`Outbox::take`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Taken {
-    /// The bundle is full, and to be written.
+    /// The buffer holds frames to write.
     Frames,
-    /// The connection is to be broken.
+    /// The connection must be closed.
     Broken,
 }
 
 impl State {
-    fn is_open(&self, kind: Kind) -> bool {
-        match self.standing {
+    fn is_open(&self, kind: FrameKind) -> bool {
+        match self.link {
             _ if self.broken => false,
             LinkState::Up | LinkState::Idle => true,
-            // A frame of a chain belongs to the connection over which the two have compared what they hold.
-            LinkState::Dialling => !matches!(kind, Kind::InOrder | Kind::Answer),
+            // Chain frames are valid only on the connection over which the replicas synchronised.
+            LinkState::Dialling => !matches!(kind, FrameKind::Chain | FrameKind::Reply),
             LinkState::Down => false,
         }
     }
 
     fn push(
         &mut self,
-        kind: Kind,
+        kind: FrameKind,
         encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
-        bounds: Bounds,
+        limits: Limits,
     ) -> Result<(), SendError> {
         if !self.is_open(kind) {
             self.wanted = true;
             return Err(SendError::Down);
         }
-        let Bundle { bytes, frames, weight } = &mut self.waiting;
+        let FrameBuffer { bytes, frames, weight } = &mut self.queued;
         let start = bytes.len();
         let encoded = encode(bytes);
-        let more = (bytes.len() - start).min(bounds.bytes / 4);
-        let has_room = frames.len() < bounds.frames && *weight + more <= bounds.bytes;
-        if encoded.is_ok() && (has_room || kind == Kind::Answer) {
+        let more = (bytes.len() - start).min(limits.bytes / 4);
+        let has_room = frames.len() < limits.frames && *weight + more <= limits.bytes;
+        if encoded.is_ok() && (has_room || kind == FrameKind::Reply) {
             self.busy = true;
             frames.push((start, kind));
             *weight += more;
@@ -179,89 +173,102 @@ impl State {
         }
         bytes.truncate(start);
         if let Err(error) = encoded {
-            tracing::warn!(%error, "a message to a peer was too large to be sent");
+            tracing::warn!(%error, "cannot send an oversized message to a peer");
             return Err(SendError::TooLong);
         }
-        self.broken = kind == Kind::InOrder;
+        self.broken = kind == FrameKind::Chain;
         Err(SendError::Full)
     }
 }
 
 impl Outbox {
-    /// An empty one.
-    pub fn new(bounds: Bounds, standing: LinkState) -> Self {
-        let state = State { standing, waiting: Bundle::default(), broken: false, wanted: false, busy: false };
-        Self { bounds, state: Mutex::new(state), wake: Notify::new() }
+    /// An empty outbox with the limits of its lane.
+    pub fn for_lane(lane: Lane, link: LinkState) -> Arc<Self> {
+        let limits = match lane {
+            Lane::Control => Limits { frames: 4096, bytes: 32 << 20 },
+            // A burst of writes can outpace the link for a while. The clients wait, so this must not break it.
+            Lane::Data => Limits { frames: 262_144, bytes: 512 << 20 },
+            Lane::Bulk => Limits { frames: 1024, bytes: 64 << 20 },
+        };
+        Arc::new(Self::new(limits, link))
     }
 
-    /// Puts a frame behind those that wait. Nothing is encoded in vain: where there is no connection, it is only noted that one
-    /// is wanted.
-    ///
-    /// # Errors
-    /// When it cannot be taken; then nothing of it will ever leave.
+    fn new(limits: Limits, link: LinkState) -> Self {
+        let state = State { link, queued: FrameBuffer::default(), broken: false, wanted: false, busy: false };
+        Self { limits, state: Mutex::new(state), wake: Notify::new() }
+    }
+
+    /// Queues a frame. Without a connection, `encode` is not called. After an error, no byte of the frame will be sent.
     pub fn push(
         &self,
-        kind: Kind,
+        kind: FrameKind,
         encode: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
     ) -> Result<(), SendError> {
-        let result = self.lock().push(kind, encode, self.bounds);
+        let result = self.lock().push(kind, encode, self.limits);
         self.wake.notify_one();
         result
     }
 
-    /// The same for frames of chains, with one lock for all. Who says them is not told of one that is not taken: there is no connection, or it will be
-    /// broken for this.
-    pub fn push_in_order(&self, frames: impl Iterator<Item = impl FnOnce(&mut BytesMut) -> Result<(), FrameError>>) {
+    /// Queues chain frames under one lock. Failures are not reported, because the store learns of them when the link
+    /// goes down.
+    pub fn push_chain_frames(
+        &self,
+        frames: impl Iterator<Item = impl FnOnce(&mut BytesMut) -> Result<(), FrameError>>,
+    ) {
         let mut state = self.lock();
         for encode in frames {
-            let _ = state.push(Kind::InOrder, encode, self.bounds);
+            let _ = state.push(FrameKind::Chain, encode, self.limits);
         }
         drop(state);
         self.wake.notify_one();
     }
 
-    /// Fills a bundle, what it held being done with, with all that waits; waits until there is something, or the connection is
-    /// to be broken.
-    pub async fn take(&self, bundle: &mut Bundle) -> Taken {
-        bundle.clear();
+    /// Waits for frames and replaces the contents of `buffer` with all of them.
+    pub async fn take(&self, buffer: &mut FrameBuffer) -> Taken {
+        buffer.clear();
         loop {
-            if let Some(taken) = self.take_now(bundle) {
+            if let Some(taken) = self.take_now(buffer) {
                 return taken;
             }
             self.wake.notified().await;
-            after_others().await;
+            yield_to_ready_tasks().await;
         }
     }
 
-    fn take_now(&self, bundle: &mut Bundle) -> Option<Taken> {
+    fn take_now(&self, buffer: &mut FrameBuffer) -> Option<Taken> {
         let mut state = self.lock();
         if state.broken {
-            // Commands go back to those who said them.
-            state.waiting.hand_out(bundle, |kind| !matches!(kind, Kind::Carry(_)));
-            return Some(if bundle.frames.is_empty() { Taken::Broken } else { Taken::Frames });
+            // Forwarded commands stay queued, to be returned to their routers.
+            state.queued.move_to(buffer, |kind| !matches!(kind, FrameKind::Forward(_)));
+            return Some(if buffer.frames.is_empty() { Taken::Broken } else { Taken::Frames });
         }
-        if state.waiting.frames.is_empty() {
+        if state.queued.frames.is_empty() {
             return None;
         }
-        std::mem::swap(&mut state.waiting, bundle);
+        std::mem::swap(&mut state.queued, buffer);
         Some(Taken::Frames)
     }
 
-    /// Takes commands back, by their numbers, of which no byte has left.
-    pub fn take_back(&self, is_meant: impl Fn(u64) -> bool) -> Vec<u64> {
-        let mut back = Bundle::default();
-        self.lock().waiting.hand_out(&mut back, |kind| matches!(kind, Kind::Carry(number) if is_meant(number)));
-        back.kinds_from(0).filter_map(|kind| if let Kind::Carry(number) = kind { Some(number) } else { None }).collect()
+    /// Removes the queued command batches whose ids match, and returns those ids.
+    pub fn cancel_forwards(&self, matches: impl Fn(u64) -> bool) -> Vec<u64> {
+        let mut cancelled = FrameBuffer::default();
+        self.lock()
+            .queued
+            .move_to(&mut cancelled, |kind| matches!(kind, FrameKind::Forward(number) if matches(number)));
+        cancelled
+            .kinds_from(0)
+            .filter_map(|kind| if let FrameKind::Forward(number) = kind { Some(number) } else { None })
+            .collect()
     }
 
-    /// Whether commands whose answers leave here should be carried out now.
+    /// Whether there is space for the replies to more commands.
     pub fn has_room(&self) -> bool {
-        let waiting = &self.lock().waiting;
-        waiting.frames.len() < self.bounds.frames / 2 && waiting.weight < ANSWERS.min(self.bounds.bytes / 2)
+        let queued = &self.lock().queued;
+        queued.frames.len() < self.limits.frames / 2 && queued.weight < MAX_REPLY_BACKLOG.min(self.limits.bytes / 2)
     }
 
-    /// Waits until somebody has wanted to say something while there was no connection.
-    pub async fn wanted(&self) {
+    /// Waits until there is something to send while there is no connection.
+    pub async fn wait_for_demand(&self) {
         while !self.take_wanted() {
             self.wake.notified().await;
         }
@@ -269,44 +276,43 @@ impl Outbox {
 
     fn take_wanted(&self) -> bool {
         let mut state = self.lock();
-        std::mem::take(&mut state.wanted) || !state.waiting.frames.is_empty()
+        std::mem::take(&mut state.wanted) || !state.queued.frames.is_empty()
     }
 
-    /// The connection now stands so. Going down tells what had not left; a new one begins without old frames of chains.
-    pub fn stand(&self, standing: LinkState) -> Vec<Kind> {
+    /// Sets the connection state. `Down` and `Dialling` empty the queue and return the kinds of the unsent frames.
+    pub fn set_state(&self, link: LinkState) -> Vec<FrameKind> {
         let mut state = self.lock();
-        state.standing = standing;
-        match standing {
+        state.link = link;
+        match link {
             LinkState::Up | LinkState::Idle => {
                 state.broken = false;
                 Vec::new()
             }
             LinkState::Dialling | LinkState::Down => {
                 state.broken = false;
-                std::mem::take(&mut state.waiting).kinds_from(0).collect()
+                std::mem::take(&mut state.queued).kinds_from(0).collect()
             }
         }
     }
 
-    /// Whether nothing was said since this was last asked.
+    /// Whether the outbox is empty and nothing was queued since the last call.
     pub fn was_idle(&self) -> bool {
         let mut state = self.lock();
-        !std::mem::take(&mut state.busy) && state.waiting.frames.is_empty()
+        !std::mem::take(&mut state.busy) && state.queued.frames.is_empty()
     }
 
-    /// How the connection stands.
-    pub fn standing(&self) -> LinkState {
-        self.lock().standing
+    pub fn state(&self) -> LinkState {
+        self.lock().link
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("nobody panics while holding it")
+        lock(&self.state)
     }
 }
 
-/// All that is ready on this thread has its turn first, and what it says leaves with this. (The runtime's own `yield_now` asks the
-/// operating system for news besides, which costs each write of a quiet connection a system call.)
-async fn after_others() {
+/// Lets the other ready tasks of this thread run, so that their frames share one write. Tokio's `yield_now` would also
+/// poll for I/O, which costs a system call per write.
+async fn yield_to_ready_tasks() {
     let mut has_waited = false;
     poll_fn(|task| {
         if std::mem::replace(&mut has_waited, true) {
@@ -322,11 +328,11 @@ async fn after_others() {
 mod tests {
     use super::*;
 
-    fn outbox(standing: LinkState) -> Outbox {
-        Outbox::new(Bounds { frames: 2, bytes: 10 }, standing)
+    fn outbox(link: LinkState) -> Outbox {
+        Outbox::new(Limits { frames: 2, bytes: 10 }, link)
     }
 
-    fn push(outbox: &Outbox, size: usize, kind: Kind) -> Result<(), SendError> {
+    fn push(outbox: &Outbox, size: usize, kind: FrameKind) -> Result<(), SendError> {
         outbox.push(kind, |bytes| {
             bytes.resize(bytes.len() + size, 0);
             Ok(())
@@ -334,115 +340,115 @@ mod tests {
     }
 
     #[test]
-    fn a_word_is_lost_where_there_is_no_room() {
+    fn a_control_frame_is_dropped_when_the_outbox_is_full() {
         let outbox = outbox(LinkState::Up);
-        assert_eq!(push(&outbox, 50, Kind::Word), Ok(()));
-        assert_eq!(push(&outbox, 1, Kind::Word), Ok(()), "a large one keeps nobody from what it says");
-        assert_eq!(push(&outbox, 1, Kind::Word), Err(SendError::Full));
-        let mut bundle = Bundle::default();
-        assert_eq!(outbox.take_now(&mut bundle), Some(Taken::Frames));
-        assert_eq!(bundle.bytes().len(), 51);
-        assert_eq!(push(&outbox, 1, Kind::Word), Ok(()));
+        assert_eq!(push(&outbox, 50, FrameKind::Control), Ok(()));
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Ok(()), "a large frame does not block others");
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Full));
+        let mut buffer = FrameBuffer::default();
+        assert_eq!(outbox.take_now(&mut buffer), Some(Taken::Frames));
+        assert_eq!(buffer.bytes().len(), 51);
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Ok(()));
     }
 
     #[test]
-    fn a_few_large_frames_may_wait_and_no_more() {
-        let outbox = Outbox::new(Bounds { frames: 100, bytes: 12 }, LinkState::Up);
-        assert!((0..4).all(|_| push(&outbox, 500, Kind::InOrder) == Ok(())));
-        assert_eq!(push(&outbox, 1, Kind::Word), Err(SendError::Full));
-        outbox.take_now(&mut Bundle::default());
-        assert!((0..12).all(|_| push(&outbox, 1, Kind::Word) == Ok(())));
-        assert_eq!(push(&outbox, 1, Kind::Word), Err(SendError::Full));
+    fn only_a_few_large_frames_can_be_queued() {
+        let outbox = Outbox::new(Limits { frames: 100, bytes: 12 }, LinkState::Up);
+        assert!((0..4).all(|_| push(&outbox, 500, FrameKind::Chain) == Ok(())));
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Full));
+        outbox.take_now(&mut FrameBuffer::default());
+        assert!((0..12).all(|_| push(&outbox, 1, FrameKind::Control) == Ok(())));
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Full));
     }
 
     #[test]
-    fn a_lost_frame_of_a_chain_breaks_the_connection() {
+    fn a_dropped_chain_frame_breaks_the_connection() {
         let outbox = outbox(LinkState::Up);
-        assert_eq!(push(&outbox, 1, Kind::Carry(7)), Ok(()));
-        assert_eq!(push(&outbox, 8, Kind::InOrder), Ok(()));
-        assert_eq!(push(&outbox, 8, Kind::InOrder), Err(SendError::Full));
-        assert_eq!(push(&outbox, 1, Kind::Word), Err(SendError::Down), "nothing overtakes it");
-        let mut bundle = Bundle::default();
-        assert_eq!(outbox.take_now(&mut bundle), Some(Taken::Frames), "what was taken leaves first");
-        assert_eq!(bundle.bytes().len(), 8);
-        assert_eq!(outbox.take_now(&mut Bundle::default()), Some(Taken::Broken));
-        assert_eq!(outbox.stand(LinkState::Down), [Kind::Carry(7)], "it can be said elsewhere");
+        assert_eq!(push(&outbox, 1, FrameKind::Forward(7)), Ok(()));
+        assert_eq!(push(&outbox, 8, FrameKind::Chain), Ok(()));
+        assert_eq!(push(&outbox, 8, FrameKind::Chain), Err(SendError::Full));
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Down), "nothing overtakes it");
+        let mut buffer = FrameBuffer::default();
+        assert_eq!(outbox.take_now(&mut buffer), Some(Taken::Frames), "accepted frames are written first");
+        assert_eq!(buffer.bytes().len(), 8);
+        assert_eq!(outbox.take_now(&mut FrameBuffer::default()), Some(Taken::Broken));
+        assert_eq!(outbox.set_state(LinkState::Down), [FrameKind::Forward(7)], "the command can be rerouted");
     }
 
     #[test]
-    fn answers_are_always_taken() {
+    fn replies_are_always_accepted() {
         let outbox = outbox(LinkState::Up);
         assert!(outbox.has_room());
         for _ in 0..5 {
-            assert_eq!(push(&outbox, 8, Kind::Answer), Ok(()));
+            assert_eq!(push(&outbox, 8, FrameKind::Reply), Ok(()));
             assert!(!outbox.has_room());
         }
-        outbox.take_now(&mut Bundle::default());
+        outbox.take_now(&mut FrameBuffer::default());
         assert!(outbox.has_room());
     }
 
     #[test]
-    fn room_is_kept_while_it_is_needed() {
-        let room_after = |lengths: &[usize]| {
-            let mut bundle = Bundle::default();
+    fn capacity_is_kept_only_while_it_is_needed() {
+        let capacity_after = |lengths: &[usize]| {
+            let mut buffer = FrameBuffer::default();
             for length in lengths {
-                bundle.clear();
-                bundle.bytes.resize(*length, 0);
+                buffer.clear();
+                buffer.bytes.resize(*length, 0);
             }
-            bundle.clear();
-            bundle.bytes.capacity()
+            buffer.clear();
+            buffer.bytes.capacity()
         };
-        assert!(room_after(&[LARGE * 4, LARGE * 3]) >= LARGE * 4);
-        assert_eq!(room_after(&[LARGE * 4, 100]), 0, "it was needed once");
-        assert_eq!(room_after(&[HUGE + 1]), 0, "too much to be kept for anything");
+        assert!(capacity_after(&[LARGE_BUFFER_BYTES * 4, LARGE_BUFFER_BYTES * 3]) >= LARGE_BUFFER_BYTES * 4);
+        assert_eq!(capacity_after(&[LARGE_BUFFER_BYTES * 4, 100]), 0, "it was needed once");
+        assert_eq!(capacity_after(&[MAX_RETAINED_BYTES + 1]), 0, "too large to keep");
     }
 
     #[test]
-    fn a_frame_that_may_not_be_sent_leaves_no_trace() {
+    fn an_oversized_frame_leaves_no_trace() {
         let outbox = outbox(LinkState::Up);
         let too_long = |bytes: &mut BytesMut| {
             bytes.extend_from_slice(b"half");
             Err(FrameError::TooLong { length: 9, limit: 8 })
         };
-        assert_eq!(outbox.push(Kind::InOrder, too_long), Err(SendError::TooLong));
-        assert_eq!(outbox.take_now(&mut Bundle::default()), None, "and breaks nothing");
+        assert_eq!(outbox.push(FrameKind::Chain, too_long), Err(SendError::TooLong));
+        assert_eq!(outbox.take_now(&mut FrameBuffer::default()), None, "and breaks nothing");
     }
 
     #[test]
-    fn commands_wait_while_a_connection_is_dialled_frames_of_chains_do_not() {
+    fn commands_are_queued_while_dialling_but_chain_frames_are_not() {
         let outbox = outbox(LinkState::Dialling);
-        assert_eq!(push(&outbox, 1, Kind::InOrder), Err(SendError::Down));
-        assert_eq!(push(&outbox, 1, Kind::Carry(7)), Ok(()));
-        assert_eq!(outbox.stand(LinkState::Down), [Kind::Carry(7)]);
-        assert_eq!(push(&outbox, 1, Kind::Carry(8)), Err(SendError::Down));
+        assert_eq!(push(&outbox, 1, FrameKind::Chain), Err(SendError::Down));
+        assert_eq!(push(&outbox, 1, FrameKind::Forward(7)), Ok(()));
+        assert_eq!(outbox.set_state(LinkState::Down), [FrameKind::Forward(7)]);
+        assert_eq!(push(&outbox, 1, FrameKind::Forward(8)), Err(SendError::Down));
     }
 
     #[test]
-    fn commands_that_wait_can_be_taken_back() {
-        let outbox = Outbox::new(Bounds { frames: 9, bytes: 90 }, LinkState::Up);
-        for kind in [Kind::Carry(1), Kind::Word, Kind::Carry(2), Kind::Carry(4)] {
+    fn queued_commands_can_be_cancelled() {
+        let outbox = Outbox::new(Limits { frames: 9, bytes: 90 }, LinkState::Up);
+        for kind in [FrameKind::Forward(1), FrameKind::Control, FrameKind::Forward(2), FrameKind::Forward(4)] {
             push(&outbox, 3, kind).expect("room");
         }
-        assert_eq!(outbox.take_back(|number| number % 2 == 0), [2, 4]);
-        let mut bundle = Bundle::default();
-        outbox.take_now(&mut bundle);
-        assert_eq!(bundle.kinds_from(0).collect::<Vec<_>>(), [Kind::Carry(1), Kind::Word]);
-        assert_eq!(bundle.bytes().len(), 6);
-        // What was taken back is in nobody's way any more.
-        let outbox = Outbox::new(Bounds { frames: 9, bytes: 8 }, LinkState::Up);
-        (0..4).for_each(|number| push(&outbox, 8, Kind::Carry(number)).expect("room"));
-        assert_eq!(push(&outbox, 1, Kind::Word), Err(SendError::Full));
-        outbox.take_back(|_| true);
-        assert_eq!(push(&outbox, 1, Kind::Word), Ok(()));
+        assert_eq!(outbox.cancel_forwards(|number| number % 2 == 0), [2, 4]);
+        let mut buffer = FrameBuffer::default();
+        outbox.take_now(&mut buffer);
+        assert_eq!(buffer.kinds_from(0).collect::<Vec<_>>(), [FrameKind::Forward(1), FrameKind::Control]);
+        assert_eq!(buffer.bytes().len(), 6);
+        // Cancelled frames free their space.
+        let outbox = Outbox::new(Limits { frames: 9, bytes: 8 }, LinkState::Up);
+        (0..4).for_each(|number| push(&outbox, 8, FrameKind::Forward(number)).expect("room"));
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Err(SendError::Full));
+        outbox.cancel_forwards(|_| true);
+        assert_eq!(push(&outbox, 1, FrameKind::Control), Ok(()));
     }
 
     #[test]
-    fn commands_of_which_a_byte_has_left_are_not_given_back() {
+    fn partly_written_commands_do_not_count_as_unsent() {
         let outbox = outbox(LinkState::Up);
-        (1..=2).for_each(|id| push(&outbox, 3, Kind::Carry(id)).expect("room"));
-        let mut bundle = Bundle::default();
-        outbox.take_now(&mut bundle);
-        let given_back: Vec<Kind> = bundle.kinds_from(1).collect();
-        assert_eq!(given_back, [Kind::Carry(2)]);
+        (1..=2).for_each(|id| push(&outbox, 3, FrameKind::Forward(id)).expect("room"));
+        let mut buffer = FrameBuffer::default();
+        outbox.take_now(&mut buffer);
+        let unsent: Vec<FrameKind> = buffer.kinds_from(1).collect();
+        assert_eq!(unsent, [FrameKind::Forward(2)]);
     }
 }

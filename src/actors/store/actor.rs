@@ -7,11 +7,14 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix::{Actor, AsyncContext, Context, Handler, Message};
+use actix::{AsyncContext, Context, Handler, Message};
 
-use crate::actors::control::heartbeat::{HealthCheck, Healthy, Start};
-use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause, offer};
+use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, step_on_input};
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
+use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::Bundle;
 use crate::actors::store::waiting::Asker;
 use crate::actors::store::worker::{Shared, Worker};
@@ -60,40 +63,23 @@ pub struct Store {
 
 impl Store {
     /// The one of this worker.
-    pub fn new(node: Arc<Node>, worker: usize, machine: store::Store) -> Self {
-        let shared = Worker::begin(&node, worker, machine);
+    pub fn new(node: Arc<Node>, stores: Stores, worker: usize, machine: store::Store) -> Self {
+        let shared = Worker::begin(&node, stores, worker, machine);
         let driver = Driver::new(Shared(shared.clone()));
         Self { node, worker, shared, driver }
     }
 }
 
-impl Actor for Store {
-    type Context = Context<Self>;
-
-    fn started(&mut self, context: &mut Context<Self>) {
-        context.set_mailbox_capacity(self.node.environment.mailbox());
-        context.spawn(FlushOnIdle);
-    }
-
-    fn stopped(&mut self, _context: &mut Context<Self>) {
-        self.node.fail("a store actor stopped");
-    }
-}
-
-impl Handler<Start> for Store {
-    type Result = ();
-
-    fn handle(&mut self, _: Start, context: &mut Context<Self>) {
-        self.arm_timer(context);
-    }
-}
+critical_actor!(Store, "store", |_, context| _ = context.spawn(FlushOnIdle));
+arm_timer_on_start!(Store);
+step_on_input!(Store, Input);
 
 impl Handler<HealthCheck> for Store {
     type Result = ();
 
     fn handle(&mut self, _: HealthCheck, _context: &mut Context<Self>) {
         self.shared.count_if_due();
-        offer(&self.node.actors().heartbeat, Healthy { worker: self.worker });
+        offer(&self.node.actors().health_reports, Healthy { worker: self.worker });
     }
 }
 
@@ -140,14 +126,6 @@ impl Handler<Pause> for Store {
 
     fn handle(&mut self, _: Pause, context: &mut Context<Self>) {
         self.pause(context);
-    }
-}
-
-impl Handler<Input> for Store {
-    type Result = ();
-
-    fn handle(&mut self, input: Input, context: &mut Context<Self>) {
-        self.step(input, context);
     }
 }
 

@@ -4,12 +4,12 @@
 //! them. The first of which that is not so goes back untouched, with all that follow it. A bundle goes back once, when nothing in it waits any more.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use actix::{Addr, Message};
+use actix::{Message, Recipient};
 use bytes::{Buf, BytesMut};
 
-use crate::actors::client::session::Session;
-use crate::actors::runtime::machine_actor::deliver;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::store::worker::Worker;
 use crate::commands::{Ask, Brief};
 use crate::machines::store::{Group, Store, Way, Written};
@@ -38,7 +38,7 @@ pub struct Bundle {
 #[derive(Clone, Debug)]
 pub struct Sender {
     /// Where they go back to.
-    pub session: Addr<Session>,
+    pub session: Arc<Recipient<Bundle>>,
     /// How often it has sent some: what comes back when it was given up is known by that.
     pub round: u32,
     /// In which protocol it is answered.
@@ -80,7 +80,7 @@ impl Bundle {
     /// Nothing in it waits.
     pub fn go_back(self) {
         // No session has more than one at each worker, but for those that it has given up.
-        deliver(&self.sender.session.clone(), self);
+        deliver(&*self.sender.session.clone(), self);
     }
 
     /// As far as that goes at once.

@@ -1,7 +1,7 @@
-//! What a worker holds and has sent, where any thread finds it: for `INFO` and metrics.
+//! Publishes a worker's statistics for `INFO` and metrics.
 //!
-//! To count takes a look at every range. So a worker does it at a beat if its keys take more or less than before, and else once a second; and
-//! whenever one of its own clients asks.
+//! Counting visits every range. So a worker counts at a health check only if its memory use has changed or a second has
+//! passed, and otherwise when one of its own clients asks.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,13 +10,12 @@ use crate::actors::store::worker::Worker;
 use crate::machines::store::{Gone, Transfers};
 use crate::types::{Instant, RangeId};
 
-/// After so long all is counted, whether or not anything seems to have changed.
-const COUNTING: Duration = Duration::from_secs(1);
+const MAX_AGE: Duration = Duration::from_secs(1);
 
-/// Who asks again within so little time, as a pipeline may, is told the same unless keys take more or less.
-const FRESH: Duration = Duration::from_millis(1);
+/// Repeated requests within this time, as in a pipeline, share one count unless memory use has changed.
+const MAX_AGE_FOR_CLIENT: Duration = Duration::from_millis(1);
 
-/// When all was counted last, and what keys took then.
+/// When the worker last counted, and its memory use then.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counted {
     at: Instant,
@@ -24,37 +23,36 @@ pub(super) struct Counted {
 }
 
 impl Worker {
-    /// At each beat.
+    /// Called at each health check.
     pub fn count_if_due(&self) {
-        self.count_sent();
-        self.count_after(COUNTING);
+        self.count_transfers();
+        self.count_if_older_than(MAX_AGE);
     }
 
-    /// For a client of this worker.
+    /// Called before a client of this worker reads the statistics.
     pub fn count_now(&self) {
-        self.count_after(FRESH);
+        self.count_if_older_than(MAX_AGE_FOR_CLIENT);
     }
 
-    fn count_after(&self, span: Duration) {
+    fn count_if_older_than(&self, max_age: Duration) {
         let Counted { at, held } = self.counted.get();
         let has_changed = held != self.store().held();
-        if has_changed || self.node.now().instant.since(at) >= span {
+        if has_changed || self.node.now().instant.since(at) >= max_age {
             self.count();
         }
     }
 
-    fn count_sent(&self) {
-        let tally = &self.node.stats[self.number];
+    fn count_transfers(&self) {
+        let stats = &self.node.stats[self.number];
         let Transfers { entries_streamed, writes_repaired, streamings, recipes_sent, recipes_refused, .. } =
             self.store().transfers();
-        tally.entries_streamed.store(entries_streamed, Ordering::Relaxed);
-        tally.writes_repaired.store(writes_repaired, Ordering::Relaxed);
-        tally.streamings.store(streamings, Ordering::Relaxed);
-        tally.recipes_sent.store(recipes_sent, Ordering::Relaxed);
-        tally.recipes_refused.store(recipes_refused, Ordering::Relaxed);
+        stats.entries_streamed.store(entries_streamed, Ordering::Relaxed);
+        stats.writes_repaired.store(writes_repaired, Ordering::Relaxed);
+        stats.streamings.store(streamings, Ordering::Relaxed);
+        stats.recipes_sent.store(recipes_sent, Ordering::Relaxed);
+        stats.recipes_refused.store(recipes_refused, Ordering::Relaxed);
     }
 
-    /// Counts what is held.
     fn count(&self) {
         let Some(published) = self.node.published() else { return };
         let machine = self.store();
@@ -66,17 +64,17 @@ impl Worker {
         };
         let headed = machine.ranges().filter(heads).filter_map(|range| machine.keyspace(range));
         let (keys, expiring) =
-            headed.fold((0, 0), |(keys, ends), keyspace| (keys + keyspace.len(), ends + keyspace.expiring()));
-        let tally = &self.node.stats[self.number];
-        tally.keys.store(keys as u64, Ordering::Relaxed);
-        tally.expiring.store(expiring as u64, Ordering::Relaxed);
-        tally.bytes.store(machine.memory() as u64, Ordering::Relaxed);
-        tally.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
-        tally.held.store(machine.held() as u64, Ordering::Relaxed);
+            headed.fold((0, 0), |(keys, expiring), keyspace| (keys + keyspace.len(), expiring + keyspace.expiring()));
+        let stats = &self.node.stats[self.number];
+        stats.keys.store(keys as u64, Ordering::Relaxed);
+        stats.expiring.store(expiring as u64, Ordering::Relaxed);
+        stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
+        stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
+        stats.held.store(machine.held() as u64, Ordering::Relaxed);
         let held_keys = machine.ranges().map(|range| machine.keys(range)).sum::<usize>();
-        tally.held_keys.store(held_keys as u64, Ordering::Relaxed);
+        stats.held_keys.store(held_keys as u64, Ordering::Relaxed);
         let Gone { expired, evicted } = machine.gone();
-        tally.expired.store(expired, Ordering::Relaxed);
-        tally.evicted.store(evicted, Ordering::Relaxed);
+        stats.expired.store(expired, Ordering::Relaxed);
+        stats.evicted.store(evicted, Ordering::Relaxed);
     }
 }

@@ -1,7 +1,10 @@
-//! The store of each worker thread.
+//! The store of each worker thread: the actor around the store machine, and direct access to that machine for the other
+//! actors of the thread.
 
 pub mod actor;
+pub mod addresses;
+pub mod batches;
 pub mod bundle;
-pub mod counters;
+mod counters;
 pub mod waiting;
 pub mod worker;

@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
-use actix::Addr;
+use actix::Recipient;
 use rustc_hash::FxHashMap;
 
-use crate::actors::client::router::{Router, Runs};
-use crate::actors::runtime::machine_actor::deliver;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::connections;
 use crate::actors::state::outbox::{Outbox, SendError};
+use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::{Answer, Bundle};
 use crate::commands::errors;
 use crate::machines::store::Outcomes;
@@ -29,7 +29,7 @@ pub enum Asker {
     /// A door of this node.
     Router {
         /// Which.
-        door: Addr<Router>,
+        door: Arc<Recipient<Runs>>,
         /// Its name for the batch.
         ticket: u64,
     },
@@ -187,7 +187,9 @@ impl Asker {
     /// Says what became of commands.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
-            Self::Router { door, ticket } => deliver(door, Runs { ticket: *ticket, runs: runs.into_iter().collect() }),
+            Self::Router { door, ticket } => {
+                deliver(&**door, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
+            }
             Self::Peer { back, id, .. } => {
                 runs.into_iter().for_each(|(from, outcomes)| pass_back(back, *id, from, outcomes.into_vec()));
             }

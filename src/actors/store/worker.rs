@@ -16,11 +16,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 
-use crate::actors::archive::writer::{self, WriterMessage};
-use crate::actors::runtime::machine_actor::{deliver, step_all};
+use crate::actors::archive::reader;
+use crate::actors::runtime::machine_actor::step_all;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching;
+use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::node::Node;
 use crate::actors::store::actor::{Batch, Settle};
+use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
 use crate::actors::store::waiting::{Asker, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
@@ -42,6 +45,8 @@ pub struct Worker {
     pub number: usize,
     /// Who waits for what the store answers.
     pub waiting: Waiting,
+    /// The stores of all workers.
+    pub stores: Stores,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// Kept between steps so that a step allocates nothing for them.
@@ -73,10 +78,11 @@ pub enum Use {
 
 impl Worker {
     /// The one of this thread that has this number, with its machine.
-    pub fn begin(node: &Arc<Node>, number: usize, store: Store) -> Rc<Self> {
+    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, store: Store) -> Rc<Self> {
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
+            stores,
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),
@@ -172,7 +178,7 @@ impl Worker {
     /// Has the store's actor look at the machine, behind what waits in its mailbox; unless it was called and has not heard it yet.
     pub fn settle_soon(&self) {
         if !self.called.replace(true) {
-            deliver(&self.node.actors().stores[self.number], Settle);
+            deliver(&self.stores[self.number], Settle);
         }
     }
 
@@ -228,10 +234,10 @@ impl Worker {
                 if is_awaited {
                     read_batching::suspend(self.node.now().instant);
                 }
-                self.node.send_to_archive(WriterMessage::Keep { worker: self.number, number, records });
+                self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records });
             }
-            Effect::Recall(ranges) => writer::recall(&self.node, self.number, ranges),
-            Effect::Salvage(lookups) => writer::salvage(&self.node, self.number, lookups),
+            Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
+            Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
             Effect::Counted { asker, id, counted } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Counted { asker, id, counted });
             }

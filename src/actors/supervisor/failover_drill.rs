@@ -1,22 +1,18 @@
-//! Failover, rehearsed: who sees his mesh get another commander every day fears no night in which it has to.
+//! Makes the commander step down periodically, so that failover is exercised in production.
 
 use std::sync::Arc;
 
 use actix_rt::time::sleep;
 
+use super::shutdown::step_down;
 use crate::actors::state::node::Node;
-use crate::actors::supervisor::step_down;
 
-/// Lays down the command whenever this node has had it for some beacons: each time for another number of them, `most` at most.
-pub async fn rehearse(node: Arc<Node>, most: u32) {
+/// Steps down after a random number of heartbeats as commander, at most `max_heartbeats`.
+pub async fn run(node: Arc<Node>, max_heartbeats: u32) {
     loop {
-        let changed = node.changed();
-        if !node.published().is_some_and(|published| published.commanding) {
-            changed.await;
-            continue;
-        }
-        let beacons = 1 + (node.environment.seed() % u64::from(most)) as u32;
-        sleep(node.timing().beat() * beacons).await; // not a guess: for so long it commands
+        node.wait_until(Node::is_commander).await;
+        let heartbeats = 1 + (node.environment.seed() % u64::from(max_heartbeats)) as u32;
+        sleep(node.timing().beat() * heartbeats).await; // not a guess: the time in office
         step_down(&node).await;
     }
 }

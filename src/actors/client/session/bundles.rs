@@ -8,13 +8,15 @@
 
 use std::time::Duration;
 
+use std::sync::Arc;
+
 use actix::{AsyncContext, Context, Handler};
 use bytes::{Buf, BytesMut};
 
 use super::at_once::Done;
 use super::long::PIECE;
 use super::{COMMANDS, Session};
-use crate::actors::runtime::machine_actor::deliver;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::store::bundle::{Answer, Bundle, Sender};
 use crate::commands::{brief_at, errors};
 use crate::machines::store::GROUP;
@@ -94,7 +96,8 @@ impl Session {
         }
         self.round = self.round.wrapping_add(1);
         let (protocol, reads_here) = (self.speaker.protocol(), self.speaker.reads_here());
-        let sender = Sender { session: context.address(), round: self.round, protocol, reads_here };
+        let sender =
+            Sender { session: Arc::new(context.address().recipient()), round: self.round, protocol, reads_here };
         let usual = self.usual.div_ceil(sorted.len()).min(COPIED);
         let reads = BytesMut::from(&input[reads.unwrap_or(done.bytes)..done.bytes]);
         let back = piles.iter().map(|_| None).collect();
@@ -102,7 +105,7 @@ impl Session {
         let mut own = None;
         for (place, Pile { worker, count, commands }) in piles.into_iter().enumerate() {
             let bundle = Bundle::new(sender.clone(), place, commands, (count, count * usual));
-            if worker == me { own = Some(bundle) } else { deliver(&self.node.actors().stores[worker], bundle) }
+            if worker == me { own = Some(bundle) } else { deliver(&self.worker.stores[worker], bundle) }
         }
         // Last, while the others are at theirs.
         own.into_iter().for_each(|bundle| bundle.carry_out(&self.worker, now));

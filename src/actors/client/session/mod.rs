@@ -30,16 +30,16 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
 use bytes::{Buf, BytesMut};
 
-use crate::actors::client::gateway::{self, Ended, Evict, Gateway};
+use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::{Answers, Router, Submit};
-use crate::actors::runtime::machine_actor::deliver;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching::{self, ClientActivity};
 use crate::actors::state::client_memory::STEP;
 use crate::actors::state::clients::Client;
-use crate::actors::state::node::Node;
+use crate::actors::state::messages::Evict;
+use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::Tray;
 use crate::actors::store::worker::{Use, Worker};
-use crate::actors::supervisor::CLIENT_DRAIN_TIME;
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::Reply;
 use crate::resp::{Parser, ProtocolError};
@@ -373,7 +373,7 @@ impl Session {
         }
         match self.node.clients.buffers.hold(self.client.id, held, self.node.settings.client.memory_limit) {
             Some(id) if id == self.client.id => self.evict(context),
-            Some(id) => deliver(gateway::of_client(self.node.gateways(), id), Evict(id)),
+            Some(id) => self.node.evict_client(id),
             None => {}
         }
     }

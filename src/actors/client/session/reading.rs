@@ -11,7 +11,7 @@ use tokio::task::yield_now;
 
 use super::ahead::Ahead;
 use super::{STALLED, Session};
-use crate::actors::peer::connection::reserve_for_read;
+use crate::actors::runtime::read_buffer::reserve_for_read;
 use crate::actors::store::worker::Use;
 use crate::io::streams::Reader;
 

@@ -9,7 +9,7 @@ use super::shelf::is_kept;
 use super::{Later, Session};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
-use crate::actors::runtime::machine_actor::deliver;
+use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;

@@ -1,104 +1,151 @@
-//! What ends a node's process, and whether that is an error.
+//! Tracks whether the node is shutting down or leaving, and chooses how its process exits.
 
-use std::sync::PoisonError;
-use std::sync::atomic::Ordering;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use super::Node;
-use crate::actors::supervisor::{End, Exit};
+use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::{Close, Shutdown};
+use crate::machines::dictionary::Dictionary;
 use crate::messages::peer::PeerRefusal;
 use crate::settings::OnTerm;
-use crate::types::{NodeId, Version};
+use crate::types::{Instant, NodeId, Version};
+
+/// How long clients have to read their last replies after the client ports close.
+pub const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// The client ports are closed for good.
+    closing: AtomicBool,
+    /// The process has received a stop signal.
+    stopping: AtomicBool,
+    /// This node has asked to leave the roster.
+    leaving: AtomicBool,
+    /// Whether this node was draining when it was last seen on the roster.
+    draining: AtomicBool,
+    /// Whether it had handed over all its ranges by then.
+    drained: AtomicBool,
+    /// Since when peers have reported that another process uses this node's id.
+    duplicate_since: Mutex<Option<Instant>>,
+}
 
 impl Node {
-    /// A peer will not speak with us. Some reasons end this process: it is not of the mesh any more, or not the only one
-    /// of its name.
+    /// Stops accepting clients, and closes the sessions after their pending replies.
+    pub fn close_client_ports(&self) {
+        self.lifecycle.closing.store(true, Ordering::SeqCst);
+        self.gateways().iter().for_each(|gateway| deliver(&gateway.close, Close));
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.lifecycle.closing.load(Ordering::SeqCst)
+    }
+
+    /// From now on the process does not restart in place.
+    pub fn mark_stopping(&self) {
+        self.lifecycle.stopping.store(true, Ordering::SeqCst);
+    }
+
+    /// From now on, removal from the roster is expected and not an error.
+    pub fn mark_leaving(&self) {
+        self.lifecycle.leaving.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn track_drain(&self, dictionary: &Dictionary) {
+        if let Some(member) = dictionary.member(self.me.id) {
+            self.lifecycle.draining.store(member.drains, Ordering::SeqCst);
+            self.lifecycle.drained.store(member.drains && !dictionary.needs(member), Ordering::SeqCst);
+        }
+    }
+
+    /// Handles a refused handshake. Exits if this node was removed or its id is in use.
     pub fn on_refusal(&self, peer: NodeId, refusal: &PeerRefusal) {
         match refusal {
             PeerRefusal::NotOnRoster { version, removed: true } => {
                 let ours = self.published().map_or(Version(0), |published| published.dictionary.version);
                 if *version >= ours {
-                    self.end_forgotten(refusal.to_string());
+                    self.exit_removed_while_away(refusal.to_string());
                 }
             }
             PeerRefusal::WrongMesh { mine: Some(mine) } if self.mesh().is_some_and(|mesh| mesh != *mine) => {
-                // One peer of another mesh at an address of ours is its own mistake: the others are still there.
+                // A node of another mesh at one peer's address is not fatal: the other peers are still there.
                 tracing::error!(peer = %self.name_of(peer), "{refusal}");
             }
-            PeerRefusal::NodeIdInUse => self.on_double(refusal),
+            PeerRefusal::NodeIdInUse => self.on_duplicate_id(refusal),
             _ => {}
         }
     }
 
-    /// Right after a quick restart a peer may still hear our former life. Only one that is said to live on for long is a
-    /// double.
-    fn on_double(&self, refusal: &PeerRefusal) {
+    /// After a quick restart, a peer may still count the previous incarnation as alive. Only refusals that persist
+    /// prove a duplicate.
+    fn on_duplicate_id(&self, refusal: &PeerRefusal) {
         let now = self.now().instant;
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
-        let patience = self.timing().failure_timeout * 4;
-        match *doubted {
-            // Old doubts, settled since.
-            Some(since) if now.since(since) > patience * 2 => *doubted = Some(now),
-            Some(since) if now.since(since) > patience => self.fail(refusal.to_string()),
+        let mut first = lock(&self.lifecycle.duplicate_since);
+        let grace = self.timing().failure_timeout * 4;
+        match *first {
+            // The earlier refusal is too old to be related.
+            Some(since) if now.since(since) > grace * 2 => *first = Some(now),
+            Some(since) if now.since(since) > grace => self.fail(refusal.to_string()),
             Some(_) => {}
-            None => *doubted = Some(now),
+            None => *first = Some(now),
         }
     }
 
-    /// Whether the mesh has removed this node, as far as it knows.
-    pub fn is_off_the_roster(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.published().is_some_and(|published| published.dictionary.gone.contains_key(&self.me.id))
     }
 
-    /// Whether this node was told to leave, and holds nothing any more.
+    /// Whether this node is still on the roster, is draining and has no ranges left.
     pub fn is_drained(&self) -> bool {
         let Some(published) = self.published() else { return false };
         let dictionary = &published.dictionary;
         dictionary.member(self.me.id).is_some_and(|member| member.drains && !dictionary.needs(member))
     }
 
-    /// How this process ends once it is off the roster.
-    pub fn departure(&self) -> Exit {
-        if self.empty.load(Ordering::SeqCst) { Exit::Left } else { Exit::Dropped }
+    /// How the process exits after leaving the roster.
+    pub fn exit_after_leaving(&self) -> Exit {
+        if self.lifecycle.drained.load(Ordering::SeqCst) { Exit::Left } else { Exit::Dropped }
     }
 
-    /// How many ranges the roster gives this node.
-    pub fn ranges_held(&self) -> usize {
-        self.published().map_or(0, |published| published.dictionary.tally(self.me.id).held)
-    }
-
-    /// Ends this process, which has just heard that it is off the roster: no error where it, or an operator, wanted it to leave, nor where it
-    /// is to leave whenever it ends.
-    pub fn end_removed(&self, reason: impl Into<String>) {
-        if self.settings.node.on_term == OnTerm::Leave || self.is_to_leave() {
-            self.end("it is off the roster", self.departure());
+    /// Exits after removal from the roster. That is an error unless the node was meant to leave.
+    pub fn exit_removed(&self, reason: impl Into<String>) {
+        if self.settings.node.on_term == OnTerm::Leave || self.expects_removal() {
+            self.exit("this node was removed from the roster", self.exit_after_leaving());
         } else {
             self.fail(reason);
         }
     }
 
-    /// The same of one that was removed while it was away. If it keeps no place then (`node.on_term = leave`) it comes back as a new node.
-    fn end_forgotten(&self, reason: impl Into<String>) {
-        if self.settings.node.on_term == OnTerm::Leave && !self.is_to_leave() {
-            self.end("it was removed while it was away: whoever starts here next is a new node", Exit::Removed);
+    /// With `node.on_term = leave`, a node that was removed in its absence comes back as a new node.
+    fn exit_removed_while_away(&self, reason: impl Into<String>) {
+        if self.settings.node.on_term == OnTerm::Leave && !self.expects_removal() {
+            self.exit(
+                "this node was removed while it was down; it will join as a new node at the next start",
+                Exit::Removed,
+            );
         } else {
-            self.end_removed(reason);
+            self.exit_removed(reason);
         }
     }
 
-    fn is_to_leave(&self) -> bool {
-        self.is_leaving() || self.drains.load(Ordering::SeqCst)
+    fn expects_removal(&self) -> bool {
+        self.lifecycle.leaving.load(Ordering::SeqCst) || self.lifecycle.draining.load(Ordering::SeqCst)
     }
 
-    /// Ends this process, or this life of it. A node that leaves or was told to end begins no other life.
-    pub fn end(&self, reason: impl Into<String>, ending: Exit) {
-        if ending == Exit::Restart && (self.is_leaving() || self.ending.load(Ordering::SeqCst)) {
+    /// Asks the supervisor to exit. A restart is ignored if the node is already stopping or leaving.
+    pub fn exit(&self, reason: impl Into<String>, exit: Exit) {
+        let Lifecycle { leaving, stopping, .. } = &self.lifecycle;
+        if exit == Exit::Restart && (leaving.load(Ordering::SeqCst) || stopping.load(Ordering::SeqCst)) {
             return;
         }
-        self.supervisor.do_send(End { reason: reason.into(), ending });
+        deliver(&self.supervisor, Shutdown { reason: reason.into(), exit });
     }
 
-    /// Ends this process: something it relied on does not hold.
+    /// Exits with a fatal error.
     pub fn fail(&self, reason: impl Into<String>) {
-        self.end(reason, Exit::Error);
+        self.exit(reason, Exit::Error);
     }
 }

@@ -1,0 +1,140 @@
+//! Group commit: collects archive writes so that many of them share one sync.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use crate::actors::state::archive::WriterMessage;
+use crate::messages::archive::Record;
+
+/// A group takes no further message at this size. Some backends accept at most 1 GiB at once.
+const MAX_GROUP_BYTES: usize = 64 << 20;
+
+/// The longest that a sync is delayed for more writers.
+const MAX_DELAY: Duration = Duration::from_millis(1);
+
+/// A sync faster than this finishes before a worker has replied to all clients of the previous one.
+const FAST_SYNC: Duration = Duration::from_micros(600);
+
+/// After a wasted delay, this many syncs are not delayed.
+const BACKOFF_SYNCS: u32 = 16;
+
+/// The writes that one sync makes durable.
+#[derive(Debug, Default)]
+pub struct Group {
+    pub records: Vec<Record>,
+    /// The last append number of each worker. Acknowledging it covers the earlier ones.
+    pub last_numbers: BTreeMap<usize, u64>,
+    pub flushes: Vec<oneshot::Sender<()>>,
+    pub bytes: usize,
+}
+
+impl Group {
+    pub fn add(&mut self, message: WriterMessage) {
+        match message {
+            WriterMessage::Append { worker, number, records } => {
+                self.bytes += records.iter().map(|record| record.changes.bytes()).sum::<usize>();
+                self.records.extend(records);
+                self.last_numbers.insert(worker, number);
+            }
+            WriterMessage::Flush(reply) => self.flushes.push(reply),
+        }
+    }
+
+    /// Adds queued messages until the group is full. Does not block.
+    pub fn fill(&mut self, queue: &Receiver<WriterMessage>) {
+        while self.bytes < MAX_GROUP_BYTES
+            && let Ok(message) = queue.try_recv()
+        {
+            self.add(message);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.last_numbers.is_empty() && self.flushes.is_empty()
+    }
+}
+
+/// Decides how long to delay a sync in write-through mode.
+///
+/// The clients that the last sync released write again immediately. Without a short delay they would just miss the
+/// next sync, and wait for two syncs on every write.
+#[derive(Debug, Default)]
+pub struct SyncDelay {
+    /// The estimated bytes of one write from every active client.
+    pub expected_bytes: usize,
+    /// The bytes at which the sync starts without further delay.
+    target_bytes: usize,
+    pub timeout: Duration,
+    /// The number of upcoming syncs that are not delayed.
+    backoff: u32,
+}
+
+impl SyncDelay {
+    /// Whether a group of this size should be synced now.
+    pub fn is_ready(&self, bytes: usize) -> bool {
+        self.backoff > 0 || bytes >= self.target_bytes
+    }
+
+    /// Records a sync of `synced` bytes, during which `queued` bytes arrived.
+    pub fn record(&mut self, synced: usize, queued: usize, took: Duration, was_delay_wasted: bool) {
+        self.backoff = if was_delay_wasted { BACKOFF_SYNCS } else { self.backoff.saturating_sub(1) };
+        self.expected_bytes = synced + queued;
+        // A fast sync leaves out more clients, so that the worker has them to serve meanwhile.
+        self.target_bytes = self.expected_bytes * if took < FAST_SYNC { 5 } else { 7 } / 8;
+        self.timeout = (took * 4).min(MAX_DELAY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::messages::chain::{Change, Value};
+    use crate::types::RangeId;
+
+    #[test]
+    fn a_sync_waits_for_the_clients_that_the_last_one_released() {
+        let mut delay = SyncDelay::default();
+        assert!(delay.is_ready(0), "no clients are known yet");
+        // Two halves of the clients alternate until one waits for the other.
+        let ms = Duration::from_millis(1);
+        delay.record(32, 32, ms, false);
+        assert!(!delay.is_ready(50) && delay.is_ready(60));
+        delay.record(32, 32, ms / 5, false);
+        assert!(!delay.is_ready(32) && delay.is_ready(40));
+        assert_eq!(delay.timeout, ms * 4 / 5);
+        delay.record(64, 0, ms * 9, false);
+        assert!(!delay.is_ready(32) && delay.is_ready(64));
+        assert_eq!(delay.timeout, MAX_DELAY);
+        // Clients that leave cost only one wasted delay in many syncs.
+        delay.record(32, 0, ms, true);
+        for _ in 0..BACKOFF_SYNCS {
+            assert!(delay.is_ready(1));
+            delay.record(1, 8, ms, false);
+        }
+        assert!(!delay.is_ready(1) && delay.is_ready(8));
+    }
+
+    #[test]
+    fn a_group_stops_growing_at_its_size_limit() {
+        let (sender, queue) = channel();
+        let value = Value { data: Bytes::from(vec![0; MAX_GROUP_BYTES / 4]), expires_ms: None };
+        for number in 1..=10 {
+            let changes = vec![Change::Put(Bytes::from_static(b"large"), value.clone())].into();
+            let records = vec![Record { range: RangeId(0), copy: None, changes }];
+            sender.send(WriterMessage::Append { worker: 0, number, records }).unwrap();
+        }
+        let groups = std::iter::from_fn(|| {
+            let mut group = Group::default();
+            group.fill(&queue);
+            group.last_numbers.remove(&0)
+        });
+        assert_eq!(groups.collect::<Vec<_>>(), [4, 8, 10]);
+    }
+}

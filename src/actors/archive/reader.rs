@@ -1,0 +1,271 @@
+//! Reads the archive on background threads: loads ranges at startup, recovers lost ranges, and checks integrity.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+
+use rustix::process::nice;
+use tokio::sync::oneshot;
+
+use super::writer::{RETRY_DELAY, rewrite_range};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
+use crate::archive::{Archive, ArchiveError};
+use crate::keyspace::Keyspace;
+use crate::machines::store;
+use crate::messages::archive::Archived;
+use crate::messages::chain::Change;
+use crate::messages::status::{ArchiveChecked, ArchiveDamage};
+use crate::types::{Instant, RangeId};
+
+/// How often [`with_retries`] retries an unavailable archive.
+const MAX_RETRIES: u32 = 20;
+
+/// This many unreadable ranges in a row indicate a failed disk rather than local damage.
+const MAX_CONSECUTIVE_FAILURES: usize = 3;
+
+/// Gives a reader about a tenth of a contended CPU.
+const READER_NICENESS: i32 = 10;
+
+/// Checks the whole archive while writes continue, and rewrites damaged ranges. Returns `None` without an archive.
+pub fn check(node: &Arc<Node>) -> Option<oneshot::Receiver<Result<ArchiveChecked, String>>> {
+    let handle = node.archive()?;
+    let (answer, result) = oneshot::channel();
+    if handle.is_checking.swap(true, Ordering::SeqCst) {
+        let _ = answer.send(Err("an archive check is already running; try again when it has finished".into()));
+        return Some(result);
+    }
+    let work = move |node: &Node, archive: &dyn Archive| {
+        let checked = check_all(archive).map_err(|error| error.to_string());
+        for damage in checked.iter().flat_map(|checked| &checked.damaged) {
+            tracing::error!(
+                "range {} is damaged in the archive: {}; rewriting it from memory",
+                damage.range,
+                damage.what
+            );
+            rewrite_range(node, RangeId(damage.range));
+        }
+        node.archive().expect("checked above").is_checking.store(false, Ordering::SeqCst);
+        let _ = answer.send(checked);
+    };
+    // If no thread can be spawned, the sender is dropped and the caller receives an error.
+    if spawn_reader(node, "check", work).is_err() {
+        handle.is_checking.store(false, Ordering::SeqCst);
+    }
+    Some(result)
+}
+
+/// Runs `read` on a low-priority thread, so that clients, heartbeats and votes come first. The last reader to finish
+/// lets the archive release its resources.
+fn spawn_reader(
+    node: &Arc<Node>,
+    name: &str,
+    read: impl FnOnce(&Node, &dyn Archive) + Send + 'static,
+) -> io::Result<()> {
+    let Some(handle) = node.archive() else { return Ok(()) };
+    let shared = node.clone();
+    let work = move || {
+        let _ = nice(READER_NICENESS); // affects only this thread; failure is harmless
+        let handle = shared.archive().expect("checked above");
+        read(&shared, &*handle.backend);
+        if handle.readers.fetch_sub(1, Ordering::SeqCst) == 1 {
+            handle.backend.rest();
+        }
+    };
+    handle.readers.fetch_add(1, Ordering::SeqCst);
+    let spawned = thread::Builder::new().name(name.into()).spawn(work);
+    if spawned.is_err() {
+        handle.readers.fetch_sub(1, Ordering::SeqCst);
+    }
+    spawned.map(drop)
+}
+
+fn check_all(archive: &dyn Archive) -> Result<ArchiveChecked, ArchiveError> {
+    let damage = |(range, what): (RangeId, String)| ArchiveDamage { range: range.0, what };
+    Ok(ArchiveChecked {
+        archives: true,
+        ranges: archive.ranges()?.len(),
+        bytes: archive.volume().stored,
+        damaged: archive.check()?.into_iter().map(damage).collect(),
+    })
+}
+
+/// Recovers ranges that have no replica left from the shared archive, for the store of `worker`. Retries an unavailable
+/// archive forever, because giving up would lose the data.
+pub fn recover(node: &Arc<Node>, worker: usize, lookups: Vec<store::Lookup>) {
+    let work = move |node: &Node, archive: &dyn Archive| {
+        for store::Lookup { range, epoch, after } in lookups {
+            let copy = loop {
+                match build_keyspace(node.now().instant, |each| archive.read_any(range, after, each)) {
+                    Ok(copy) => break Some(Box::new(copy)),
+                    Err(ArchiveError::Missing(_)) => break None,
+                    Err(error @ ArchiveError::Damaged { .. }) => {
+                        tracing::error!("{error}; the range has no other replica and restarts empty");
+                        break None;
+                    }
+                    Err(error) => {
+                        tracing::debug!("range {range} is waiting for the archive: {error}");
+                        thread::sleep(RETRY_DELAY); // not a guess: retry delay
+                    }
+                }
+            };
+            deliver(&node.actors().stores[worker], store::Input::Salvaged { range, epoch, copy });
+        }
+    };
+    if spawn_reader(node, "recover", work).is_err() {
+        node.fail("cannot spawn a thread to read the archive");
+    }
+}
+
+/// Loads ranges one by one for the store of `worker`, while the node is already serving.
+///
+/// A damaged range is skipped and later copied from another replica. An unavailable range is retried after the others.
+/// A shared archive is retried forever, because exiting would lose the writes since startup. If a local archive stays
+/// unavailable, the node exits, so that its data is not mistaken for lost.
+pub fn load(node: &Arc<Node>, worker: usize, ranges: Vec<RangeId>) {
+    let work = move |node: &Node, archive: &dyn Archive| {
+        let (count, start) = (ranges.len(), node.now().instant);
+        let (mut left, mut failures) = (VecDeque::from(ranges), 0);
+        while let Some(range) = left.pop_front() {
+            match load_range(archive, range, node.now().instant) {
+                Ok(copy) => {
+                    deliver(&node.actors().stores[worker], store::Input::Recalled { range, copy });
+                    failures = 0;
+                }
+                Err(error @ (ArchiveError::Unavailable { .. } | ArchiveError::InUse { .. }))
+                    if node.settings.archive.is_shared() || failures < left.len().min(MAX_CONSECUTIVE_FAILURES) =>
+                {
+                    tracing::error!("cannot load range {range} from the archive, will retry: {error}");
+                    left.push_back(range);
+                    failures += 1;
+                }
+                Err(error) => return node.fail(format!("cannot continue without the archive: {error}")),
+            }
+        }
+        tracing::info!("loaded {count} ranges from the archive in {:.1?}", node.now().instant.since(start));
+    };
+    if spawn_reader(node, "load", work).is_err() {
+        node.fail("cannot spawn a thread to read the archive");
+    }
+}
+
+/// Returns `None` if the range is missing or damaged.
+fn load_range(
+    archive: &dyn Archive,
+    range: RangeId,
+    now: Instant,
+) -> Result<Option<Box<(Archived, Keyspace)>>, ArchiveError> {
+    match with_retries(|| build_keyspace(now, |each| archive.read(range, each))) {
+        Ok(copy) => Ok(Some(Box::new(copy))),
+        Err(ArchiveError::Missing(_)) => Ok(None),
+        Err(error @ ArchiveError::Damaged { .. }) => {
+            tracing::error!("{error}; the range will be copied from another replica");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Retries an operation a bounded number of times while the archive is unavailable.
+pub fn with_retries<T>(mut attempt: impl FnMut() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
+    for _ in 0..MAX_RETRIES {
+        match attempt() {
+            Err(ArchiveError::Unavailable { .. } | ArchiveError::InUse { .. }) => thread::sleep(RETRY_DELAY), // not a guess: retry delay
+            other => return other,
+        }
+    }
+    attempt()
+}
+
+/// Builds a keyspace from archived changes. Keys count as last used `now`, since access times are not archived.
+pub fn build_keyspace(
+    now: Instant,
+    read_changes: impl FnOnce(&mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError>,
+) -> Result<(Archived, Keyspace), ArchiveError> {
+    let mut keyspace = Keyspace::new();
+    keyspace.tick(now.seconds());
+    let archived = read_changes(&mut |changes| {
+        changes.iter().for_each(|change| keyspace.apply(change));
+    })?;
+    Ok((archived, keyspace))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::atomic::AtomicU32;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::archive::Memory;
+    use crate::messages::archive::Record;
+    use crate::messages::chain::Value;
+    use crate::types::Epoch;
+
+    /// An archive whose first reads fail.
+    #[derive(Debug, Default)]
+    struct Flaky {
+        inner: Memory,
+        failures_left: AtomicU32,
+    }
+
+    impl Flaky {
+        fn check_available(&self) -> Result<(), ArchiveError> {
+            let failures_left =
+                self.failures_left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            let (place, cause) = ("here".to_owned(), "too many open files".to_owned());
+            failures_left.map_or(Ok(()), |_| Err(ArchiveError::Unavailable { place, cause }))
+        }
+    }
+
+    impl Archive for Flaky {
+        fn append(&self, records: &[Record]) -> Result<(), ArchiveError> {
+            self.inner.append(records)
+        }
+
+        fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+            self.check_available().and_then(|()| self.inner.ranges())
+        }
+
+        fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+            self.check_available().and_then(|()| self.inner.read(range, each))
+        }
+
+        fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError> {
+            self.inner.fence(range, epoch)
+        }
+
+        fn compact(&self, busy: bool) -> Result<bool, ArchiveError> {
+            self.inner.compact(busy)
+        }
+
+        fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError> {
+            self.inner.check()
+        }
+    }
+
+    #[test]
+    fn a_briefly_unavailable_archive_is_not_treated_as_empty() {
+        let (archive, range) = (Flaky::default(), RangeId(3));
+        let copy = Archived { epoch: Epoch(1), whole: true, ..Archived::default() };
+        let value = Value { data: Bytes::from_static(b"blue"), expires_ms: None };
+        let changes = vec![Change::Put(Bytes::from_static(b"color"), value)];
+        archive.append(&[Record { range, copy: Some(copy), changes: changes.into() }]).unwrap();
+
+        archive.failures_left.store(3, Ordering::Relaxed);
+        let now = Instant(0) + Duration::from_secs(5_000);
+        let (archived, mut keyspace) = *load_range(&archive, range, now).unwrap().expect("the range is intact");
+        assert_eq!((archived, keyspace.len()), (copy, 1));
+        keyspace.tick(now.seconds() + 3);
+        assert_eq!(keyspace.usage(b"color").map(|key| key.idle), Some(3));
+
+        // An archive that stays unavailable is an error, not an empty archive.
+        archive.failures_left.store(u32::MAX, Ordering::Relaxed);
+        assert!(matches!(load_range(&archive, range, now), Err(ArchiveError::Unavailable { .. })));
+        assert_eq!(archive.inner.ranges().unwrap(), BTreeMap::from([(range, copy)]));
+    }
+}

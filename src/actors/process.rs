@@ -1,0 +1,115 @@
+//! The life of a node's process: opens ports and files, runs the supervisor, and acts on how it exits.
+
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use actix::System;
+
+use crate::actors::archive::directory;
+use crate::actors::control::recovery;
+use crate::actors::runtime::environment::Environment;
+use crate::actors::runtime::exit::Exit;
+use crate::actors::supervisor::{Listeners, Resources, Supervisor};
+use crate::io::journal::{self, Journal};
+use crate::io::streams::Listener;
+use crate::io::{allocator, sockets};
+use crate::settings::Settings;
+
+/// File descriptors needed for everything but clients: peers, the journal and the runtimes.
+const RESERVED_FILES: u64 = 256;
+
+/// Runs a node until it is stopped or fails.
+pub fn run(settings: Settings) -> ExitCode {
+    let resources = match open(settings) {
+        Ok(resources) => resources,
+        Err(reason) => {
+            tracing::error!("cannot start: {reason}");
+            return ExitCode::FAILURE;
+        }
+    };
+    abort_on_panic();
+    raise_file_limit(resources.settings.client.max_clients);
+    allocator::take_small_pages();
+    allocator::keep_giving_back().expect("a thread can be spawned at startup");
+    let data_dir = resources.settings.node.data_dir.clone();
+    let system = System::new();
+    system.block_on(async { drop(Supervisor::launch(resources)) });
+    match system.run_with_code().map(Exit::from_code) {
+        Ok(Exit::Clean) => ExitCode::SUCCESS,
+        Ok(exit @ (Exit::Left | Exit::Dropped | Exit::Removed)) => discard_identity(&data_dir, exit),
+        Ok(Exit::Error) => ExitCode::FAILURE,
+        Ok(Exit::Restart) => restart(),
+        Err(error) => {
+            tracing::error!("exiting: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Binds the ports first, because a port in use means that another node may be using the data directory.
+fn open(settings: Settings) -> Result<Resources, String> {
+    let listeners = Listeners {
+        client: bind("client.listen", settings.client.listen)?,
+        cluster: bind("cluster.listen", settings.cluster.listen)?,
+        peer: bind("peer.listen", settings.peer.listen)?,
+        console: bind("console.listen", settings.console.listen)?,
+    };
+    let journal = Journal::open(&settings.node.data_dir).map_err(|error| error.to_string())?;
+    if settings.is_out_of_reach() && settings.has_others(&recovery::peer_addresses(&journal)?) {
+        // With a loopback address on the roster, the peers would drop their connections and dial themselves.
+        return Err(
+            "NoAddress: this host has no address that other nodes can reach; set peer.announce, or start again \
+                    when the network is up"
+                .into(),
+        );
+    }
+    let archive = directory::open(&settings, &journal)?;
+    Ok(Resources { settings, environment: Environment::Real, journal, archive, listeners })
+}
+
+fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {
+    sockets::listen(&address.to_string()).map(Listener::Socket).map_err(|error| format!("{key} = {address}: {error}"))
+}
+
+fn raise_file_limit(max_clients: usize) {
+    let files = sockets::allow_many();
+    if files < max_clients as u64 + RESERVED_FILES {
+        tracing::warn!(
+            "the open file limit of {files} is too low for client.max_clients = {max_clients}; raise it (ulimit -n)"
+        );
+    }
+}
+
+/// Logs a panic on any thread and aborts, in debug builds as well.
+fn abort_on_panic() {
+    std::panic::set_hook(Box::new(|panic| {
+        tracing::error!("exiting on an internal error: {panic}");
+        std::process::abort();
+    }));
+}
+
+/// Makes the next process in this data directory a new node. Data that was not handed over is kept for the operator.
+fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
+    directory::retire(data_dir, exit == Exit::Left);
+    match journal::forget(data_dir) {
+        // The node was not asked to leave, so its service manager should restart it.
+        Ok(()) if exit == Exit::Removed => ExitCode::FAILURE,
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{error}; delete it, or this node cannot join again");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Executes the same program again under the same process id, which releases threads, sockets and the directory lock.
+fn restart() -> ExitCode {
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    tracing::error!("cannot restart in place: {error}; start this node again");
+    ExitCode::FAILURE
+}

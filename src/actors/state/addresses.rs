@@ -1,0 +1,44 @@
+//! The addresses of a node's actors, typed by message so that a sender need not import the actor.
+//!
+//! Client commands and replication frames do not go through these. They use the typed addresses in
+//! `store::addresses`.
+
+use actix::Recipient;
+
+use crate::actors::runtime::environment::Thread;
+use crate::actors::state::messages::{
+    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, VerifyRequest,
+};
+use crate::machines::{door, heartbeat, ownership, store};
+
+/// The actors that run for the whole life of the process.
+pub struct Actors {
+    pub heartbeat: Recipient<heartbeat::Input>,
+    /// The heartbeat actor, for replies to health checks.
+    pub health_reports: Recipient<Healthy>,
+    pub ownership: Recipient<ownership::Input>,
+    /// The ownership actor, for nodes that ask to join.
+    pub joins: Recipient<JoinRequest>,
+    /// The ownership actor, for operators' orders.
+    pub orders: Recipient<OrderRequest>,
+    /// The ownership actor, for replica comparisons.
+    pub verifications: Recipient<VerifyRequest>,
+    pub link_manager: Recipient<RosterChanged>,
+    /// One per worker, as are the fields below.
+    pub stores: Vec<Recipient<store::Input>>,
+    /// The stores, for health checks.
+    pub health_checks: Vec<Recipient<HealthCheck>>,
+    pub routers: Vec<Recipient<door::Input>>,
+    pub threads: Vec<Thread>,
+}
+
+/// The gateway of one worker.
+pub struct GatewayAddress {
+    pub close: Recipient<Close>,
+    pub evict: Recipient<Evict>,
+}
+
+/// The element of a per-worker list that serves this client.
+pub fn for_client<T>(per_worker: &[T], client: u64) -> &T {
+    &per_worker[(client % per_worker.len() as u64) as usize]
+}

@@ -1,0 +1,36 @@
+//! The node's handle on its archive and on the thread that writes it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use tokio::sync::oneshot;
+
+use crate::archive::Archive;
+use crate::messages::archive::Record;
+
+/// A request to the archive writer.
+#[derive(Debug)]
+pub enum WriterMessage {
+    /// Makes records durable, then acknowledges `number` to the store of `worker`.
+    Append { worker: usize, number: u64, records: Vec<Record> },
+    /// Replies once all earlier records are durable.
+    Flush(oneshot::Sender<()>),
+}
+
+pub struct ArchiveHandle {
+    pub backend: Arc<dyn Archive>,
+    pub writer: Sender<WriterMessage>,
+    /// Whether an integrity check is running.
+    pub is_checking: AtomicBool,
+    /// The number of threads that are reading the archive.
+    pub readers: AtomicUsize,
+}
+
+impl ArchiveHandle {
+    /// Returns the handle and the queue of the writer thread.
+    pub fn new(backend: Arc<dyn Archive>) -> (Self, Receiver<WriterMessage>) {
+        let (writer, queue) = channel();
+        (Self { backend, writer, is_checking: AtomicBool::new(false), readers: AtomicUsize::new(0) }, queue)
+    }
+}

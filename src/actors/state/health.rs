@@ -1,0 +1,49 @@
+//! What this node knows of its own and its peers' health, for heartbeats, `MESH STATUS` and `/health`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::actors::runtime::sync::lock;
+use crate::messages::heartbeat::{Full, Progress};
+use crate::types::{Instant, NodeId};
+
+/// A value that one thread replaces and any thread reads.
+#[derive(Default)]
+pub struct Latest<T>(Mutex<T>);
+
+impl<T: Clone> Latest<T> {
+    pub fn get(&self) -> T {
+        lock(&self.0).clone()
+    }
+
+    pub fn set(&self, value: T) {
+        *lock(&self.0) = value;
+    }
+}
+
+#[derive(Default)]
+pub struct Health {
+    /// The problems of each node, including this one.
+    pub problems: Latest<BTreeMap<NodeId, Vec<String>>>,
+    /// The progress of range moves, if any are known to be under way.
+    pub progress: Latest<Option<Progress>>,
+    /// The nodes that are out of memory, with their fill level in thousandths.
+    pub full: Latest<Arc<Full>>,
+    /// Why the journal cannot be written.
+    pub journal_error: Latest<Option<String>>,
+    /// Why the archive cannot be written.
+    pub archive_error: Latest<Option<String>>,
+    /// When the archive operation in progress started.
+    pub archive_busy_since: Latest<Option<Instant>>,
+}
+
+impl Health {
+    /// The archive's error, or a warning if its current operation has taken longer than `timeout`.
+    pub fn archive_problem(&self, now: Instant, timeout: Duration) -> Option<String> {
+        self.archive_error.get().or_else(|| {
+            let stalled = self.archive_busy_since.get().map(|since| now.since(since)).filter(|span| *span > timeout)?;
+            Some(format!("the archive has been stalled for {:.1} s; check its disk", stalled.as_secs_f32()))
+        })
+    }
+}

@@ -1,0 +1,30 @@
+//! The peers whose data link is down. Links write this, and `client::slot_map_delay` reads it.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicUsize;
+
+use crate::actors::runtime::sync::lock;
+use crate::types::{Instant, NodeId};
+
+#[derive(Debug, Default)]
+pub struct LostPeers {
+    since: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The number of slot map replies that are being delayed.
+    pub delayed_replies: AtomicUsize,
+}
+
+impl LostPeers {
+    pub fn link_down(&self, peer: NodeId, now: Instant) {
+        lock(&self.since).entry(peer).or_insert(now);
+    }
+
+    pub fn link_up(&self, peer: NodeId) {
+        lock(&self.since).remove(&peer);
+    }
+
+    /// When each link broke.
+    pub fn snapshot(&self) -> BTreeMap<NodeId, Instant> {
+        lock(&self.since).clone()
+    }
+}

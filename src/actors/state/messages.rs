@@ -1,0 +1,73 @@
+//! Messages between actors of different folders, other than the inputs of their state machines.
+
+use std::sync::Arc;
+
+use actix::Message;
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::exit::Exit;
+use crate::machines::election::Published;
+use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::{Candidate, Order};
+use crate::messages::status::Verification;
+use crate::types::RangeId;
+
+/// Asks the supervisor to exit the process.
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Shutdown {
+    pub reason: String,
+    pub exit: Exit,
+}
+
+/// Asks a store to reply with [`Healthy`].
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct HealthCheck;
+
+/// A worker's reply to [`HealthCheck`].
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Healthy {
+    pub worker: usize,
+}
+
+/// A new dictionary was published, so the roster may have changed.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct RosterChanged(pub Arc<Published>);
+
+/// A node asks to join the mesh.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct JoinRequest {
+    pub candidate: Candidate,
+    pub answer: oneshot::Sender<JoinAnswer>,
+}
+
+/// An order for the commander.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct OrderRequest {
+    pub order: Order,
+    /// Receives the lines to show to the operator, or the reason for a refusal.
+    pub answer: oneshot::Sender<Result<Vec<String>, String>>,
+}
+
+/// Asks to compare the replicas of one range, or of all.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct VerifyRequest {
+    pub range: Option<RangeId>,
+    pub answer: oneshot::Sender<Result<Verification, String>>,
+}
+
+/// Asks a gateway to stop accepting clients and to close its sessions.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Close;
+
+/// Disconnects the client with this id, because `client.memory_limit` is exceeded.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Evict(pub u64);

@@ -1,0 +1,99 @@
+//! The node's view of the mesh.
+//!
+//! The election and heartbeat actors write it and every thread reads it, so no client command waits for the control
+//! plane.
+
+use std::sync::{Arc, OnceLock, RwLock};
+
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+use super::Node;
+use crate::actors::runtime::sync::{read, write};
+use crate::machines::election::Published;
+use crate::machines::heartbeat::Adoption;
+use crate::types::{MeshId, NodeId, Timing};
+
+#[derive(Default)]
+pub(super) struct MeshView {
+    id: OnceLock<MeshId>,
+    published: RwLock<Option<Arc<Published>>>,
+    adopted: RwLock<Option<Arc<Published>>>,
+    changed: Notify,
+}
+
+impl Node {
+    pub fn set_mesh(&self, mesh: MeshId) {
+        assert_eq!(*self.view.id.get_or_init(|| mesh), mesh, "a node belongs to one mesh");
+    }
+
+    /// The mesh that this node belongs to, once it has joined.
+    pub fn mesh(&self) -> Option<MeshId> {
+        self.view.id.get().copied()
+    }
+
+    pub fn publish(&self, published: &Arc<Published>) {
+        self.track_drain(&published.dictionary);
+        let previous = write(&self.view.published).replace(published.clone());
+        if previous.is_none() {
+            for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {
+                tracing::warn!(
+                    "{key} = {local} has no effect: the mesh uses {effective}, set by its founding node or by an operator"
+                );
+            }
+        }
+        self.view.changed.notify_waiters();
+    }
+
+    /// The latest committed state that this node knows.
+    pub fn published(&self) -> Option<Arc<Published>> {
+        read(&self.view.published).clone()
+    }
+
+    pub fn adopt(&self, adoption: &Adoption) {
+        *write(&self.view.adopted) = Some(adoption.published.clone());
+        self.view.changed.notify_waiters();
+    }
+
+    /// The state that stores and routers use and that clients see. It may name a commander that this node knows from
+    /// heartbeats and not yet from the log.
+    pub fn adopted(&self) -> Option<Arc<Published>> {
+        let adopted = read(&self.view.adopted).clone();
+        adopted.or_else(|| self.published())
+    }
+
+    /// Completes at the first change of the published or adopted state after this call.
+    pub fn changed(&self) -> Notified<'_> {
+        self.view.changed.notified()
+    }
+
+    /// Waits until `condition` holds, checking it after every change of the published or adopted state.
+    pub async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
+        loop {
+            let changed = self.changed();
+            if condition(self) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub fn is_commander(&self) -> bool {
+        self.published().is_some_and(|published| published.commanding)
+    }
+
+    /// The mesh's timing, or this node's configured timing until it has joined.
+    pub fn timing(&self) -> Timing {
+        match self.published() {
+            Some(published) => published.dictionary.settings.timing,
+            None => self.settings.mesh_settings().timing,
+        }
+    }
+
+    /// A node's name, or its id if it is not on the roster.
+    pub fn name_of(&self, id: NodeId) -> String {
+        let published = self.published();
+        let member = published.as_ref().and_then(|published| published.dictionary.roster.get(&id));
+        member.map_or_else(|| id.to_string(), |member| member.node.name.clone())
+    }
+}

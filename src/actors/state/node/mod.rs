@@ -1,0 +1,172 @@
+//! `Node`, the one value that all actors of a node share: its identity, its view of the mesh and the actors' addresses.
+//!
+//! Nothing here makes protocol decisions.
+
+mod exit;
+mod mesh;
+mod peers;
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use actix::Recipient;
+use tokio::sync::Notify;
+
+use crate::actors::runtime::environment::Environment;
+#[cfg(test)]
+use crate::actors::runtime::faults::Faults;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
+use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
+use crate::actors::state::clients::Clients;
+use crate::actors::state::connections::ConnectionTable;
+use crate::actors::state::health::Health;
+use crate::actors::state::lost_peers::LostPeers;
+use crate::actors::state::messages::{Evict, Shutdown};
+use crate::actors::state::stats::WorkerStats;
+use crate::commands::view::Identity;
+use crate::machines::chronicle::Chronicle;
+use crate::machines::election;
+use crate::messages::events::{Event, EventKind};
+use crate::messages::ownership::Candidate;
+use crate::settings::Settings;
+use crate::types::{Instant, Now};
+pub use exit::CLIENT_DRAIN_TIME;
+use exit::Lifecycle;
+use mesh::MeshView;
+
+pub struct Node {
+    pub settings: Settings,
+    pub environment: Environment,
+    /// This node as it presents itself to peers.
+    pub me: Candidate,
+    /// This node as commands report it. Constant for the life of the process.
+    pub identity: Arc<Identity>,
+    /// The number of worker threads.
+    pub workers: usize,
+    pub started: Instant,
+    pub connections: ConnectionTable,
+    pub lost_peers: LostPeers,
+    pub clients: Clients,
+    /// One per worker.
+    pub stats: Vec<WorkerStats>,
+    pub health: Health,
+    /// Recent events, for operators.
+    pub events: Mutex<Chronicle>,
+    pub event_recorded: Notify,
+    #[cfg(test)]
+    pub faults: Faults,
+    view: MeshView,
+    lifecycle: Lifecycle,
+    supervisor: Recipient<Shutdown>,
+    actors: OnceLock<Actors>,
+    election: OnceLock<Recipient<election::Input>>,
+    gateways: OnceLock<Vec<GatewayAddress>>,
+    archive: OnceLock<ArchiveHandle>,
+}
+
+impl Node {
+    pub fn new(settings: Settings, environment: Environment, me: Candidate, supervisor: Recipient<Shutdown>) -> Self {
+        let workers = settings.workers();
+        Self {
+            identity: Arc::new(identity(&settings, &me)),
+            started: environment.now().instant,
+            settings,
+            environment,
+            me,
+            workers,
+            connections: ConnectionTable::default(),
+            lost_peers: LostPeers::default(),
+            clients: Clients::default(),
+            stats: (0..workers).map(|_| WorkerStats::default()).collect(),
+            health: Health::default(),
+            events: Mutex::default(),
+            event_recorded: Notify::new(),
+            #[cfg(test)]
+            faults: Faults::default(),
+            view: MeshView::default(),
+            lifecycle: Lifecycle::default(),
+            supervisor,
+            actors: OnceLock::new(),
+            election: OnceLock::new(),
+            gateways: OnceLock::new(),
+            archive: OnceLock::new(),
+        }
+    }
+
+    pub fn now(&self) -> Now {
+        self.environment.now()
+    }
+
+    pub fn set_actors(&self, actors: Actors) {
+        assert!(self.actors.set(actors).is_ok(), "the actors start once");
+    }
+
+    pub fn actors(&self) -> &Actors {
+        self.actors.get().expect("actors wait for Start before they contact each other")
+    }
+
+    pub fn set_election(&self, election: Recipient<election::Input>) {
+        assert!(self.election.set(election).is_ok(), "the election actor starts once");
+    }
+
+    /// The election actor, once this node belongs to a mesh.
+    pub fn election(&self) -> Option<&Recipient<election::Input>> {
+        self.election.get()
+    }
+
+    pub fn set_gateways(&self, gateways: Vec<GatewayAddress>) {
+        assert!(self.gateways.set(gateways).is_ok(), "the gateways start once");
+    }
+
+    fn gateways(&self) -> &[GatewayAddress] {
+        self.gateways.get().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Disconnects a client of any worker, to enforce `client.memory_limit`.
+    pub fn evict_client(&self, id: u64) {
+        deliver(&for_client(self.gateways(), id).evict, Evict(id));
+    }
+
+    pub fn set_archive(&self, archive: ArchiveHandle) {
+        assert!(self.archive.set(archive).is_ok(), "the archive writer starts once");
+    }
+
+    /// The archive, if this node has one.
+    pub fn archive(&self) -> Option<&ArchiveHandle> {
+        self.archive.get()
+    }
+
+    pub fn send_to_archive(&self, message: WriterMessage) {
+        if self.archive().is_some_and(|archive| archive.writer.send(message).is_err()) {
+            self.fail("the archive thread stopped");
+        }
+    }
+
+    /// Logs an event and keeps it for operators.
+    pub fn record_event(&self, event: Event) {
+        match event.kind {
+            EventKind::RangesLost | EventKind::NodeLost | EventKind::NodeSuspect | EventKind::CommanderLost => {
+                tracing::warn!(term = event.term.0, version = event.version.0, "{}", event.text);
+            }
+            _ => tracing::info!(term = event.term.0, version = event.version.0, "{}", event.text),
+        }
+        lock(&self.events).record(self.now(), event);
+        self.event_recorded.notify_waiters();
+    }
+}
+
+fn identity(settings: &Settings, me: &Candidate) -> Identity {
+    Identity {
+        node: me.id,
+        incarnation: me.incarnation,
+        name: me.name.clone(),
+        role: me.role,
+        addresses: me.addresses.clone(),
+        process: std::process::id(),
+        max_memory: settings.memory.max as u64,
+        eviction: settings.memory.policy,
+        password: settings.client.password.is_set().then(|| settings.client.password.0.clone()),
+        settings: settings.entries().into_iter().map(|(key, value)| (key.to_string(), value)).collect(),
+    }
+}

@@ -1,0 +1,75 @@
+//! Sends messages to nodes, and supplies what peer connections need to know about the roster.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::state::outbox::SendError;
+use crate::machines::{election, heartbeat, ownership};
+use crate::messages::peer::PeerMessage;
+use crate::types::{Incarnation, NodeId, Version};
+use crate::wire::handshake::Known;
+
+impl Node {
+    /// Sends a message to a node, which may be this one. After an error, no byte of the message will be sent.
+    pub fn send(&self, to: NodeId, message: PeerMessage) -> Result<(), SendError> {
+        if to != self.me.id {
+            return self.connections.send(to, message);
+        }
+        if self.offer_to_control_plane(to, self.me.incarnation, message) { Ok(()) } else { Err(SendError::Full) }
+    }
+
+    /// Passes an election, heartbeat or ownership message to its actor. Returns false if the actor's mailbox is full
+    /// or the actor has not started.
+    pub fn offer_to_control_plane(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) -> bool {
+        match message {
+            PeerMessage::Election(message) => {
+                self.election().is_some_and(|election| offer(election, election::Input::Peer { from, message }))
+            }
+            PeerMessage::Heartbeat(message) => {
+                offer(&self.actors().heartbeat, heartbeat::Input::Peer { from, incarnation, message })
+            }
+            PeerMessage::Ownership(message) => {
+                offer(&self.actors().ownership, ownership::Input::Peer { from, incarnation, message })
+            }
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) => unreachable!("not a control plane message"),
+        }
+    }
+
+    /// How long bytes sent to a peer may stay unacknowledged before the connection is closed.
+    pub fn peer_ack_timeout(&self) -> Duration {
+        (self.timing().failure_timeout * 4).max(Duration::from_secs(1))
+    }
+
+    /// The state against which a handshake is checked.
+    pub fn known(&self) -> Known {
+        let published = self.published();
+        let dictionary = published.as_ref().map(|published| &published.dictionary);
+        Known {
+            versions: self.environment.versions(),
+            mesh: self.mesh(),
+            node: self.me.id,
+            incarnation: self.me.incarnation,
+            secret: self.settings.mesh.secret.bytes().to_vec(),
+            version: dictionary.map_or(Version(0), |dictionary| dictionary.version),
+            roster: dictionary.map(|dictionary| {
+                dictionary.roster.iter().map(|(id, member)| (*id, member.node.incarnation)).collect()
+            }),
+            gone: dictionary.map(|dictionary| dictionary.gone.keys().copied().collect()).unwrap_or_default(),
+            living: self.connections.active_since(self.now().instant - self.timing().failure_timeout),
+        }
+    }
+
+    /// Waits until the roster shows that this incarnation of a peer has restarted or was removed.
+    pub async fn superseded(&self, peer: NodeId, incarnation: Incarnation) {
+        self.wait_until(|node| node.is_superseded(peer, incarnation)).await;
+    }
+
+    fn is_superseded(&self, peer: NodeId, incarnation: Incarnation) -> bool {
+        let Some(published) = self.published() else { return false };
+        match published.dictionary.roster.get(&peer) {
+            Some(member) => member.node.incarnation > incarnation,
+            None => published.dictionary.gone.contains_key(&peer),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! The counters that each worker publishes for `INFO` and metrics.
+
+use std::sync::atomic::AtomicU64;
+
+/// Written by one worker and read by any thread.
+#[derive(Debug, Default)]
+pub struct WorkerStats {
+    /// Keys in the ranges that this node heads.
+    pub keys: AtomicU64,
+    /// How many of `keys` have an expiry.
+    pub expiring: AtomicU64,
+    /// Estimated memory use of the store.
+    pub bytes: AtomicU64,
+    /// The part of `bytes` that keys and values take.
+    pub dataset: AtomicU64,
+    /// Bytes that count toward `memory.max`.
+    pub held: AtomicU64,
+    /// Keys in all replicas on this worker.
+    pub held_keys: AtomicU64,
+    pub expired: AtomicU64,
+    pub evicted: AtomicU64,
+    /// Bytes of changes that are not archived yet.
+    pub unarchived: AtomicU64,
+    /// Keys sent to new replicas in full syncs.
+    pub entries_streamed: AtomicU64,
+    /// Bytes of keys and values sent in full syncs.
+    pub bytes_streamed: AtomicU64,
+    /// Writes resent to replicas that had missed them.
+    pub writes_repaired: AtomicU64,
+    /// Full syncs started.
+    pub streamings: AtomicU64,
+    /// Writes replicated as commands instead of values.
+    pub recipes_sent: AtomicU64,
+    /// Replicated commands refused because they would have given a different result here.
+    pub recipes_refused: AtomicU64,
+}

@@ -1,0 +1,36 @@
+//! Splits a batch of requests between the stores of a node, and carries their outcomes back to a router.
+
+use actix::Message;
+
+use crate::actors::store::actor::Batch;
+use crate::actors::store::waiting::{Asker, Run};
+use crate::messages::client::Request;
+
+/// The outcomes that one store produced for a router's batch in one turn.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Runs {
+    /// The router's id for the batch.
+    pub ticket: u64,
+    /// Ordered by position in the batch.
+    pub runs: Vec<Run>,
+}
+
+/// Returns one batch for each worker that owns any of the requests' ranges.
+pub fn split(requests: Vec<Request>, workers: usize, asker: &Asker) -> Vec<(usize, Batch)> {
+    if workers == 1 {
+        return vec![(0, Batch { asker: asker.clone(), requests, places: None })];
+    }
+    let mut parts: Vec<(Vec<Request>, Vec<u32>)> = (0..workers).map(|_| (Vec::new(), Vec::new())).collect();
+    for (place, request) in requests.into_iter().enumerate() {
+        let (requests, places) = &mut parts[request.range.worker(workers)];
+        requests.push(request);
+        places.push(place as u32);
+    }
+    parts
+        .into_iter()
+        .enumerate()
+        .filter(|(_, (requests, _))| !requests.is_empty())
+        .map(|(store, (requests, places))| (store, Batch { asker: asker.clone(), requests, places: Some(places) }))
+        .collect()
+}

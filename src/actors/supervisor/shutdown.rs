@@ -1,0 +1,188 @@
+//! Graceful shutdown: hands this node's duties to others, closes the client ports and flushes the archive.
+//!
+//! With `node.on_term = leave` the node drains its ranges and leaves the roster. Otherwise it keeps its place and only
+//! takes its replicas out of service. Either must fit into `node.grace`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use tokio::sync::oneshot;
+
+use crate::actors::archive::writer;
+use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::OrderRequest;
+use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::machines::election;
+use crate::messages::ownership::Order;
+use crate::messages::peer::Lane;
+use crate::settings::OnTerm;
+
+/// How long a commander waits for a successor.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a node that failed to drain tries to leave the roster anyway.
+const DROP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The final flush of the archive gets the rest of the grace period, within these bounds.
+const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Closes the client ports of a drained node shortly before it leaves the roster. Until then the node redirects or
+/// forwards the commands of clients with an old slot map.
+pub async fn close_when_drained(node: Arc<Node>) {
+    loop {
+        let changed = node.changed();
+        if node.is_drained() {
+            sleep(node.timing().failure_timeout).await; // not a guess: the redirection period
+            if node.is_drained() {
+                return node.close_client_ports();
+            }
+        }
+        changed.await;
+    }
+}
+
+/// Shuts down gracefully on SIGTERM or SIGINT, and immediately on a second signal.
+pub async fn handle_signals(node: Arc<Node>) {
+    let Ok(mut signals) = node.environment.signals() else {
+        return tracing::error!("cannot install signal handlers; this process will not shut down gracefully");
+    };
+    let name = signals.next().await;
+    node.mark_stopping();
+    tracing::info!("received {name}, shutting down");
+    let exit = tokio::select! {
+        biased;
+        _ = signals.next() => Exit::Clean,
+        exit = shut_down(&node) => exit,
+    };
+    node.exit(name, exit);
+}
+
+async fn shut_down(node: &Node) -> Exit {
+    let started = node.now().instant;
+    let should_leave = node.settings.node.on_term == OnTerm::Leave && node.mesh().is_some();
+    if should_leave && drain(node).await {
+        return node.exit_after_leaving();
+    }
+    step_down(node).await;
+    if !should_leave {
+        withdraw_replicas(node).await;
+    }
+    node.close_client_ports();
+    sleep(CLIENT_DRAIN_TIME).await; // not a guess: the grace period for replies
+    // The service manager may kill the process when the grace period ends.
+    let remaining = node.settings.node.grace.saturating_sub(node.now().instant.since(started));
+    let limit = remaining.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
+    if timeout(limit, writer::flush(node)).await.is_err() {
+        tracing::warn!("exiting with unarchived changes: the archive was not flushed within {limit:?}");
+    }
+    if should_leave && drop_from_roster(node).await { node.exit_after_leaving() } else { Exit::Clean }
+}
+
+/// The part of the grace period for handing over ranges. The rest is for exiting if that fails.
+fn handover_budget(node: &Node) -> Duration {
+    node.settings.node.grace * 3 / 4
+}
+
+fn has_peers(node: &Node) -> bool {
+    node.published().is_some_and(|published| published.dictionary.roster.len() > 1)
+}
+
+/// Takes this node's replicas out of service, so that no write waits for it after it exits. This is quick unless the
+/// node has the only replica of a range.
+async fn withdraw_replicas(node: &Node) {
+    if !has_peers(node) {
+        return;
+    }
+    let withdrawn = async {
+        // The handover may outlast a single order.
+        while let Err(reason) = order(node, Order::Rest { node: node.me.id, incarnation: node.me.incarnation }).await {
+            tracing::debug!("other nodes still depend on this node: {reason}");
+            sleep(POLL_INTERVAL).await; // not a guess: retry delay
+        }
+    };
+    let budget = handover_budget(node);
+    tokio::select! {
+        result = timeout(budget, withdrawn) => match result {
+            Ok(()) => sleep(node.timing().failure_timeout.min(budget)).await, // not a guess: the redirection period
+            Err(_) => tracing::warn!("exiting while other nodes depend on this node: the handover took over {budget:?}"),
+        },
+        () = isolated(node) => tracing::info!("no commander or no peer is reachable; the whole mesh seems to be stopping"),
+    }
+}
+
+/// Waits until there has been no commander or no reachable peer for `HANDOVER_TIMEOUT`.
+async fn isolated(node: &Node) {
+    let is_isolated = || {
+        let commander = node.adopted().and_then(|adopted| adopted.commander);
+        commander.is_none() || node.connections.connected_peers(Lane::Control).is_empty()
+    };
+    let required = HANDOVER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    let mut polls = 0;
+    while polls < required {
+        polls = if is_isolated() { polls + 1 } else { 0 };
+        sleep(POLL_INTERVAL).await; // not a guess: poll interval
+    }
+}
+
+/// Transfers leadership if this node is the commander and has peers.
+pub async fn step_down(node: &Node) {
+    let Some(election) = node.election().filter(|_| node.is_commander() && has_peers(node)) else { return };
+    deliver(election, election::Input::StepDown { to: None });
+    let handed_over = async {
+        while node.is_commander() {
+            sleep(Duration::from_millis(5)).await; // not a guess: poll interval
+        }
+    };
+    if timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
+        tracing::warn!("no node took over as commander within {HANDOVER_TIMEOUT:?}");
+    }
+}
+
+/// Moves all ranges to other nodes while still serving clients. Returns whether this node has left the roster.
+async fn drain(node: &Node) -> bool {
+    node.mark_leaving();
+    let budget = handover_budget(node);
+    let drained = async {
+        while let Err(reason) = order(node, Order::Drain { node: node.me.id }).await {
+            // Without a commander the error is not a refusal, so try again.
+            if node.adopted().is_some_and(|adopted| adopted.commander.is_some()) {
+                return Err(reason);
+            }
+        }
+        node.wait_until(Node::is_removed).await;
+        Ok(())
+    };
+    match timeout(budget, drained).await {
+        Ok(Ok(())) => return true,
+        Ok(Err(reason)) => tracing::warn!("cannot drain this node: {reason}"),
+        Err(_) => {
+            let ranges = node.published().map_or(0, |published| published.dictionary.tally(node.me.id).held);
+            tracing::warn!(
+                "{ranges} ranges were not moved within {budget:?} (node.grace); only their replicas on other nodes remain"
+            );
+        }
+    }
+    false
+}
+
+/// Leaves the roster without draining, like a node that has died. Returns whether that succeeded.
+async fn drop_from_roster(node: &Node) -> bool {
+    match timeout(DROP_TIMEOUT, order(node, Order::Drop { node: node.me.id })).await {
+        Ok(Ok(())) => return true,
+        Ok(Err(reason)) => tracing::warn!("this node stays on the roster: {reason}"),
+        Err(_) => tracing::warn!("this node stays on the roster: no reply from the commander within {DROP_TIMEOUT:?}"),
+    }
+    false
+}
+
+/// Sends an order to the commander and waits for the result.
+async fn order(node: &Node, order: Order) -> Result<(), String> {
+    let (answer, result) = oneshot::channel();
+    deliver(&node.actors().orders, OrderRequest { order, answer });
+    result.await.map_err(|_| "this node is shutting down".to_owned())?.map(drop)
+}

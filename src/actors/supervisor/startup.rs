@@ -1,0 +1,168 @@
+//! Starts each actor on its thread and connects the actors to each other.
+
+use std::sync::Arc;
+
+use actix::{Actor, Addr, AsyncContext, Message, Recipient};
+
+use super::Listeners;
+use crate::actors::archive::{reader, writer};
+use crate::actors::client::gateway::Gateway;
+use crate::actors::client::router::Router;
+use crate::actors::console::server::Console;
+use crate::actors::control::election::Election;
+use crate::actors::control::heartbeat::Heartbeat;
+use crate::actors::control::ownership::Ownership;
+use crate::actors::peer::link_manager::LinkManager;
+use crate::actors::peer::listener::PeerListener;
+use crate::actors::runtime::environment::Thread;
+#[cfg(test)]
+use crate::actors::runtime::faults::Target;
+use crate::actors::runtime::machine_actor::Start;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::addresses::Actors;
+use crate::actors::state::node::Node;
+use crate::actors::store::actor::Store;
+use crate::actors::store::addresses::Stores;
+use crate::archive::Archive;
+use crate::io::journal::Journal;
+use crate::machines::{election, store};
+use crate::messages::election::Recovered;
+use crate::settings::ArchiveMode;
+
+/// Starts every actor that does not depend on the mesh. The ports are served last, once all addresses are known.
+pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn Archive>>, listeners: Listeners) {
+    let threads: Vec<Thread> = (0..node.workers).map(|_| node.environment.new_thread()).collect();
+    let stores = Stores::default();
+
+    let seed = node.environment.seed();
+    let heartbeat = start(node, &stores, control, move |node, _| Heartbeat::new(node, seed));
+    let seed = node.environment.seed();
+    let ownership = start(node, &stores, control, move |node, _| Ownership::new(node, seed));
+    let link_manager = start(node, &stores, control, LinkManager::new);
+    let (store_addresses, routers): (Vec<_>, Vec<_>) = (threads.iter().enumerate())
+        .map(|(worker, thread)| start_worker(node, &stores, thread, worker, archive.clone()))
+        .unzip();
+
+    stores.set(store_addresses.clone());
+    node.set_actors(Actors {
+        heartbeat: heartbeat.clone().recipient(),
+        health_reports: heartbeat.clone().recipient(),
+        ownership: ownership.clone().recipient(),
+        joins: ownership.clone().recipient(),
+        orders: ownership.clone().recipient(),
+        verifications: ownership.clone().recipient(),
+        link_manager: link_manager.clone().recipient(),
+        stores: recipients(&store_addresses),
+        health_checks: recipients(&store_addresses),
+        routers: recipients(&routers),
+        threads,
+    });
+    if let Some(archive) = archive {
+        writer::start(node, archive);
+    }
+    deliver(&heartbeat, Start);
+    deliver(&ownership, Start);
+    store_addresses.iter().for_each(|store| deliver(store, Start));
+    routers.iter().for_each(|router| deliver(router, Start));
+
+    let Listeners { client, cluster, peer, console } = listeners;
+    start(node, &stores, control, |node, stores| PeerListener::new(node, stores, peer));
+    let _gateways = Gateway::start_all(node, &routers, client, cluster);
+    Console::new(node.clone(), console).start();
+
+    #[cfg(test)]
+    {
+        node.faults.register(Target::Heartbeat, heartbeat);
+        node.faults.register(Target::Ownership, ownership);
+        node.faults.register(Target::LinkManager, link_manager);
+        node.faults.register(Target::Store, stores[0].clone());
+        node.faults.register(Target::Router, routers[0].clone());
+        node.faults.register(Target::Gateway, _gateways[0].clone());
+    }
+}
+
+pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, recovered: Recovered) {
+    let config = election::Config {
+        me: node.me.id,
+        role: node.me.role,
+        timing: node.settings.timing(),
+        voters: node.settings.election.voters,
+        seed: node.environment.seed(),
+    };
+    let shared = node.clone();
+    let election = control.start(move |context| {
+        let machine = election::Election::new(config, recovered, shared.now());
+        Election::new(shared, machine, journal, context.address())
+    });
+    #[cfg(test)]
+    node.faults.register(Target::Election, election.clone());
+    node.set_election(election.recipient());
+}
+
+/// Starts an actor on `thread`, giving its constructor clones of the shared handles.
+fn start<A: Actor<Context = actix::Context<A>>>(
+    node: &Arc<Node>,
+    stores: &Stores,
+    thread: &Thread,
+    make: impl FnOnce(Arc<Node>, Stores) -> A + Send + 'static,
+) -> Addr<A> {
+    let (node, stores) = (node.clone(), stores.clone());
+    thread.start(move |_| make(node, stores))
+}
+
+fn recipients<A: Actor, M: Message<Result = ()> + Send>(addresses: &[Addr<A>]) -> Vec<Recipient<M>>
+where
+    Addr<A>: Into<Recipient<M>>,
+{
+    addresses.iter().cloned().map(Into::into).collect()
+}
+
+fn start_worker(
+    node: &Arc<Node>,
+    stores: &Stores,
+    thread: &Thread,
+    worker: usize,
+    archive: Option<Arc<dyn Archive>>,
+) -> (Addr<Store>, Addr<Router>) {
+    let store = start(node, stores, thread, move |node, stores| {
+        let machine = store_machine(&node, worker, archive.as_deref());
+        Store::new(node, stores, worker, machine)
+    });
+    let (node, stores) = (node.clone(), stores.clone());
+    (store, thread.start(move |context| Router::new(node, stores, worker, context.address())))
+}
+
+fn store_machine(node: &Node, worker: usize, archive: Option<&dyn Archive>) -> store::Store {
+    let (me, incarnation) = (node.me.id, node.me.incarnation);
+    let config = store::Config { me, incarnation, worker, workers: node.workers, park: node.settings.client.park };
+    let mut machine = store::Store::with_limits(config, store_limits(node, archive.is_some()));
+    if let Some(archive) = archive {
+        match reader::with_retries(|| archive.ranges()) {
+            Ok(archived) => machine.expect(archived.into_keys()),
+            Err(error) => {
+                tracing::error!("cannot start without the archive: {error}");
+                std::process::exit(1);
+            }
+        }
+    }
+    machine
+}
+
+/// One worker's share of the node's limits.
+fn store_limits(node: &Node, has_archive: bool) -> store::Limits {
+    let (settings, workers, defaults) = (&node.settings, node.workers, store::Limits::default());
+    let moving = settings.placement.budget.div_ceil(workers) as u64;
+    store::Limits {
+        moving: (moving > 0).then_some(moving),
+        archiving: match settings.archive.mode {
+            ArchiveMode::Behind if has_archive => store::Archiving::within(settings.archive.window),
+            ArchiveMode::Through if has_archive => store::Archiving::Through,
+            _ => store::Archiving::Off,
+        },
+        shared: settings.archive.is_shared(),
+        memory: if settings.memory.max > 0 { settings.memory.max / workers } else { usize::MAX },
+        unarchived_bytes: defaults.unarchived_bytes / workers,
+        eviction: settings.memory.policy,
+        ..defaults
+    }
+}
