@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use goldenscript::{Argument, Command, Context, Runner};
 use keyval::archive::{Archive, ArchiveError, Embedded};
-use keyval::commands;
 use keyval::io::journal::{FILE, Journal, JournalError};
 use keyval::keyspace::Keyspace;
 use keyval::messages::archive::{Archived, Record};
@@ -26,6 +25,7 @@ use keyval::sim::script::{ByHand, help};
 use keyval::sim::swarm::{Options, play};
 use keyval::types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
 use keyval::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
+use keyval_engine::commands::execute;
 
 /// Clients' bytes give the same commands and the same error in whatever pieces they come, and never more than was sent.
 pub fn resp_commands(data: &[u8]) {
@@ -130,7 +130,7 @@ pub fn commands_model(data: &[u8]) {
             _ => (vec!["GETDEL", &name], model.remove(&key).map_or(Reply::Null, Reply::bulk)),
         };
         let asked: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        let executed = commands::execute(&keyspace, now, &asked);
+        let executed = execute(&mut keyspace, now, &asked);
         executed.changes.iter().for_each(|change| keyspace.apply(change));
         assert_eq!(executed.reply, expected, "{words:?}");
         assert_eq!(keyspace.len(), model.len(), "{words:?}");
@@ -139,7 +139,7 @@ pub fn commands_model(data: &[u8]) {
     let mut other = Keyspace::new();
     for (key, value) in &model {
         let words = [&b"SET"[..], format!("k{key}").as_bytes(), value].map(Bytes::copy_from_slice);
-        commands::execute(&other, now, &words).changes.iter().for_each(|change| other.apply(change));
+        execute(&mut other, now, &words).changes.iter().for_each(|change| other.apply(change));
     }
     assert_eq!((keyspace.digest(), keyspace.data_bytes()), (other.digest(), other.data_bytes()));
     // Pages grow and shrink in steps, and a list that was used keeps a place or two, so how much is allocated depends a little on what
@@ -164,7 +164,7 @@ fn add(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, by: i64) -> Reply {
     // As Redis has it: no sign but a minus, no zero before another digit.
     let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
     match number.map(|number| number.checked_add(by)) {
-        None => commands::errors::not_an_integer(),
+        None => keyval::commands::errors::not_an_integer(),
         Some(None) => Reply::error("ERR increment or decrement would overflow"),
         Some(Some(sum)) => {
             model.insert(key, sum.to_string().into_bytes());

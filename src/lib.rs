@@ -2,14 +2,28 @@
 //!
 //! The layers, lowest first; each knows those above it alone (tests/tidy.rs checks).
 
-pub use keyval_engine::{keyspace, resp};
+pub use keyval_commands as commands;
+pub use keyval_engine::keyspace;
 pub use keyval_faults::{planted, sites};
-pub use keyval_machines as machines;
-pub use keyval_machines::commands;
 pub use keyval_messages as messages;
 pub use keyval_sim as sim;
 pub use keyval_types as types;
 pub use keyval_wire as wire;
+
+/// The pure state machines that decide what the mesh does.
+pub mod machines {
+    pub use keyval_machines::{
+        Machine, chain, chronicle, dictionary, door, election, heartbeat, joining, ownership, placement, store,
+    };
+}
+
+/// The client protocol, RESP2 and RESP3.
+pub mod resp {
+    pub use keyval_engine::resp::{
+        Glance, Limits, Parser, Protocol, ProtocolError, decode, encode, encode_array, encode_bytes, encode_flat,
+        encode_length, encode_piece, glance, glance_along, glance_for,
+    };
+}
 
 pub mod io;
 

@@ -126,6 +126,7 @@ impl Reply {
         match self {
             Self::Bulk(bytes) => bytes.len(),
             Self::Array(all) | Self::Set(all) => all.iter().map(Self::weight).sum(),
+            Self::Map(pairs) => pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
             _ => 0,
         }
     }

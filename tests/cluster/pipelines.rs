@@ -1,4 +1,4 @@
-//! Whatever comes in one pipeline, by the short way, the long one or both, is answered as one command after the other would be.
+//! A pipeline gets the replies of its commands run one by one, whichever route each command takes.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -32,7 +32,21 @@ impl Model {
             }
             "INCR" => self.add(key, 1),
             "INCRBY" => self.add(key, words[2].parse().expect("a number")),
-            "DEL" => Reply::Integer(self.0.remove(&key).map_or(0, |_| 1)),
+            "DEL" => Reply::Integer(words[1..].iter().filter_map(|key| self.0.remove(key)).count() as i64),
+            "MSET" => {
+                self.0.extend(words[1..].chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())));
+                Reply::Simple("OK".into())
+            }
+            "SETNX" => {
+                let is_new = !self.0.contains_key(&key);
+                self.0.entry(key).or_insert_with(|| words[2].clone());
+                Reply::Integer(is_new.into())
+            }
+            "GETSET" => self.0.insert(key, words[2].clone()).map_or(Reply::Null, Reply::Bulk),
+            "GETEX" => held(&self.0, &key),
+            "STRLEN" => Reply::Integer(self.0.get(&key).map_or(0, String::len) as i64),
+            "ECHO" => Reply::Bulk(key),
+            "SELECT" => Reply::Simple("OK".into()),
             "APPEND" => {
                 let held = self.0.entry(key).or_default();
                 held.push_str(&words[2]);
@@ -56,7 +70,10 @@ impl Model {
 fn command(random: &mut ChaCha8Rng, keys: &[String]) -> Vec<String> {
     let (key, number) = (keys.choose(random).expect("some").clone(), random.gen_range(1..1_000).to_string());
     let value = if random.gen_bool(0.8) { number.clone() } else { format!("v{number}") };
-    let words: Vec<&str> = match random.gen_range(0..16) {
+    // Values that are shared rather than copied, and one that only the parser reads.
+    let (other, long) =
+        (keys.choose(random).expect("some"), "x".repeat(*[1_000, 5_000, 17_000].choose(random).expect("some")));
+    let words: Vec<&str> = match random.gen_range(0..25) {
         0..4 => vec!["GET", &key],
         4..7 => vec!["SET", &key, &value],
         7 => vec!["SET", &key, &value, "EX", "1000"],
@@ -65,6 +82,15 @@ fn command(random: &mut ChaCha8Rng, keys: &[String]) -> Vec<String> {
         11 => vec!["INCRBY", &key, &number],
         12 => vec!["DEL", &key],
         13 => vec!["APPEND", &key, "0"],
+        14 => vec!["DEL", &key, other],
+        15 => vec!["MSET", &key, &value, other, &number],
+        16 => vec!["SETNX", &key, &value],
+        17 => vec!["GETSET", &key, &value],
+        18 => vec!["GETEX", &key, "EX", "1000"],
+        19 => vec!["STRLEN", &key],
+        20 => vec!["ECHO", &value],
+        21 => vec!["SELECT", "0"],
+        22 if random.gen_bool(0.2) => vec!["SET", &key, &long],
         _ => {
             let count = random.gen_range(1..40);
             let all = (0..count).map(|_| &**keys.choose(random).expect("some"));

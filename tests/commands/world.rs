@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keyval::commands::connection::run;
 use keyval::commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
-use keyval::commands::{Plan, Reach, admit, errors, execute, plan};
+use keyval::commands::{Plan, Reach, admit, errors, plan};
 use keyval::keyspace::Keyspace;
 use keyval::machines::dictionary::Dictionary;
 use keyval::machines::election::Published;
@@ -18,6 +18,7 @@ use keyval::messages::ownership::{
 };
 use keyval::resp::{Protocol, decode, encode_flat};
 use keyval::types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
+use keyval_engine::commands::execute;
 
 use crate::speaker::Speaker;
 

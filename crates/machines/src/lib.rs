@@ -10,7 +10,6 @@ use keyval_types::{Instant, Now};
 
 pub mod chain;
 pub mod chronicle;
-pub mod commands;
 pub mod dictionary;
 pub mod door;
 pub mod election;
@@ -21,6 +20,11 @@ mod mailbox;
 pub mod ownership;
 pub mod placement;
 pub mod store;
+
+/// Lets a session execute commands on a store between its steps.
+pub mod direct {
+    pub use crate::store::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS, locate};
+}
 
 /// What every machine is.
 pub trait Machine {

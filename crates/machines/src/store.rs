@@ -8,12 +8,13 @@
 //! instant, since nothing else changes the store; so leases that are valid at `now` are valid for it (G11), however long
 //! the step or the way of the answer takes.
 //!
-//! What sessions of this thread ask without a step stands in `at_once`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
+//! What sessions of this thread ask without a step stands in `direct`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
 //! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range
 //! ([`RangeId::worker`]).
 
 mod approach;
-mod at_once;
+pub(crate) mod deprecated;
+pub(crate) mod direct;
 mod recall;
 mod relief;
 mod terms;
@@ -24,9 +25,13 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{Around, Asked, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, Window, place_in};
+use crate::chain::{
+    Around, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, PendingRequest, Window, place_in,
+};
 use crate::heartbeat::{Adoption, Leases};
-pub use approach::{GROUP, Group, Way};
+pub use approach::{GROUP, Way};
+#[allow(deprecated)]
+pub use deprecated::{Group, Told, Written};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
@@ -40,7 +45,7 @@ use recall::{Salvage, Unread};
 use relief::Relief;
 pub use terms::{Config, Effect, Input, Outcomes};
 
-pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, Told, Transfers, Written};
+pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, Transfers};
 
 /// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
 const BACKLOG_BYTES: usize = 256 << 20;
@@ -179,8 +184,7 @@ impl Store {
                 transfers: Transfers::default(),
                 sent: Pool::new(SENT_PIECE),
                 garbage: Garbage::default(),
-                #[cfg(test)]
-                long_way: false,
+                change_log: Some(Box::default()),
                 keeping: Keeping::default(),
                 recall_until: None,
                 #[cfg(feature = "planted")]
@@ -361,28 +365,26 @@ impl Store {
             let request = requests.next().expect("they were counted");
             let range = request.range;
             let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
-            let asked = Asked { ticket, place: place as u32, since: now.instant, from, request };
-            if asked.is_too_much(ctx.around) {
-                asked.refuse_busy(&mut ctx);
+            let pending = PendingRequest { ticket, place: place as u32, since: now.instant, from, request };
+            if pending.is_too_much(ctx.around) {
+                pending.refuse_busy(&mut ctx);
                 continue;
             }
             let Some(holding) = held(&mut self.holdings, range) else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
-                asked.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
+                pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
                 continue;
             };
             if !holding.heads() {
-                let session = (asked.request.session, range);
-                if !refused.contains(&session) {
-                    if let Some(reply) = holding.read_as_member(&asked.request, &ctx) {
-                        asked.answer(reply, &mut ctx);
-                        continue;
-                    }
-                    refused.push(session);
+                let session = (pending.request.session, range);
+                let is_refused = refused.contains(&session);
+                if let Err(pending) = if is_refused { Err(pending) } else { holding.execute_request(pending, &mut ctx) }
+                {
+                    pending.refuse_not_head(holding.chain().epoch, &mut ctx);
+                    refused.extend((!is_refused).then_some(session));
                 }
-            }
-            if holding.submit(asked, &mut ctx) && self.touched.last() != Some(&range) {
+            } else if holding.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
                 self.touched.push(range);
             }
         }

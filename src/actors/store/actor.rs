@@ -97,7 +97,7 @@ impl Handler<Bundle> for Store {
     type Result = ();
 
     fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
-        bundle.carry_out(&self.shared, self.node.now());
+        bundle.execute(&self.shared, self.node.now());
         self.yield_if_busy(context);
     }
 }

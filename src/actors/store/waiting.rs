@@ -132,7 +132,7 @@ impl Waiting {
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match by {
             By::Session(tray) => tray.put(runs),
-            By::Bundle(bundle) => tell_numbered(runs, |place, reply| bundle.answers[place] = Answer::Reply(reply)),
+            By::Bundle(bundle) => tell_numbered(runs, |place, reply| bundle.answers[place] = Answer::Value(reply)),
             By::Asker(asker, None) => asker.answer(runs),
             By::Asker(asker, Some(places)) => {
                 asker.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
@@ -141,7 +141,7 @@ impl Waiting {
         if *left == 0
             && let By::Bundle(bundle) = entry.remove().by
         {
-            bundle.go_back();
+            bundle.send_back();
         }
     }
 }

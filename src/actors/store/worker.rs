@@ -1,7 +1,7 @@
 //! What the actors of one worker share because they live on one thread: its store machine, and two buffers.
 //!
 //! Most commands of clients can be answered where they are read, and most of what peers say can be heard where it comes in, if only
-//! somebody could ask the machine. So it does not lie in the store's actor but here: a session (`session::at_once`), a door and a
+//! somebody could ask the machine. So it does not lie in the store's actor but here: a session (`session::direct`), a door and a
 //! connection of this thread tell it directly. That takes no lock: whoever borrows it gives it back before anybody else of this
 //! thread has a turn. The actor has its timer, and hears what comes from other threads.
 //!

@@ -222,9 +222,14 @@ impl Keyspace {
         self.rearrange(spot);
     }
 
-    /// Forgets all.
+    /// Deletes every key.
     pub fn clear(&mut self) {
-        *self = Self { clock: self.clock, uses: self.uses, ..Self::with_hash(self.hash) };
+        self.take();
+    }
+
+    /// Deletes every key, and returns the old contents for the caller to free or to restore.
+    pub(crate) fn take(&mut self) -> Self {
+        std::mem::replace(self, Self { clock: self.clock, uses: self.uses, ..Self::with_hash(self.hash) })
     }
 
     /// Says what time it is, in seconds from any beginning: for [`Keyspace::touch`], and for keys that are written.

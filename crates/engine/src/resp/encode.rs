@@ -118,24 +118,38 @@ fn line(kind: u8, text: &str, out: &mut BytesMut) {
 }
 
 fn head(kind: u8, number: i64, out: &mut BytesMut) {
-    let mut digits = [0u8; 20];
-    let mut start = digits.len();
-    let mut rest = number.unsigned_abs();
+    out.reserve(24);
+    out.put_u8(kind);
+    out.put_slice(format_integer(number, &mut [0; 20]));
+    out.put_slice(b"\r\n");
+}
+
+/// Appends a [`Reply::Integer`].
+#[inline]
+pub(crate) fn encode_integer(number: i64, out: &mut BytesMut) {
+    match number {
+        0..10 => out.extend_from_slice(&[b':', b'0' + number as u8, b'\r', b'\n']),
+        _ => head(b':', number, out),
+    }
+}
+
+/// Formats a number in decimal, without allocating.
+#[inline]
+pub(crate) fn format_integer(number: i64, buffer: &mut [u8; 20]) -> &[u8] {
+    let (mut start, mut rest) = (buffer.len(), number.unsigned_abs());
     loop {
         start -= 1;
-        digits[start] = b'0' + (rest % 10) as u8;
+        buffer[start] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
         }
     }
-    out.reserve(digits.len() + 4);
-    out.put_u8(kind);
     if number < 0 {
-        out.put_u8(b'-');
+        start -= 1;
+        buffer[start] = b'-';
     }
-    out.put_slice(&digits[start..]);
-    out.put_slice(b"\r\n");
+    &buffer[start..]
 }
 
 fn double(number: f64) -> String {

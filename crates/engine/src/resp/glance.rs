@@ -1,4 +1,6 @@
-//! A look at the next command where it lies, for who answers short ones at once.
+//! Reads a complete command in place, without copying it out of the input buffer.
+
+use smallvec::{Array, SmallVec};
 
 use super::Limits;
 use super::parser::integer;
@@ -37,7 +39,25 @@ pub fn glance(input: &[u8]) -> Option<Glance<'_>> {
     Some(Glance { words, count, length: at })
 }
 
-/// The same for one command alone, whose name has these three small letters, and which has so many words behind that: up to its first word it is known
+/// Appends the arguments of the command at the start of `input` to `list`, and returns the command's length in bytes.
+///
+/// Returns None unless the command is complete, is a RESP array, and has at most `max_arguments` arguments of at most 16 KiB. The
+/// [`Parser`](super::Parser) must then read the input, and `list` may hold some of the arguments.
+#[inline(always)]
+pub fn borrow_arguments<'a, A>(input: &'a [u8], max_arguments: usize, list: &mut SmallVec<A>) -> Option<usize>
+where
+    A: Array<Item = &'a [u8]>,
+{
+    let (count, mut position) = number(input, 0, b'*').filter(|(count, _)| (1..=max_arguments).contains(count))?;
+    for _ in 0..count {
+        let (argument, next) = word(input, position)?;
+        list.push(argument);
+        position = next;
+    }
+    Some(position)
+}
+
+/// Like [`glance`] for one command alone, whose name has these three small letters, and which has so many words behind that: up to its first word it is known
 /// byte by byte. Gives those words, and how many bytes of the input it takes.
 #[inline(always)]
 pub fn glance_for<'a, const N: usize>(input: &'a [u8], name: &[u8; 3]) -> Option<([&'a [u8]; N], usize)> {

@@ -19,9 +19,9 @@ mod tests;
 
 pub use decode::decode;
 pub use encode::{encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece};
-pub use glance::{Glance, glance, glance_along, glance_for};
+pub(crate) use encode::{encode_integer, format_integer};
+pub use glance::{Glance, borrow_arguments, glance, glance_along, glance_for};
 pub use parser::Parser;
-#[doc(hidden)]
 pub use parser::integer;
 
 use keyval_messages::client::Reply;

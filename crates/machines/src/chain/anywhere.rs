@@ -9,11 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::chain::write::by_key;
 use crate::chain::{Archiving, Around, Context, Holding};
-use crate::commands;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::client::{Reply, Request};
 use keyval_messages::ownership::{Chain, Holder};
 use keyval_types::{Instant, NodeId};
 
@@ -31,25 +28,6 @@ impl Holding {
     /// Where writes go through archives a member knows that those behind it have made them stable, but not that those before it have.
     fn is_reader(&self, around: &Around) -> bool {
         around.read_any.is_some() && around.limits.archiving != Archiving::Through && self.serves() && !self.heads()
-    }
-
-    /// The answer to a command that only reads, if this member can give it.
-    pub fn read_as_member(&mut self, request: &Request, ctx: &Context) -> Option<Reply> {
-        let words = &request.words;
-        if request.write || !self.is_read(ctx) || !commands::resolve(words).is_ok_and(by_key) {
-            return None;
-        }
-        if self.clean < self.applied.sequence && self.looks_at_dirty(words) && !planted::is(Bug::DirtyRead) {
-            return None;
-        }
-        self.keyspace.tick(ctx.instant().seconds());
-        let executed = commands::execute(&self.keyspace, ctx.now, words);
-        // G9: a key has ended, and the head has its deletion written.
-        if !executed.changes.is_empty() {
-            return None;
-        }
-        self.note_use(words, ctx);
-        Some(executed.reply)
     }
 
     /// G26: who served in the epoch before, and serves no more, may be read until its lease has ended. `owes`: this member was not in

@@ -9,6 +9,7 @@ use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::store::{Effect, Outcomes};
+use keyval_engine::commands::ChangeLog;
 use keyval_messages::client::Outcome;
 use keyval_messages::ownership::{MeshSettings, Pause, ReplicationMode};
 use keyval_messages::pool::Pool;
@@ -152,9 +153,8 @@ pub struct Around {
     pub sent: Pool,
     /// Copies to be freed.
     pub garbage: Garbage,
-    /// Nothing is carried out `at_once`.
-    #[cfg(test)]
-    pub long_way: bool,
+    /// The changes of the command that is running. Empty between commands, and taken out during a commit.
+    pub change_log: Option<Box<ChangeLog>>,
     /// What the archive has still to be told.
     pub keeping: Keeping,
     /// Until then copies of an earlier life are kept, whoever has the ranges by now; none when that is over.
@@ -165,6 +165,11 @@ pub struct Around {
 }
 
 impl Around {
+    #[inline]
+    pub fn change_log(&mut self) -> &mut ChangeLog {
+        self.change_log.as_mut().expect("no commit is under way")
+    }
+
     /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.
     pub fn read_by(&mut self, now: Instant, settings: &MeshSettings) {
         if self.read_any_until != settings.read_any_until {

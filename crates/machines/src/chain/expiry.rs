@@ -5,12 +5,11 @@
 //! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
 //! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::chain::{Context, Holding, garbage};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::chain::Change;
 use keyval_types::Instant;
 
 /// Between two turns, where they are not late.
@@ -91,19 +90,9 @@ impl Holding {
         let count = over.len();
         if count > 0 {
             ctx.around.memory.gone.expired += count as u64;
-            self.number(over.into_iter().map(Change::Delete).collect(), None, ctx);
+            self.number(over.into_iter().map(Change::Delete).collect(), ctx);
         }
         count
-    }
-
-    /// Counts the keys that a command has found ended, before its changes are made.
-    pub(super) fn count_found(&self, changes: &[Change], ctx: &mut Context) {
-        if self.expires_now(ctx) {
-            let is_over = |key: &&[u8]| self.keyspace.peek(key).is_some_and(|entry| entry.is_over(ctx.now.wall_ms));
-            let keys = changes.iter().filter_map(|change| ChangeRef::from(change).key());
-            let over: BTreeSet<&[u8]> = keys.filter(is_over).collect();
-            ctx.around.memory.gone.expired += over.len() as u64;
-        }
     }
 
     /// What a key takes here, on average; 1 at least.

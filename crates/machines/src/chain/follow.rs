@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::chain::{Context, Holding};
-use crate::commands::{self, Work, errors};
+use keyval_engine::commands::errors;
 use keyval_engine::resp::integer;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
@@ -26,18 +26,15 @@ use keyval_wire::codec;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl Holding {
-    /// What somebody is told who copies the range; none where the words ask for something else.
+    /// The reply to `MESH STAMPS` or `MESH FOLLOW`. None for any other command.
     pub(super) fn tell_follower(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
-        // What most commands are not is seen at once.
-        if !words.first()?.eq_ignore_ascii_case(b"mesh") {
-            return None;
-        }
-        let spec = commands::resolve(words).ok().filter(|spec| matches!(spec.work, Work::Head(_)))?;
-        if spec.name == "mesh|stamps" {
+        let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
+        if is(0, b"mesh") && is(1, b"stamps") {
             let paused = ctx.around.paused.map(|pause| (pause.since_ms, pause.by.0));
             return Some(Reply::bulk(codec::encode(&Headed { applied: self.applied, paused })));
         }
-        Some(read(&words[3..]).map_or_else(
+        let options = words.get(3..).filter(|_| is(0, b"mesh") && is(1, b"follow"))?;
+        Some(read(options).map_or_else(
             |refusal| refusal,
             |(place, last)| {
                 self.remember_for_follower(ctx);

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::chain::{Around, Context, Holding, Limits};
-use crate::commands::{self, Flags, errors};
+use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{PLACE_BITS, Sample};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
@@ -164,7 +164,7 @@ impl Holding {
         around.memory.forget(std::mem::take(&mut self.weight));
     }
 
-    /// Whether a write that may need more memory can go the short way.
+    /// Whether a write may run outside a step of the store, where nothing is evicted.
     #[inline]
     pub(super) fn takes_more(&self, ctx: &Context) -> bool {
         let Around { memory, limits, .. } = &*ctx.around;
@@ -181,13 +181,11 @@ impl Holding {
         others.fold(own, Ord::max)
     }
 
-    /// What a client is told whose command may need memory that a member of the chain has not.
-    pub(super) fn refuse_growth(&self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
+    /// The error for a command that may need memory, if a replica of the range has none to spare.
+    #[inline]
+    pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
         let Around { memory, limits, .. } = &*ctx.around;
-        if memory.has_room(limits)
-            || !memory.refuses(limits)
-            || !commands::resolve(words).is_ok_and(|spec| spec.flags.has(Flags::DENYOOM))
-        {
+        if memory.has_room(limits) || !memory.refuses(limits) {
             return None;
         }
         let (level, node) = self.fullest(ctx.around);
@@ -232,17 +230,7 @@ impl Holding {
     /// Deletes keys that were just sampled, as a write of this head.
     pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
         ctx.around.memory.gone.evicted += keys.len() as u64;
-        self.number(keys.into_iter().map(Change::Delete).collect(), None, ctx);
-    }
-
-    /// Reads that went the long way count as uses, too.
-    pub(super) fn note_use(&mut self, words: &[Bytes], ctx: &Context) {
-        let touches = words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"touch"));
-        let Ok(spec) = commands::resolve(words) else { return };
-        if touches || spec.group == "string" {
-            self.keyspace.tick(ctx.instant().seconds());
-            commands::keys(spec, words).for_each(|key| self.keyspace.touch(key));
-        }
+        self.number(keys.into_iter().map(Change::Delete).collect(), ctx);
     }
 }
 

@@ -10,7 +10,7 @@
 //! the run it prevents; a comment here names the guard where its branch stands.
 //!
 //! `around` has what is the same for all ranges of a store. `adopt` turns a member from one epoch to the next, `write` numbers
-//! and forwards and says what is clean, `at_once` is its short way for what most clients ask, `reconcile` compares stamps and
+//! and forwards and says what is clean, `execute` is the path of a command, `reconcile` compares stamps and
 //! sends what is missing, `transfer` streams a copy to a joiner and binds the source to it, `large` cuts values that are larger
 //! than a chunk into pieces, `lease` says who may answer, `anywhere` has members read that are no heads, `queue` holds commands and answers that have to wait, `budget` says
 //! how fast copies move that nobody waits for, `window` how much of them is on its way, `memory` says who has no room for more and what gives way, `garbage` frees what
@@ -27,9 +27,9 @@
 mod adopt;
 mod anywhere;
 mod around;
-mod at_once;
 mod backlog;
 mod budget;
+mod execute;
 mod expiry;
 mod follow;
 mod garbage;
@@ -37,6 +37,7 @@ mod keep;
 mod large;
 mod lease;
 mod memory;
+mod prefetch;
 mod queue;
 mod recipe;
 mod reconcile;
@@ -57,13 +58,14 @@ use keyval_messages::chain::{ChainFrame, ChainMessage, Change, ChangeRef};
 use keyval_messages::ownership::{Cause, Chain, Holder, HolderState};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Version};
 
+#[allow(deprecated)]
+pub use crate::store::deprecated::{Told, Written};
 pub use adopt::place_in;
 pub(super) use around::{Around, Context};
 pub use around::{Limits, Transfers};
-pub(super) use at_once::Touch;
-pub use at_once::{Told, Written};
 use backlog::{Backlog, Dirty};
 pub(super) use budget::Budget;
+pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::Expiry;
 pub(super) use garbage::Garbage;
 pub use keep::Archiving;
@@ -73,7 +75,8 @@ use large::Piece;
 use lease::Right;
 pub use memory::{FULL, Gone};
 pub(super) use memory::{Memory, Turn};
-pub(super) use queue::Asked;
+pub(super) use prefetch::Touch;
+pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use transfer::Gate;
@@ -350,18 +353,12 @@ impl Holding {
         }
     }
 
-    /// A command for this range. It is answered now, or waits its turn. Says whether the range has to be settled after it.
-    pub fn submit(&mut self, asked: Asked, ctx: &mut Context) -> bool {
-        if !self.heads() {
-            asked.refuse_not_head(self.epoch, ctx);
-            return false;
-        }
+    /// Executes or holds a request at the head. Returns whether the range must be settled.
+    pub fn submit(&mut self, pending: PendingRequest, ctx: &mut Context) -> bool {
         let before = self.applied;
-        if let Err(asked) = self.carry_out_at_once(asked, ctx) {
-            let back = if self.queue.holds_back(&asked) { Err(asked) } else { self.carry_out(asked, ctx) };
-            if let Err(asked) = back {
-                self.queue.hold(asked, ctx);
-            }
+        let blocked = if self.queue.holds_back(&pending) { Err(pending) } else { self.execute_request(pending, ctx) };
+        if let Err(pending) = blocked {
+            self.queue.hold(pending, ctx);
         }
         self.applied != before || self.has_waiting()
     }

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::chain::{Around, Context, Holding};
+use crate::chain::{Around, Context, Holding, ReplyTo};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
@@ -21,7 +21,7 @@ use keyval_types::{Epoch, Instant, NodeId, Sequence, near};
 
 /// A command of a batch.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRequest {
     /// Which batch.
     pub ticket: u64,
     /// Its place there.
@@ -61,7 +61,7 @@ pub(crate) enum Fate {
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct Queue {
-    held: VecDeque<Asked>,
+    held: VecDeque<PendingRequest>,
     /// Whose commands are held, and how many of each.
     sessions: BTreeMap<Session, usize>,
     /// How many of them only read.
@@ -73,7 +73,7 @@ pub(super) struct Queue {
     answers_until: Option<Instant>,
 }
 
-impl Asked {
+impl PendingRequest {
     /// This node does not head the range in the epoch it knows.
     pub fn refuse_not_head(self, epoch: Epoch, ctx: &mut Context) {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
@@ -146,39 +146,39 @@ impl Queue {
     }
 
     /// Holds a command, or refuses it when the queues of the store are full.
-    pub fn hold(&mut self, asked: Asked, ctx: &mut Context) {
-        let bytes = asked.bytes();
+    pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
+        let bytes = pending.bytes();
         let (count, total) = ctx.around.waiting;
         let room = self.held.len() < ctx.around.limits.waiting_a_range && count < ctx.around.limits.waiting;
         if !room || total + bytes > ctx.around.limits.waiting_bytes || sites::fires(Site::NoRoom) {
-            return asked.refuse_busy(ctx);
+            return pending.refuse_busy(ctx);
         }
         // A read that has to wait for a reason of its own is to be looked at again.
-        self.behind_writes &= self.holds_back(&asked);
-        self.count(&asked, ctx);
-        self.held.push_back(asked);
+        self.behind_writes &= self.holds_back(&pending);
+        self.count(&pending, ctx);
+        self.held.push_back(pending);
     }
 
     /// Whether something is held that this command must not overtake.
-    pub fn holds_back(&self, asked: &Asked) -> bool {
+    pub fn holds_back(&self, pending: &PendingRequest) -> bool {
         let (all, reads) = (self.held.len(), self.reads);
-        all > 0 && (asked.request.write && all > reads || self.sessions.contains_key(&asked.session()))
+        all > 0 && (pending.request.write && all > reads || self.sessions.contains_key(&pending.session()))
     }
 
     /// This command is held from now on.
-    fn count(&mut self, asked: &Asked, ctx: &mut Context) {
+    fn count(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.around.waiting.0 += 1;
-        ctx.around.waiting.1 += asked.bytes();
-        *self.sessions.entry(asked.session()).or_default() += 1;
-        self.reads += usize::from(!asked.request.write);
+        ctx.around.waiting.1 += pending.bytes();
+        *self.sessions.entry(pending.session()).or_default() += 1;
+        self.reads += usize::from(!pending.request.write);
     }
 
     /// It is not any more.
-    fn uncount(&mut self, asked: &Asked, ctx: &mut Context) {
+    fn uncount(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.around.waiting.0 -= 1;
-        ctx.around.waiting.1 -= asked.bytes();
-        self.reads -= usize::from(!asked.request.write);
-        let session = asked.session();
+        ctx.around.waiting.1 -= pending.bytes();
+        self.reads -= usize::from(!pending.request.write);
+        let session = pending.session();
         let count = self.sessions.get_mut(&session).expect("who holds a command is counted");
         *count -= 1;
         if *count == 0 {
@@ -187,8 +187,8 @@ impl Queue {
     }
 
     /// The command that is held for longest.
-    fn take(&mut self, ctx: &mut Context) -> Option<Asked> {
-        self.held.pop_front().inspect(|asked| self.uncount(asked, ctx))
+    fn take(&mut self, ctx: &mut Context) -> Option<PendingRequest> {
+        self.held.pop_front().inspect(|pending| self.uncount(pending, ctx))
     }
 
     /// Brings near the answer that is given next, or where it will lie.
@@ -203,9 +203,9 @@ impl Queue {
     }
 
     /// Keeps an answer until it may be given. Sequences come in rising order.
-    pub fn wait(&mut self, asked: &Asked, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
+    pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
         ctx.around.read_bytes += reply.weight();
-        let answer = Answer { ticket: asked.ticket, place: asked.place, since: asked.since, reply, sequence, fate };
+        let answer = Answer { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, fate };
         let until = answer.until(ctx.around);
         self.answers_until = Some(self.answers_until.map_or(until, |known| known.min(until)));
         ctx.around.waiting.0 += 1;
@@ -234,9 +234,9 @@ impl Queue {
     /// Refuses what has waited for too long.
     pub fn give_up(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
-        while self.held.front().is_some_and(|asked| now >= asked.since + ctx.around.park) {
-            let asked = self.take(ctx).expect("there is a first");
-            ctx.answer(asked.ticket, asked.place, Outcome::NotApplied(NotApplied::Held));
+        while self.held.front().is_some_and(|pending| now >= pending.since + ctx.around.park) {
+            let pending = self.take(ctx).expect("there is a first");
+            ctx.answer(pending.ticket, pending.place, Outcome::NotApplied(NotApplied::Held));
         }
         if self.answers_until.is_none_or(|until| now < until) {
             return;
@@ -255,8 +255,8 @@ impl Queue {
     /// This node heads the range no more: everything is refused.
     pub fn dismiss_all(&mut self, epoch: Epoch, ctx: &mut Context) {
         self.dismiss_waiting(epoch, ctx);
-        while let Some(asked) = self.take(ctx) {
-            asked.refuse_not_head(epoch, ctx);
+        while let Some(pending) = self.take(ctx) {
+            pending.refuse_not_head(epoch, ctx);
         }
     }
 
@@ -271,7 +271,7 @@ impl Queue {
 
     /// When something here has waited for too long.
     pub fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        let held = self.held.front().map(|asked| asked.since + around.park);
+        let held = self.held.front().map(|pending| pending.since + around.park);
         held.into_iter().chain(self.answers_until).min()
     }
 }
@@ -295,28 +295,28 @@ impl Holding {
         self.queue.behind_writes = true;
         // The rest is not looked at when it is writes alone, none of which could overtake a command that was refused.
         while !(writes_stay && self.queue.reads == 0 && !has_refused)
-            && let Some(asked) = self.queue.held.pop_front()
+            && let Some(pending) = self.queue.held.pop_front()
         {
-            let (session, write) = (asked.session(), asked.request.write);
-            if asked.is_too_much(ctx.around) {
-                self.queue.uncount(&asked, ctx);
-                asked.refuse_busy(ctx);
+            let (session, write) = (pending.session(), pending.request.write);
+            if pending.is_too_much(ctx.around) {
+                self.queue.uncount(&pending, ctx);
+                pending.refuse_busy(ctx);
                 has_refused = true;
                 continue;
             }
             let waits = write && writes_stay || sessions.contains(&session);
-            let back = if waits { Err(asked) } else { self.carry_out_held(asked, ctx) };
-            let Err(asked) = back else { continue };
+            let back = if waits { Err(pending) } else { self.execute_held(pending, ctx) };
+            let Err(pending) = back else { continue };
             self.queue.behind_writes &= write || waits;
             sessions.insert(session);
             writes_stay |= write;
-            staying.push(asked);
+            staying.push(pending);
         }
-        staying.into_iter().rev().for_each(|asked| self.queue.held.push_front(asked));
+        staying.into_iter().rev().for_each(|pending| self.queue.held.push_front(pending));
     }
 
-    fn carry_out_held(&mut self, asked: Asked, ctx: &mut Context) -> Result<(), Asked> {
-        self.queue.uncount(&asked, ctx);
-        self.carry_out(asked, ctx).inspect_err(|asked| self.queue.count(asked, ctx))
+    fn execute_held(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        self.queue.uncount(&pending, ctx);
+        self.execute_request(pending, ctx).inspect_err(|pending| self.queue.count(pending, ctx))
     }
 }

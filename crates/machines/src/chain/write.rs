@@ -1,15 +1,12 @@
 //! Numbering, forwarding, and what is clean.
 
-use bytes::Bytes;
-
-use crate::chain::queue::{Asked, Fate};
-use crate::chain::{Archiving, Context, Holding, Limits};
-use crate::commands::{self, Executed, Route, Work};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::chain::{ChainMessage, Change, ChangeRef, Recipe, Write};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef, Write};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Sequence, Stamp};
+
+use crate::chain::{Archiving, Context, Holding, Limits};
 
 /// Bytes of recent writes that stay where nobody will ask for any: with none, each write would need memory anew.
 const FOR_NOBODY: usize = 2 << 10;
@@ -21,66 +18,13 @@ const FOR_ANY_COPY: usize = 16 << 10;
 const AT_A_TIME: usize = 8;
 
 impl Holding {
-    /// Carries a command out, and answers it, or keeps its answer until it may be given. Hands it back if it has to wait
-    /// as a whole: nothing of it has happened then.
-    pub(super) fn carry_out(&mut self, asked: Asked, ctx: &mut Context) -> Result<(), Asked> {
-        let mut answers = self.answers(ctx);
-        if !self.carries_out(ctx) {
-            return Err(asked);
-        }
-        self.advance(ctx);
-        if asked.request.write && self.writes_wait(ctx) {
-            return Err(asked);
-        }
-        let at_once = answers && !self.waits_for_successor() && !self.is_held_back(ctx);
-        let room = self.queue.has_room(ctx) || at_once;
-        // G9: a command that finds a key expired has its deletion among its changes, even a read. One that looks at all keys
-        // is answered as after those deletions that have room in this step.
-        if self.expires_now(ctx) && !commands::resolve(&asked.request.words).is_ok_and(by_key) {
-            self.expire(ctx);
-        }
-        self.keyspace.tick(ctx.instant().seconds());
-        let refusal = if asked.request.write { self.refuse_growth(&asked.request.words, ctx) } else { None };
-        let executed = match refusal.or_else(|| self.tell_follower(&asked.request.words, ctx)) {
-            Some(reply) => Executed { reply, changes: Vec::new() },
-            None => commands::execute(&self.keyspace, ctx.now, &asked.request.words),
-        };
-        let (needed, fate) = if executed.changes.is_empty() {
-            let dirty = self.clean < self.applied.sequence
-                && self.looks_at_dirty(&asked.request.words)
-                && !planted::is(Bug::DirtyRead);
-            if (dirty || !answers) && !room {
-                return Err(asked);
-            }
-            self.note_use(&asked.request.words, ctx);
-            (if dirty { self.applied.sequence } else { Sequence(0) }, Fate::Read)
-        } else {
-            if !room || !self.numbers(ctx) {
-                return Err(asked);
-            }
-            let recipe = self.recipe(&asked.request.words, &executed.changes, ctx);
-            self.count_found(&executed.changes, ctx);
-            self.number(executed.changes, recipe, ctx);
-            let fate = if asked.request.write { Fate::Numbered } else { Fate::Read };
-            (self.applied.sequence, fate)
-        };
-        // G11: leases are looked at after the value was read.
-        answers = answers && self.answers(ctx);
-        if answers && needed <= self.clean {
-            asked.answer(executed.reply, ctx);
-        } else {
-            // Answers leave in order, so one that is not to wait for its own sake waits for what was before it.
-            self.queue.wait(&asked, executed.reply, self.applied.sequence, fate, ctx);
-        }
-        Ok(())
-    }
-
     /// Whether this node can do anything for clients now.
     pub(super) fn carries_out(&mut self, ctx: &Context) -> bool {
         self.answers(ctx) || self.works_ahead(ctx)
     }
 
     /// Whether clients' writes have to wait, whatever they write. Expiry goes on while they are paused.
+    #[inline]
     pub(super) fn writes_wait(&mut self, ctx: &Context) -> bool {
         ctx.around.paused.is_some() || !self.has_copies(ctx) || !self.numbers(ctx)
     }
@@ -91,6 +35,7 @@ impl Holding {
     }
 
     /// Whether this head numbers writes now.
+    #[inline]
     pub(super) fn numbers(&mut self, ctx: &Context) -> bool {
         // G20: parked, it numbers nothing until a later epoch, whatever the time.
         (self.parking.numbers() || planted::is(Bug::ParkedNumbers))
@@ -99,26 +44,16 @@ impl Holding {
             && !self.holds_off(ctx)
     }
 
-    /// The head gives the next number of its epoch.
-    pub(super) fn number(&mut self, changes: Vec<Change>, recipe: Option<Recipe>, ctx: &mut Context) {
-        let write = Write { changes, recipe };
-        self.number_by(WriteRef::Apart(&write), ctx, Self::change);
-    }
-
-    /// The same by who knows a shorter way to the keyspace.
-    pub(super) fn number_by<'a>(
-        &mut self,
-        write: WriteRef<'a>,
-        ctx: &mut Context,
-        change: impl FnOnce(&mut Self, WriteRef<'a>, &mut Context),
-    ) {
-        assert!(self.heads() && self.parking.numbers(), "{}: numbers no writes: {}", self.range, self.words());
-        self.record_by(self.next_stamp(), write, ctx, change);
+    /// Commits changes that the head makes by itself, such as expiries and evictions.
+    pub(super) fn number(&mut self, changes: Vec<Change>, ctx: &mut Context) {
+        self.record(self.next_stamp(), WriteRef::Apart(&Write { changes, recipe: None }), ctx);
         self.advance(ctx);
     }
 
-    /// What this head gives to its next write.
+    /// The stamp of this head's next write.
+    #[inline]
     pub(super) fn next_stamp(&self) -> Stamp {
+        assert!(self.heads() && self.parking.numbers(), "{}: numbers no writes: {}", self.range, self.words());
         Stamp { epoch: self.epoch, sequence: self.applied.sequence.next() }
     }
 
@@ -127,7 +62,10 @@ impl Holding {
         self.record_by(stamp, write, ctx, Self::change);
     }
 
-    fn record_by<'a>(
+    /// The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the archive, the
+    /// dirty keys and the backlog. `change` applies the write to the keyspace.
+    #[inline]
+    pub(super) fn record_by<'a>(
         &mut self,
         stamp: Stamp,
         write: WriteRef<'a>,
@@ -155,8 +93,9 @@ impl Holding {
         self.backlog.push(stamp, write);
     }
 
-    /// Whether nobody else has or had a copy, and all is clean: then nobody has to hear of a write, and `at_once` changes the
-    /// keyspace and no more. An archive has to hear of every write, and a member that was started anew may have an older copy in its own.
+    /// Whether a write needs no record beyond the keyspace: no other node has or had a copy, everything is clean, and there is no
+    /// archive. A former replica may return with an older copy from its own archive.
+    #[inline]
     pub(super) fn is_alone(&self, ctx: &Context) -> bool {
         self.sole
             && self.clean == self.applied.sequence
@@ -165,7 +104,7 @@ impl Holding {
     }
 
     /// A write was applied alone: nobody can ask for it, and it is not dirty for longer than this.
-    pub(super) fn forget_alone(&mut self) {
+    fn forget_alone(&mut self) {
         self.backlog.begin_after(self.applied);
         self.dirty.note_all(self.applied.sequence);
     }
@@ -359,17 +298,4 @@ impl Holding {
         // Who has missed more than the copy is, is sooner given that.
         if nobody_returns { FOR_NOBODY } else { self.copy_bytes().max(FOR_ANY_COPY) }
     }
-
-    /// Whether a command looks at a key that is dirty.
-    pub(super) fn looks_at_dirty(&self, words: &[Bytes]) -> bool {
-        match commands::resolve(words) {
-            Ok(spec) if by_key(spec) => commands::keys(spec, words).any(|key| self.dirty.has(key, self.clean)),
-            _ => true,
-        }
-    }
-}
-
-/// Whether a command looks at nothing but the keys among its words.
-pub(super) fn by_key(spec: &commands::Spec) -> bool {
-    matches!(spec.work, Work::Data(Route::Keys | Route::Split(_), _))
 }

@@ -129,7 +129,7 @@ impl Dictionary {
     }
 
     /// A dictionary of any roster and chains, for the tests of other machines.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub fn assembled(
         mesh: MeshId,
         version: Version,

@@ -5,12 +5,11 @@
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
 use crate::chain::{Archiving, Holding, Touch};
-use crate::commands::{Brief, brief_at};
 use crate::store::Store;
 use keyval_engine::keyspace::{Approach, Hint};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
-use keyval_types::{Now, RangeId};
+use keyval_types::RangeId;
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
 pub const GROUP: usize = 16;
@@ -26,40 +25,6 @@ pub struct Way {
 impl Default for Way {
     fn default() -> Self {
         Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: Touch::Read }
-    }
-}
-
-/// The next few commands, seen together so that the store can approach their keys together.
-#[derive(Default)]
-pub struct Group<'a> {
-    /// With how many bytes of the input each takes.
-    seen: [Option<(Brief<'a>, usize)>; GROUP],
-    ways: [Way; GROUP],
-}
-
-impl<'a> Group<'a> {
-    /// Sees commands up to the first that is not to be answered here, and says how many. `is_near`: they were approached with those of other sessions.
-    #[inline]
-    pub fn look(&mut self, mut input: &'a [u8], store: &Store, now: Now, is_near: bool) -> usize {
-        let mut count = 0;
-        while count < GROUP
-            && let Some((brief, length)) = brief_at(input, now.wall_ms)
-            && let Some(way) = store.way(brief.key, brief.ask.writes())
-        {
-            (self.seen[count], self.ways[count]) = (Some((brief, length)), way);
-            input = &input[length..];
-            count += 1;
-        }
-        if !is_near {
-            store.approach(&mut self.ways[..count]);
-        }
-        count
-    }
-
-    /// The first of them, so many.
-    #[inline]
-    pub fn first(&self, count: usize) -> impl Iterator<Item = (&(Brief<'a>, usize), Way)> {
-        self.seen[..count].iter().flatten().zip(self.ways.iter().copied())
     }
 }
 

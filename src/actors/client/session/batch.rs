@@ -9,6 +9,7 @@ use super::long::Long;
 use crate::commands::{Merge, errors};
 use crate::messages::client::{Reply, Request};
 use crate::resp::{self, Protocol};
+use crate::types::RangeId;
 
 /// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
 const WORDS: usize = 8192;
@@ -27,6 +28,8 @@ pub struct Batch {
     submitted: Range<usize>,
     /// How many of those are not answered.
     out: usize,
+    /// A filter of the ranges that have requests: one bit per range number, modulo 256.
+    requested: [u64; 4],
     /// The sum of what the slots hold.
     held: usize,
     /// Of the first slot; it comes before what else that has to say.
@@ -86,6 +89,19 @@ impl Batch {
         self.requests.len()
     }
 
+    /// Whether this batch may have a request for a range, which a later command must not overtake. There are false positives.
+    #[inline]
+    pub fn may_have_request(&self, range: RangeId) -> bool {
+        let (word, bit) = filter_position(range);
+        self.requested[word] & bit != 0
+    }
+
+    fn add_request(&mut self, request: Request) {
+        let (word, bit) = filter_position(request.range);
+        self.requested[word] |= bit;
+        self.requests.push(request);
+    }
+
     /// About how many bytes are known and not written.
     pub fn known(&self) -> usize {
         let known = self.slots.iter().map(|slot| match &slot.state {
@@ -140,7 +156,7 @@ impl Batch {
     pub fn one(&mut self, protocol: Protocol, request: Request) {
         let write = request.write;
         self.places.push((self.next_place(), 0));
-        self.requests.push(request);
+        self.add_request(request);
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
     }
 
@@ -153,7 +169,7 @@ impl Batch {
         let write = requests.iter().any(|request| request.write);
         let left = requests.len();
         self.places.extend((0..left as u32).map(|part| (slot, part)));
-        self.requests.extend(requests);
+        requests.into_iter().for_each(|request| self.add_request(request));
         let replies = vec![Reply::Null; left];
         self.slots.push_back(Slot { protocol, write, state: State::Many { merge, replies, left }, held: 0 });
     }
@@ -261,7 +277,7 @@ impl Batch {
             self.slots.pop_front();
             self.written += 1;
         }
-        (self.written, self.submitted, self.out) = (0, 0..0, 0);
+        (self.written, self.submitted, self.out, self.requested) = (0, 0..0, 0, [0; 4]);
         self.places.clear();
         // A batch of very many parts is rare: its memory is not kept for the next.
         if self.places.capacity() > 4096 {
@@ -283,11 +299,15 @@ impl Batch {
     }
 }
 
+#[inline]
+fn filter_position(range: RangeId) -> (usize, u64) {
+    (usize::from(range.0 / 64 % 4), 1 << (range.0 % 64))
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::long::PIECE;
     use super::*;
-    use crate::types::RangeId;
 
     fn request(write: bool) -> Request {
         Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }

@@ -1,218 +1,258 @@
-//! Commands for the ranges of other workers are sorted into one [`Bundle`] for each, and their replies put in order again.
+//! Sorts the commands for other workers' ranges into one [`Bundle`] per worker, and puts their replies back in order.
 //!
-//! Nothing else of the session is carried out until all have come back. What a worker could not answer at once goes the long way then, before
-//! anything that the client has said later. All commands for one range are in one bundle: so they are applied in the order of their bytes.
+//! The session starts nothing else until every bundle is back. What a worker declined is then dispatched before any later input. All
+//! commands for one range are in one bundle, so they are applied in the order in which the client sent them.
 //!
-//! An `MGET` is a `GET` for each of its keys. It is answered wholly so or not at all: so only reads follow it among those that are sent together, and
-//! unless everything is answered, they all go the long way from it on.
-
-use std::time::Duration;
+//! A read that runs per key, such as `MGET`, is answered from the bundles completely or not at all. Only reads may follow it in a round,
+//! so that everything from it on can be dispatched again if any command was declined.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 use bytes::{Buf, BytesMut};
+use keyval_engine::commands::{ArgList, Args, Call};
+use keyval_engine::resp::borrow_arguments;
+use keyval_machines::direct::{MAX_ARGUMENTS, locate};
 
-use super::at_once::Done;
 use super::long::PIECE;
-use super::{COMMANDS, Session};
+use super::pipeline::Turn;
+use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::store::bundle::{Answer, Bundle, Sender};
-use crate::commands::{brief_at, errors};
+use crate::commands::errors;
 use crate::machines::store::GROUP;
 use crate::messages::chain::COPIED;
 use crate::resp::{self, Protocol};
-use crate::types::{Instant, Now};
+use crate::types::Instant;
 
-/// Over the longest that a store lets a write wait, how long a worker may take to send a bundle back.
+/// How long a worker may take to return a bundle, beyond the longest time that a store lets a write wait.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The bundles of a session that were sent together.
+/// Connection commands that neither depend on nor affect the commands around them, so they need not end a round.
+const INDEPENDENT_COMMANDS: [&[u8]; 2] = [b"ping", b"echo"];
+
+/// The start of the reply to a command that runs per key, for one key.
+const ONE_ELEMENT: &[u8] = b"*1\r\n";
+
+/// One round of bundles, sent together.
 pub(super) struct Bundles {
     since: Instant,
-    /// What the client is to be told, in its order.
-    sorted: Vec<Sorted>,
-    /// The commands from the first `MGET` on, as they came.
+    /// Where each reply comes from, in the client's order.
+    order: Vec<Source>,
+    /// The commands for [`Source::Session`].
+    independent: BytesMut,
+    /// The input from the first per-key read on.
     reads: BytesMut,
-    /// Each at its place, once it has come back.
-    back: Vec<Option<Bundle>>,
-    /// How many have not.
-    out: usize,
+    /// Each bundle at its index, once it is back.
+    returned: Vec<Option<Bundle>>,
+    outstanding: usize,
 }
 
-/// One reply, or the beginning of one.
+/// Where a reply, or a part of one, comes from.
 #[derive(Clone, Copy, Debug)]
-enum Sorted {
-    /// The next of the bundle at this place.
-    From { bundle: u16, writes: bool },
-    /// The next so many are those of an `MGET`.
+enum Source {
+    /// The next reply of the bundle at this index.
+    Bundle { index: u16, writes: bool },
+    /// The header of a per-key read with this many elements.
     Array(u16),
+    /// One of those elements: the next reply of the bundle at this index.
+    Element(u16),
+    /// The session runs the next of the independent commands.
+    Session,
 }
 
-/// Commands that have been seen, and not sent yet.
+/// A round that is being assembled.
 #[derive(Default)]
-struct Sorting {
-    sorted: Vec<Sorted>,
-    piles: Vec<Pile>,
-    /// How many bytes a pile is expected to get.
-    share: usize,
-    done: Done,
-    /// Where the first `MGET` begins in the input.
+struct Round {
+    order: Vec<Source>,
+    shares: Vec<Share>,
+    independent: BytesMut,
+    /// The expected size of a share in bytes.
+    share_bytes: usize,
+    commands: usize,
+    /// The length of those commands in the input.
+    consumed: usize,
+    /// Where the first per-key read begins in the input.
     reads: Option<usize>,
 }
 
-/// Those of one worker.
-struct Pile {
+/// One worker's commands.
+struct Share {
     worker: usize,
     count: usize,
     commands: BytesMut,
 }
 
-impl Sorting {
-    /// One more is this worker's. Gives where it is to be put.
-    fn add(&mut self, worker: usize, writes: bool) -> &mut BytesMut {
-        let place = self.piles.iter().position(|pile| pile.worker == worker).unwrap_or_else(|| {
-            self.sorted.reserve_exact(COMMANDS - self.sorted.len());
-            self.piles.push(Pile { worker, count: 0, commands: BytesMut::with_capacity(self.share) });
-            self.piles.len() - 1
+impl Round {
+    /// Adds a command for `worker`. Returns the buffer to append it to.
+    fn add(&mut self, worker: usize, source: impl FnOnce(u16) -> Source) -> &mut BytesMut {
+        let index = self.shares.iter().position(|share| share.worker == worker).unwrap_or_else(|| {
+            self.order.reserve_exact(MAX_BATCH_COMMANDS - self.order.len());
+            self.shares.push(Share { worker, count: 0, commands: BytesMut::with_capacity(self.share_bytes) });
+            self.shares.len() - 1
         });
-        self.sorted.push(Sorted::From { bundle: place as u16, writes });
-        self.piles[place].count += 1;
-        &mut self.piles[place].commands
+        self.order.push(source(index as u16));
+        self.shares[index].count += 1;
+        &mut self.shares[index].commands
     }
 }
 
 impl Session {
-    /// Hands the commands at the front of the input to the workers that have their ranges. This one has been asked for the first in vain.
-    pub(super) fn send_bundles(&mut self, input: &[u8], now: Now, context: &mut Context<Self>) -> Done {
-        let mut sorting = Sorting { share: input.len().min(PIECE) * 3 / 2 / self.node.workers, ..Sorting::default() };
-        while let Some(length) = self.sort_next(&input[sorting.done.bytes..], &mut sorting, now) {
-            sorting.done.add(length);
+    /// Hands the commands at the front of `input` to their workers, and returns their length in bytes. This worker's store has
+    /// declined the first of them.
+    pub(super) fn send_bundles(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
+        let mut round = Round { share_bytes: input.len().min(PIECE) * 3 / 2 / self.node.workers, ..Round::default() };
+        while let Some(length) = self.add_next(&input[round.consumed..], &mut round) {
+            round.commands += 1;
+            round.consumed += length;
         }
-        let (Sorting { sorted, piles, done, reads, .. }, me) = (sorting, self.worker.number);
-        // What follows has to wait for them: for a few that is not worth it.
-        if piles.iter().all(|pile| pile.worker == me) || done.bytes < input.len() && sorted.len() < GROUP {
-            return Done::default();
+        let (Round { order, shares, independent, commands, consumed, reads, .. }, me) = (round, self.worker.number);
+        // The rest of the input has to wait for the round, which is not worth it for a few commands.
+        if shares.iter().all(|share| share.worker == me) || consumed < input.len() && order.len() < GROUP {
+            turn.unbundled_until = turn.commands + commands;
+            return 0;
         }
+        turn.commands += commands;
         self.round = self.round.wrapping_add(1);
-        let (protocol, reads_here) = (self.speaker.protocol(), self.speaker.reads_here());
+        let (protocol, replica_reads) = (self.connection.protocol(), self.connection.accepts_replica_reads());
         let sender =
-            Sender { session: Arc::new(context.address().recipient()), round: self.round, protocol, reads_here };
-        let usual = self.usual.div_ceil(sorted.len()).min(COPIED);
-        let reads = BytesMut::from(&input[reads.unwrap_or(done.bytes)..done.bytes]);
-        let back = piles.iter().map(|_| None).collect();
-        self.bundles = Some(Box::new(Bundles { since: now.instant, sorted, reads, back, out: piles.len() }));
+            Sender { session: Arc::new(context.address().recipient()), round: self.round, protocol, replica_reads };
+        let reply_bytes = self.usual.div_ceil(order.len()).min(COPIED);
+        let reads = BytesMut::from(&input[reads.unwrap_or(consumed)..consumed]);
+        let (since, returned) = (turn.now.instant, shares.iter().map(|_| None).collect());
+        self.bundles =
+            Some(Box::new(Bundles { since, order, independent, reads, returned, outstanding: shares.len() }));
         let mut own = None;
-        for (place, Pile { worker, count, commands }) in piles.into_iter().enumerate() {
-            let bundle = Bundle::new(sender.clone(), place, commands, (count, count * usual));
+        for (index, Share { worker, count, commands }) in shares.into_iter().enumerate() {
+            let bundle = Bundle::new(sender.clone(), index, commands, (count, count * reply_bytes));
             if worker == me { own = Some(bundle) } else { deliver(&self.worker.stores[worker], bundle) }
         }
-        // Last, while the others are at theirs.
-        own.into_iter().for_each(|bundle| bundle.carry_out(&self.worker, now));
-        done
+        // Last, so that the other workers run in parallel.
+        own.into_iter().for_each(|bundle| bundle.execute(&self.worker, turn.now));
+        consumed
     }
 
-    /// Sorts the command that the input begins with, if workers of this node are likely to answer it at once. Gives how many bytes it takes.
-    fn sort_next(&mut self, input: &[u8], sorting: &mut Sorting, now: Now) -> Option<usize> {
-        let room = COMMANDS.checked_sub(self.batch.len() + sorting.sorted.len() + 1)?;
-        let Some((brief, length)) = brief_at(input, now.wall_ms) else { return self.sort_many(input, sorting, room) };
-        let writes = brief.ask.writes();
-        let worker = self.worker.store().worker_for(brief.key, !writes && self.speaker.reads_here())?;
-        if writes && sorting.reads.is_some() || worker == self.worker.number && sorting.sorted.is_empty() {
-            return None;
+    /// Adds the command at the front of `input` to the round, if this node's workers can probably run it. Returns its length.
+    fn add_next(&mut self, input: &[u8], round: &mut Round) -> Option<usize> {
+        let room = MAX_BATCH_COMMANDS.checked_sub(self.batch.len() + round.order.len() + 1)?;
+        let mut args = ArgList::new();
+        let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
+        let Some(call) = Call::new(Args(&args)) else {
+            let is_independent = INDEPENDENT_COMMANDS.iter().any(|name| name.eq_ignore_ascii_case(args[0]));
+            return (is_independent && !round.order.is_empty()).then(|| {
+                round.order.push(Source::Session);
+                round.independent.extend_from_slice(&input[..length]);
+                length
+            });
+        };
+        if let Some(key) = call.routing_key() {
+            let writes = call.command.writes();
+            let worker = self.worker_for(key, writes)?;
+            if writes && round.reads.is_some() || worker == self.worker.number && round.order.is_empty() {
+                return None;
+            }
+            round.add(worker, |index| Source::Bundle { index, writes }).extend_from_slice(&input[..length]);
+        } else {
+            (self.runs_per_key(call) && args.len() - 1 <= room).then(|| self.add_per_key(call, round))??;
         }
-        sorting.add(worker, writes).extend_from_slice(&input[..length]);
-        self.speaker.command = brief.name;
+        self.connection.command = call.command.name;
         Some(length)
     }
 
-    /// The same for an `MGET` of so many keys at most.
-    fn sort_many(&mut self, input: &[u8], sorting: &mut Sorting, most: usize) -> Option<usize> {
-        let (keys, length) = self.glance_at_many(input, most)?;
-        let (store, here) = (self.worker.store(), self.speaker.reads_here());
-        let workers: Vec<usize> = keys.iter().map(|key| store.worker_for(key, here)).collect::<Option<_>>()?;
-        sorting.reads.get_or_insert(sorting.done.bytes);
-        sorting.sorted.push(Sorted::Array(keys.len() as u16));
-        for (key, worker) in keys.into_iter().zip(workers) {
-            let commands = sorting.add(worker, false);
-            commands.extend_from_slice(b"*2\r\n$3\r\nGET\r\n");
-            resp::encode_bytes(Some(key), Protocol::Resp2, commands);
+    fn add_per_key(&self, call: Call<'_>, round: &mut Round) -> Option<()> {
+        let workers: Vec<usize> = call.keys().map(|key| self.worker_for(key, false)).collect::<Option<_>>()?;
+        round.reads.get_or_insert(round.consumed);
+        round.order.push(Source::Array(workers.len() as u16));
+        for (key, worker) in call.keys().zip(workers) {
+            let commands = round.add(worker, Source::Element);
+            commands.extend_from_slice(b"*2\r\n");
+            [call.args[0], key]
+                .into_iter()
+                .for_each(|argument| resp::encode_bytes(Some(argument), Protocol::Resp2, commands));
         }
-        self.speaker.command = "mget";
-        Some(length)
+        Some(())
     }
 
-    /// Gives up the bundles of a worker that has long stood still.
-    pub(super) fn look_after_bundles(&mut self, context: &mut Context<Self>) {
-        let longest = self.worker.store().patience() + GRACE;
-        if self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + longest) {
+    /// The worker for a key. None if it belongs to another node, or has to follow a request of this session.
+    #[inline]
+    fn worker_for(&self, key: &[u8], writes: bool) -> Option<usize> {
+        let (range, worker) = locate(&self.worker.store(), key, !writes && self.connection.accepts_replica_reads())?;
+        (!self.batch.may_have_request(range)).then_some(worker)
+    }
+
+    /// Abandons the round if a worker has stalled.
+    pub(super) fn check_bundles(&mut self, context: &mut Context<Self>) {
+        let timeout = self.worker.store().patience() + GRACE;
+        if self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + timeout) {
             self.unpack_bundles(context);
             self.submit(context);
         }
     }
 
-    /// Takes what has come back in the order of the commands. What has not is given up. What is untouched is still to be submitted.
+    /// Ends the round, and takes the replies in order. Commands in a missing bundle get an error. Declined commands become requests,
+    /// which the caller submits.
     pub(super) fn unpack_bundles(&mut self, context: &mut Context<Self>) {
         let Some(mut bundles) = self.bundles.take() else { return };
-        let is_whole = bundles.back.iter().all(|bundle| bundle.as_ref().is_some_and(is_whole));
-        if !is_whole {
-            self.speaker.begin(&self.node);
+        let is_complete =
+            bundles.returned.iter().all(|bundle| bundle.as_ref().is_some_and(|it| it.commands.is_empty()));
+        let is_joinable = is_complete && !bundles.reads.is_empty() && elements_are_encoded(&bundles);
+        if !is_complete || !is_joinable && !bundles.reads.is_empty() {
+            self.connection.refresh(&self.node);
         }
         self.prepare_output();
-        for sorted in bundles.sorted {
-            match sorted {
-                Sorted::From { bundle, writes } => match &mut bundles.back[usize::from(bundle)] {
-                    Some(bundle) => self.unpack_next(bundle, context),
-                    None => self.batch.ready(self.speaker.protocol(), errors::given_up(writes)),
+        for source in bundles.order {
+            match source {
+                Source::Bundle { index, writes } => match &mut bundles.returned[usize::from(index)] {
+                    Some(bundle) => self.unpack_next(bundle, 0, context),
+                    None => self.reply(errors::given_up(writes)),
                 },
-                Sorted::Array(count) if is_whole => {
-                    self.tell_encoded(|output| resp::encode_array(count.into(), output))
+                Source::Array(length) if is_joinable => {
+                    self.reply_encoded(|output| resp::encode_array(length.into(), output))
                 }
-                Sorted::Array(_) => {
+                Source::Array(_) => {
                     while !bundles.reads.is_empty() {
-                        self.go_the_long_way(&mut bundles.reads, context);
+                        self.dispatch_first(&mut bundles.reads, context);
                     }
                     break;
                 }
+                Source::Element(index) => {
+                    let bundle = bundles.returned[usize::from(index)].as_mut().expect("every bundle is back");
+                    self.unpack_next(bundle, ONE_ELEMENT.len(), context);
+                }
+                Source::Session => self.dispatch_first(&mut bundles.independent, context),
             }
         }
         self.answered = true;
     }
 
-    fn unpack_next(&mut self, bundle: &mut Bundle, context: &mut Context<Self>) {
+    /// Takes the next reply of a bundle, without its first `skip` bytes.
+    fn unpack_next(&mut self, bundle: &mut Bundle, skip: usize, context: &mut Context<Self>) {
         match bundle.answers.pop_front() {
-            Some(Answer::Text(length)) => {
-                self.tell_encoded(|output| output.extend_from_slice(&bundle.text[..length]));
-                bundle.text.advance(length);
+            Some(Answer::Encoded(length)) => {
+                self.reply_encoded(|output| output.extend_from_slice(&bundle.encoded[skip..length]));
+                bundle.encoded.advance(length);
             }
-            Some(Answer::Reply(reply)) => self.batch.ready(bundle.sender.protocol, reply),
-            Some(Answer::Awaited) => unreachable!("a bundle comes back when nothing in it waits"),
-            None => self.go_the_long_way(&mut bundle.commands, context),
+            Some(Answer::Value(reply)) => self.reply(reply),
+            Some(Answer::Waiting) => unreachable!("a bundle returns when nothing in it waits"),
+            None => self.dispatch_first(&mut bundle.commands, context),
         }
     }
 
-    /// Appends bytes to the replies: behind those that wait, if any do.
-    fn tell_encoded(&mut self, encode: impl FnOnce(&mut BytesMut)) {
-        if self.batch.is_done() {
-            return encode(&mut self.output);
-        }
-        let mut bytes = BytesMut::new();
-        encode(&mut bytes);
-        let held = bytes.capacity();
-        self.batch.encoded(bytes.freeze(), held);
-    }
-
-    /// With the first of these commands.
-    fn go_the_long_way(&mut self, commands: &mut BytesMut, context: &mut Context<Self>) {
-        let words = self.parser.next(commands).ok().flatten();
-        self.on_command(words.expect("what was seen to be a whole command is one"), context);
+    fn dispatch_first(&mut self, commands: &mut BytesMut, context: &mut Context<Self>) {
+        let arguments = self.parser.next(commands).ok().flatten();
+        self.dispatch(arguments.expect("the command was complete when it was bundled"), context);
     }
 }
 
-/// Whether all of it was answered, and by nothing so long that an `MGET` may have to be refused for it.
-fn is_whole(bundle: &Bundle) -> bool {
-    let is_long = |answer: &Answer| matches!(answer, Answer::Reply(reply) if reply.weight() > PIECE);
-    bundle.commands.is_empty() && !bundle.answers.iter().any(is_long)
+/// Whether every element of the per-key reads was encoded, rather than failed. Every bundle must be back and complete.
+fn elements_are_encoded(bundles: &Bundles) -> bool {
+    let mut answers: Vec<_> = bundles.returned.iter().flatten().map(|bundle| bundle.answers.iter()).collect();
+    bundles.order.iter().all(|source| match *source {
+        Source::Bundle { index, .. } => answers[usize::from(index)].next().is_some(),
+        Source::Element(index) => matches!(answers[usize::from(index)].next(), Some(Answer::Encoded(_))),
+        Source::Array(_) | Source::Session => true,
+    })
 }
 
 impl Handler<Bundle> for Session {
@@ -220,10 +260,10 @@ impl Handler<Bundle> for Session {
 
     fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
         let Some(bundles) = self.bundles.as_mut().filter(|_| bundle.sender.round == self.round) else { return };
-        let place = bundle.place;
-        bundles.back[place] = Some(bundle);
-        bundles.out -= 1;
-        if bundles.out == 0 {
+        let index = bundle.index;
+        bundles.returned[index] = Some(bundle);
+        bundles.outstanding -= 1;
+        if bundles.outstanding == 0 {
             self.unpack_bundles(context);
             self.submit(context);
         }

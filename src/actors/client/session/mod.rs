@@ -1,22 +1,19 @@
-//! One client's connection: its bytes to commands, their replies to bytes, in order.
+//! One client's connection: its bytes become commands, and their replies become bytes, in order.
 //!
-//! All commands that came in one read are one batch. What the connection itself knows is answered at once; what concerns keys
-//! goes to the door of this thread as one message, or in parts if it has thousands of words. While a batch is out nothing more
-//! is read: the client's next commands wait in the operating system's buffers, so a client that reads has us hold one batch at most,
-//! and a client that sends faster than the mesh answers is slowed down rather than refused. Writing does not wait for reading:
-//! what is known is written at once (but for what goes with bundles), and a reader that does not read is cut off by a limit and a deadline. Until then what it says is
-//! kept (`ahead`).
-//!
-//! Most commands need none of that: `at_once` answers them before they are even taken out of the buffer, or has another worker do so (`bundles`).
+//! The commands of one read are a batch (`pipeline`). Nothing more is read while replies of a batch are outstanding. The client's next
+//! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
+//! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit and a deadline, and
+//! until then its input is buffered (`ahead`).
 
 mod ahead;
-mod at_once;
 mod batch;
 mod bundles;
+mod direct;
+mod dispatch;
 mod draining;
 mod long;
+mod pipeline;
 mod reading;
-mod running;
 mod shelf;
 
 use std::cell::RefCell;
@@ -33,7 +30,7 @@ use bytes::{Buf, BytesMut};
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::{Answers, Router, Submit};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::runtime::read_batching::{self, ClientActivity};
+use crate::actors::runtime::read_batching::ClientActivity;
 use crate::actors::state::client_memory::STEP;
 use crate::actors::state::clients::Client;
 use crate::actors::state::messages::Evict;
@@ -42,32 +39,29 @@ use crate::actors::store::waiting::Tray;
 use crate::actors::store::worker::{Use, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::Reply;
-use crate::resp::{Parser, ProtocolError};
-use crate::types::Now;
+use crate::resp::{self, Parser};
 use ahead::Ahead;
-use at_once::Done;
 use batch::Batch;
 use bundles::Bundles;
+use dispatch::Connection;
 use draining::Draining;
 use reading::Reading;
-use running::Speaker;
 pub use shelf::Shelf;
 
-/// So many commands, or requests to ranges, are one batch at most: what a client that asks for large values and does not
-/// read them has us hold.
-const COMMANDS: usize = 256;
+/// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
+const MAX_BATCH_COMMANDS: usize = 256;
 
-/// No more commands are carried out while so much waits to be written.
-const UNREAD: usize = 256 << 10;
+/// No more commands are executed while this much output waits.
+const MAX_UNREAD_BYTES: usize = 256 << 10;
 
 /// So many times that much is written in a turn, however fast the client reads.
 const ROUNDS: usize = 4;
 
-/// Answers that are longer do not wait until others have been heard.
-const BRIEF: usize = 16 << 10;
+/// The output buffer is sized in steps of this many bytes.
+const OUTPUT_STEP: usize = 512;
 
-/// Commands of more bytes have come in many reads, into a buffer that grew for them.
-const LONG: usize = 128 << 10;
+/// A longer reply is encoded only when the client is ready for it.
+const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
 
 /// Between the parts of a batch of very many words. The runtime makes a millisecond of it.
 const BETWEEN: Duration = Duration::from_micros(100);
@@ -126,7 +120,7 @@ pub struct Session {
     parsed: usize,
     /// What this client was last said to hold (`actors::state::client_memory`).
     held: usize,
-    speaker: Speaker,
+    connection: Connection,
     shelf: Rc<RefCell<Shelf>>,
     worker: Rc<Worker>,
     tray: Rc<Tray>,
@@ -163,8 +157,8 @@ impl Session {
         (shelf, worker): (Rc<RefCell<Shelf>>, Rc<Worker>),
     ) -> Self {
         let (reader, writer) = stream.split();
-        let speaker = Speaker::new(&node, &client);
-        let parser = Parser::new(speaker.limits());
+        let connection = Connection::new(&node, &client);
+        let parser = Parser::new(connection.limits());
         client.set_deadline(Some(node.now().instant + FIRST));
         Self {
             node,
@@ -182,7 +176,7 @@ impl Session {
             round: 0,
             parsed: 0,
             held: 0,
-            speaker,
+            connection,
             shelf,
             worker,
             tray: Rc::default(),
@@ -207,103 +201,43 @@ impl Session {
 
     /// Whether more commands may come in.
     fn hears(&self) -> bool {
-        !self.closing && self.is_answered() && self.output.len() < UNREAD
+        !self.closing && self.is_answered() && self.output.len() < MAX_UNREAD_BYTES
     }
 
     /// Whether what the client says is kept for later while no more commands may come in. Nothing is kept for a stranger.
     fn hears_ahead(&self) -> bool {
-        self.stuck && self.speaker.is_known() && self.ahead.held() < self.node.settings.client.query_limit
+        self.stuck && self.connection.is_authenticated() && self.ahead.held() < self.node.settings.client.query_limit
     }
 
-    /// Carries out what has come, as one batch. Says whether that was a turn's work: a whole command, or a part of one of very many words.
-    fn digest(&mut self, context: &mut Context<Self>) -> bool {
-        self.worker.approach_expected();
-        let now = self.node.now();
-        let input = std::mem::take(&mut self.input);
-        let done = self.carry_out_briefs(&input, now, context);
-        self.input = input;
-        if done.bytes > 0 {
-            self.input.advance(done.bytes);
-            self.parser.begin_anew();
+    /// Borrows the worker's output buffer, unless the session has one.
+    fn prepare_output(&mut self) {
+        if self.output.capacity() == 0 {
+            self.output = self.worker.borrow(Use::Output, self.usual.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
         }
-        self.digest_rest(done, now, context)
     }
 
-    /// The same, of all the input where it lies in a buffer that others need, too.
-    fn digest_from(&mut self, buffer: &[u8], context: &mut Context<Self>) -> bool {
-        self.input.clear();
-        if self.announce(buffer) {
-            self.input.extend_from_slice(buffer);
-            (self.announced, self.unparsed) = (true, true);
-            return true;
+    /// Adds the next reply. It is encoded at once if possible, so that the replies after it can be encoded in place.
+    fn reply(&mut self, reply: Reply) {
+        let protocol = self.connection.protocol();
+        if !self.batch.is_done() || reply.weight().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
+            return self.batch.ready(protocol, reply);
         }
-        let now = self.node.now();
-        let done = self.carry_out_briefs(buffer, now, context);
-        if done.bytes > 0 {
-            self.parser.begin_anew();
+        if let Reply::Error(text) = &reply {
+            self.node.clients.record_error(text);
         }
-        self.input.extend_from_slice(&buffer[done.bytes..]);
-        self.digest_rest(done, now, context)
+        self.prepare_output();
+        resp::encode(&reply, protocol, &mut self.output);
     }
 
-    fn digest_rest(&mut self, done: Done, now: Now, context: &mut Context<Self>) -> bool {
-        self.spoke.record();
-        self.unparsed = self.bundles.is_some() && !self.input.is_empty();
-        let (mut commands, before) = (done.commands, done.bytes + self.input.len());
-        if self.bundles.is_none() && !self.input.is_empty() {
-            commands += self.parse(context);
+    /// Adds the next reply, or a part of it, which `encode` appends to a buffer.
+    fn reply_encoded(&mut self, encode: impl FnOnce(&mut BytesMut)) {
+        if self.batch.is_done() {
+            return encode(&mut self.output);
         }
-        self.speaker.note(&self.client, now.wall_ms);
-        self.parsed = before - self.input.len();
-        self.node.clients.record_input(commands, self.parsed as u64);
-        if self.input.is_empty() || self.parsed > LONG {
-            // A connection that has nothing to say holds no buffer, nor that of a long command for the few bytes behind it.
-            self.input = BytesMut::from(&self.input[..]);
-        }
-        self.submit(context);
-        // Where many speak, all are heard before the first is told: who is told first is still awake for the next.
-        let has_waited = std::mem::take(&mut self.announced);
-        if self.bundles.is_some() {
-            // What is known is written with what they bring.
-            self.wait_for(self.patience());
-            self.count_held(context);
-        } else if !has_waited && read_batching::has_many_clients() && self.batch.is_done() && self.output.len() <= BRIEF
-        {
-            self.heard = true;
-        } else {
-            self.settle(context);
-        }
-        commands > 0 || self.parser.expects_many()
-    }
-
-    /// Takes commands out of the input, and sees to each. Gives how many.
-    fn parse(&mut self, context: &mut Context<Self>) -> u64 {
-        self.speaker.begin(&self.node);
-        let mut commands = 0;
-        while !self.closing {
-            let full = self.batch.len() >= COMMANDS || self.batch.requests() >= COMMANDS;
-            if full || self.output.len() + self.batch.held() >= UNREAD {
-                self.unparsed = true;
-                break;
-            }
-            match self.parser.next(&mut self.input) {
-                Ok(Some(words)) => {
-                    commands += 1;
-                    self.on_command(words, context);
-                }
-                Ok(None) => break,
-                Err(error) => {
-                    self.batch.ready(self.speaker.protocol(), error.reply());
-                    self.closing = error.is_final();
-                    commands += u64::from(!self.closing);
-                }
-            }
-        }
-        if self.input.len() > self.node.settings.client.query_limit {
-            self.batch.ready(self.speaker.protocol(), ProtocolError::CommandTooBig.reply());
-            self.closing = true;
-        }
-        commands
+        let mut bytes = BytesMut::new();
+        encode(&mut bytes);
+        let held = bytes.capacity();
+        self.batch.encoded(bytes.freeze(), held);
     }
 
     fn submit(&mut self, context: &mut Context<Self>) {
@@ -312,8 +246,8 @@ impl Session {
             session: context.address(),
             client: self.client.id,
             requests,
-            passes_on: self.speaker.passes_on(),
-            reads_here: self.speaker.reads_here(),
+            passes_on: self.connection.forwards(),
+            reads_here: self.connection.accepts_replica_reads(),
         };
         // Never more than one a client, and there are at most client.max_clients of them.
         deliver(&self.door, submit);
@@ -323,7 +257,8 @@ impl Session {
     fn settle(&mut self, context: &mut Context<Self>) {
         // What is known and not read waits as it is, which takes no memory for values that are held anyway.
         for round in 0.. {
-            let more = self.batch.write(&mut self.output, UNREAD, |text| self.node.clients.record_error(text));
+            let more =
+                self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text));
             self.longest = self.longest.max(self.output.len());
             if round >= ROUNDS && !self.output.is_empty() {
                 self.drain(context);
@@ -402,7 +337,7 @@ impl Session {
         // A buffer is not kept by a connection that has nothing to say, nor a large one by anybody.
         self.longest = 0;
         let output = std::mem::take(&mut self.output);
-        if (1..=UNREAD).contains(&output.capacity()) {
+        if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
             self.worker.give_back(Use::Output, output);
         }
     }
@@ -417,7 +352,7 @@ impl Session {
     fn wrote(&mut self, count: usize) {
         self.stuck = false;
         if count == self.output.len() {
-            self.usual = count.min(UNREAD);
+            self.usual = count.min(MAX_UNREAD_BYTES);
             self.output.clear();
         } else {
             self.output.advance(count);
@@ -504,7 +439,7 @@ impl Handler<Overdue> for Session {
 
     fn handle(&mut self, _: Overdue, context: &mut Context<Self>) {
         if self.bundles.is_some() {
-            return self.look_after_bundles(context);
+            return self.check_bundles(context);
         }
         // It has spoken since, or what it waited for has come, and it is about to be answered.
         if self.heard || self.answered || self.announced && self.hears() {

@@ -58,7 +58,7 @@ impl ActorFuture<Session> for Reading {
                 if had_turn {
                     break;
                 }
-                had_turn = session.digest(context);
+                had_turn = session.process_input(context);
                 continue;
             }
             if !session.hears() && session.writer.is_some() {
@@ -109,13 +109,13 @@ impl Reading {
             let wanting = session.parser.wanting(&session.input);
             reserve_for_read(&mut session.input, wanting);
             let read = self.read(&mut session.ahead, &mut session.input, task);
-            return read.map_ok(|count| if count == 0 { Came::End } else { came(session.digest(context)) });
+            return read.map_ok(|count| if count == 0 { Came::End } else { came(session.process_input(context)) });
         }
         let mut buffer = session.worker.borrow(Use::Input, BEGUN + READ);
         buffer.extend_from_slice(&session.input);
         let read = self.read(&mut session.ahead, &mut buffer, task).map_ok(|count| match count {
             0 => Came::End,
-            _ => came(!goodbye && session.digest_from(&buffer, context)),
+            _ => came(!goodbye && session.process_shared_input(&buffer, context)),
         });
         session.worker.give_back(Use::Input, buffer);
         read

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use super::direct::call_directly;
 use super::*;
-use crate::commands::{Ask, Brief};
-use crate::store::Written;
+use crate::direct::Execution;
 use keyval_messages::heartbeat::Levels;
 use keyval_types::Eviction;
 use rand::distributions::{Distribution, WeightedIndex};
@@ -267,8 +267,9 @@ impl Exact {
     }
 }
 
-fn set<'a>(key: &'a str, value: &'a [u8]) -> Brief<'a> {
-    Brief { name: "set", key: key.as_bytes(), ask: Ask::Set(value, None) }
+/// Tries a `SET` of so many bytes as a direct call, and returns whether it ran.
+fn set_directly(world: &mut World, key: &str, length: usize, ticket: u64) -> bool {
+    call_directly(world, &format!("SET {key} {}", "v".repeat(length)), ticket).0 != Execution::Declined
 }
 
 /// Reads keys as a cache is read, popular ones more often (Zipf), and writes what was missing. Gives the part that was found, and that
@@ -287,18 +288,13 @@ fn play(policy: Eviction) -> (f64, f64) {
         }
         let key = popularity.sample(&mut random);
         let name = format!("key:{key:08}");
-        let now = world.now_of(A);
-        let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-        let way = store.way(name.as_bytes(), true).expect("its range is held");
-        let is_there = store.get_at_once(now, way, name.as_bytes(), false).expect("it may answer").is_some();
-        if !is_there {
-            while store.write_at_once(now, way, &set(&name, &[b'v'; 64]), (0, 0)) == Written::No {
-                // As any command does that goes the long way.
-                store.step(now, Input::Timer, &mut Vec::new());
-            }
+        let is_there = call_directly(&mut world, &format!("GET {name}"), 0).1.expect("it may answer") != Reply::Null;
+        while !is_there && !set_directly(&mut world, &name, 64, 0) {
+            // A declined command becomes a request, and its step evicts.
+            world.tell(A, Input::Timer);
         }
         if read == READS / 3 {
-            capacity = (0..16).map(|range| store.keys(RangeId(range))).sum();
+            capacity = (0..16).map(|range| world.nodes[&A].store.keys(RangeId(range))).sum();
         }
         let would = exact.read(key, capacity);
         if read > READS / 2 {
@@ -394,10 +390,7 @@ fn both_ways_obey() {
     let mut world = chain_of(&[A, B], limits(Eviction::Random));
     let mut written = BTreeSet::new();
     for number in 0..4_000 {
-        let (key, now) = (format!("k{number}"), world.now_of(A));
-        let store = &mut world.nodes.get_mut(&A).expect("a node").store;
-        let way = store.way(key.as_bytes(), true).expect("its range is held");
-        if random.gen_bool(0.5) && store.write_at_once(now, way, &set(&key, &[b'v'; 90]), (number, 0)) != Written::No {
+        if random.gen_bool(0.5) && set_directly(&mut world, &format!("k{number}"), 90, number) {
             written.insert(number);
         }
         if number % 8 == 0 {

@@ -1,7 +1,7 @@
 //! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
 
-mod at_once;
 mod changes;
+mod direct;
 mod exhaustive;
 mod follow;
 mod guards;
@@ -26,6 +26,7 @@ use crate::dictionary::Dictionary;
 use crate::election::Published;
 use crate::heartbeat::{Adoption, Lease, Leases};
 use crate::store::{Config, Effect, Input, Store};
+use keyval_engine::commands::{Args, arg_list, resolve};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::{ChainFrame, ChangeRef, Counted, DataRef};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
@@ -490,7 +491,7 @@ pub(super) fn read_anywhere(mut world: World) -> World {
 
 pub(super) fn request(words: &str) -> Request {
     let words: Vec<Bytes> = words.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
-    let write = !matches!(&words[0][..], b"GET" | b"EXISTS" | b"TTL" | b"PTTL" | b"OBJECT" | b"DBSIZE" | b"MESH");
+    let write = resolve(Args(&arg_list(&words))).is_some_and(|command| command.writes());
     Request { range: R, words: words.into(), write, session: 0 }
 }
 

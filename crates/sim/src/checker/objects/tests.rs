@@ -4,8 +4,8 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
+use keyval_engine::commands;
 use keyval_engine::keyspace::Keyspace;
-use keyval_machines::commands;
 use keyval_types::{Instant, Now};
 
 fn call(asked: Asked, came: Came, start: u64, end: u64) -> Call {
@@ -148,7 +148,7 @@ fn an_object_is_what_the_commands_make_of_a_key() {
     let now = Now { instant: Instant(0), wall_ms: 0 };
     for _ in 0..20_000 {
         let asked = some(random);
-        let executed = commands::execute(&keyspace, now, &asked.words(&text("key")));
+        let executed = commands::execute(&mut keyspace, now, &asked.words(&text("key")));
         executed.changes.iter().for_each(|change| keyspace.apply(change));
         let told = explain(&held, &asked, &executed.reply);
         held = told.unwrap_or_else(|| panic!("{asked:?} of {held:?} is answered {:?}", executed.reply));

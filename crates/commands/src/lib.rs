@@ -1,0 +1,35 @@
+//! Every command that a client can send: the full table, the commands that need no data, and the routing of those that do.
+//!
+//! A session calls [`admit`] to identify a command. It runs a connection command itself ([`connection::run`], on a [`view::View`]).
+//! For a data command, [`plan()`] yields one [`Request`](keyval_messages::client::Request) per range, and the head of each range runs
+//! the handler from [`keyval_engine::commands`].
+//!
+//! Replies and error texts are those of Redis 7 wherever a client could tell (tests/commands compares them).
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub mod cluster;
+mod configuration;
+pub mod connection;
+mod deprecated;
+mod info;
+mod introspection;
+pub mod mesh;
+mod plan;
+mod spec;
+mod table;
+mod usage;
+pub mod view;
+
+#[cfg(test)]
+mod tests;
+
+#[allow(deprecated)]
+pub use deprecated::{Scope, execute};
+#[allow(deprecated)]
+pub use keyval_engine::commands::deprecated::{Ask, Brief, Fact, brief, brief_at, brief_of};
+use keyval_engine::commands::glob;
+pub use keyval_engine::commands::{Executed, errors};
+pub use plan::{Merge, Plan, Reach, plan};
+pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work};
+pub use table::{TABLE, admit, keys, lookup, resolve};

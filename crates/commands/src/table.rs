@@ -1,0 +1,68 @@
+//! The full command table: the families of this crate, then the data commands.
+
+use bytes::Bytes;
+use keyval_engine::commands::{self, NameIndex, concat, count};
+use keyval_messages::client::Reply;
+
+use super::spec::{DEFAULTS, Flags, Spec, Work, data_command};
+use super::view::ConnectionState;
+use super::{cluster, configuration, connection, errors, info, introspection, mesh, usage};
+
+/// The families, in the order in which `COMMAND` lists them.
+const FAMILIES: &[&[Spec]] = &[
+    connection::COMMANDS,
+    introspection::COMMANDS,
+    configuration::COMMANDS,
+    info::COMMANDS,
+    cluster::COMMANDS,
+    mesh::COMMANDS,
+    usage::COMMANDS,
+    DATA_COMMANDS,
+];
+
+const DATA_COMMANDS: &[Spec] = &{
+    let (mut entries, mut index) = ([DEFAULTS; commands::COMMANDS.len()], 0);
+    while index < entries.len() {
+        entries[index] = data_command(commands::COMMANDS[index]);
+        index += 1;
+    }
+    entries
+};
+
+const COMMANDS: [&Spec; count(FAMILIES)] = concat(FAMILIES);
+
+/// Every top-level command. Subcommands are listed in their parents.
+pub static TABLE: &[&Spec] = &COMMANDS;
+
+static INDEX: NameIndex<Work> = NameIndex::new(&COMMANDS);
+
+/// The command with this name, in any case.
+pub fn lookup(name: &[u8]) -> Option<&'static Spec> {
+    INDEX.get(name)
+}
+
+/// The command or subcommand that these arguments invoke.
+///
+/// # Errors
+/// The error reply, for an unknown command or the wrong arity.
+pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
+    let mut spec = arguments.first().and_then(|name| lookup(name)).ok_or_else(|| errors::unknown_command(arguments))?;
+    if let (false, Some(name)) = (spec.subcommands.is_empty(), arguments.get(1)) {
+        spec = spec.subcommand(name).ok_or_else(|| errors::unknown_subcommand(spec, name))?;
+    }
+    if spec.takes(arguments.len()) { Ok(spec) } else { Err(errors::wrong_number(spec.name)) }
+}
+
+/// Like [`resolve`], and checks that this connection may run the command.
+///
+/// # Errors
+/// The error reply, as for [`resolve`] or when the client has not authenticated.
+pub fn admit(state: &ConnectionState, arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
+    let spec = resolve(arguments)?;
+    if state.authenticated || spec.flags.has(Flags::NO_AUTH) { Ok(spec) } else { Err(errors::no_auth()) }
+}
+
+/// The keys among the arguments of a command.
+pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    spec.keys.places(arguments.len()).map(|place| &arguments[place])
+}

@@ -1,0 +1,77 @@
+//! `OBJECT` and `MEMORY`. The subcommands that inspect a key are in the data engine.
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+
+use super::connection::Ran;
+use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
+use super::view::{ConnectionState, Facts, View};
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "object",
+        arity: -2,
+        group: "generic",
+        since: "2.2.3",
+        summary: "A container for commands that inspect a key.",
+        complexity: "See the subcommands",
+        subcommands: &[
+            data_subcommand("object|encoding"),
+            data_subcommand("object|freq"),
+            data_subcommand("object|idletime"),
+            data_subcommand("object|refcount"),
+            Spec { name: "object|help", categories: &["keyspace"], since: "6.2.0", ..HELP },
+        ],
+        ..DEFAULTS
+    },
+    Spec {
+        name: "memory",
+        arity: -2,
+        since: "4.0.0",
+        summary: "A container for memory diagnostics.",
+        complexity: "See the subcommands",
+        subcommands: &[
+            data_subcommand("memory|usage"),
+            Spec {
+                name: "memory|stats",
+                arity: 2,
+                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+                since: "4.0.0",
+                summary: "Returns details of this node's memory usage.",
+                work: Work::Connection(stats),
+                ..DEFAULTS
+            },
+            Spec { name: "memory|help", since: "4.0.0", ..HELP },
+        ],
+        ..DEFAULTS
+    },
+];
+
+const HELP: Spec = Spec {
+    arity: 2,
+    flags: Flags::LOADING.and(Flags::STALE),
+    summary: "Lists the subcommands.",
+    work: Work::Connection(super::introspection::help),
+    ..DEFAULTS
+};
+
+fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
+    let none = Facts::default();
+    let facts = view.facts.as_deref().unwrap_or(&none);
+    let number = |name: &str, value: u64| (Reply::text(name), Reply::Integer(value as i64));
+    let part = |name: &str, value: f64| (Reply::text(name), Reply::Double(value));
+    let (used, rss) = (facts.used_bytes, facts.rss_bytes);
+    Reply::Map(vec![
+        number("total.allocated", used),
+        number("replication.backlog", used.saturating_sub(facts.dataset_bytes)),
+        number("keys.count", facts.keys),
+        number("keys.bytes-per-key", facts.held_bytes.checked_div(facts.held_keys).unwrap_or(0)),
+        number("dataset.bytes", facts.dataset_bytes),
+        part("dataset.percentage", facts.dataset_bytes as f64 * 100.0 / used.max(1) as f64),
+        number("maxmemory", view.me.max_memory),
+        number("allocator.resident", rss),
+        part("fragmentation", rss as f64 / used.max(1) as f64),
+        number("fragmentation.bytes", rss.saturating_sub(used)),
+    ])
+    .into()
+}

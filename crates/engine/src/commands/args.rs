@@ -1,0 +1,48 @@
+//! The arguments of a command, borrowed from the buffer that they arrived in.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::CommandError;
+use crate::resp;
+
+/// The arguments of a command. The command's name is at index 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Args<'a>(pub &'a [&'a [u8]]);
+
+/// Storage for [`Args`].
+pub type ArgList<'a> = SmallVec<[&'a [u8]; 8]>;
+
+/// Borrows arguments that are owned.
+#[inline]
+pub fn arg_list(arguments: &[Bytes]) -> ArgList<'_> {
+    arguments.iter().map(|argument| &argument[..]).collect()
+}
+
+impl Args<'_> {
+    /// The argument at `index` as a 64-bit integer.
+    ///
+    /// # Errors
+    /// When it is not one.
+    #[inline]
+    pub fn integer(self, index: usize) -> Result<i64, CommandError> {
+        integer(self.0[index])
+    }
+}
+
+impl<'a> Deref for Args<'a> {
+    type Target = [&'a [u8]];
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        self.0
+    }
+}
+
+/// Parses an argument or a value as a 64-bit integer.
+#[inline]
+pub(super) fn integer(text: &[u8]) -> Result<i64, CommandError> {
+    resp::integer(text).ok_or(CommandError::NotAnInteger)
+}

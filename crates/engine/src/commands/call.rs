@@ -1,0 +1,79 @@
+//! A data command together with its arguments, and the one place that runs a handler.
+
+use bytes::Bytes;
+use keyval_messages::chain::Change;
+use keyval_messages::client::Reply;
+use keyval_types::{Now, Slot};
+
+use super::{Args, ChangeLog, CommandError, DataCommand, ReplyWriter, Txn, arg_list, errors, resolve};
+use crate::keyspace::Keyspace;
+
+/// A data command with arguments that fit its arity.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    /// The table entry.
+    pub command: &'static DataCommand,
+    /// The arguments, name first.
+    pub args: Args<'a>,
+}
+
+impl<'a> Call<'a> {
+    /// The call that these arguments make. None if they are not a data command, or have the wrong arity.
+    #[inline(always)]
+    pub fn new(args: Args<'a>) -> Option<Self> {
+        Some(Self { command: resolve(args)?, args })
+    }
+
+    /// The keys among the arguments.
+    #[inline]
+    pub fn keys(self) -> impl Iterator<Item = &'a [u8]> {
+        self.command.keys.places(self.args.len()).map(move |index| self.args.0[index])
+    }
+
+    /// The first key, if the command accesses only the keys among its arguments.
+    #[inline(always)]
+    pub fn first_key(self) -> Option<&'a [u8]> {
+        self.args.0.get(self.command.keys.first as usize).copied().filter(|_| self.command.is_keyed())
+    }
+
+    /// The first key, if the call needs no planning: its keys share one slot and it is within its limit on arguments.
+    #[inline(always)]
+    pub fn routing_key(self) -> Option<&'a [u8]> {
+        let first = self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments)?;
+        let has_one_key = self.command.keys.last == self.command.keys.first;
+        (has_one_key || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first))).then_some(first)
+    }
+
+    /// Runs the handler. After an error the caller must roll the transaction back.
+    ///
+    /// # Errors
+    /// When the command fails.
+    #[inline(always)]
+    pub fn run(self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+        (self.command.work.handler)(txn, self.args, reply)
+    }
+}
+
+/// The result of [`execute`].
+#[derive(Clone, Debug, PartialEq)]
+pub struct Executed {
+    /// The reply, which may be sent once every replica has the changes.
+    pub reply: Reply,
+    /// The changes, in order. Empty for a read.
+    pub changes: Vec<Change>,
+}
+
+/// Executes a data command and rolls it back. Returns its reply, and its changes for the caller to apply.
+pub fn execute(keyspace: &mut Keyspace, now: Now, arguments: &[Bytes]) -> Executed {
+    let args = arg_list(arguments);
+    let Some(call) = Call::new(Args(&args)) else {
+        return Executed { reply: errors::unknown_command(arguments), changes: Vec::new() };
+    };
+    let (mut log, mut reply) = (ChangeLog::default(), ReplyWriter::building());
+    let executed = match call.run(&mut Txn::new(keyspace, &mut log, now), &mut reply) {
+        Ok(()) => Executed { reply: reply.take_value().expect("every handler replies"), changes: log.to_changes() },
+        Err(error) => Executed { reply: error.into(), changes: Vec::new() },
+    };
+    log.roll_back(keyspace);
+    executed
+}

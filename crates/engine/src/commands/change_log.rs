@@ -1,0 +1,235 @@
+//! The changes of one transaction, from the first write until commit or rollback.
+//!
+//! A change is first only *staged*. It is applied early, with an undo record, if the transaction reads after writing. Most commands
+//! read first and write last, so they never pay for undo records. The log is reused between transactions and then allocates nothing.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use keyval_messages::chain::{COPIED, Change, ChangeRef, DataRef};
+use keyval_messages::changes::{LARGE, put_change};
+use keyval_messages::writes::WriteRef;
+
+use crate::keyspace::{Hint, Keyspace};
+
+/// Buffers that grew beyond these sizes are freed instead of reused.
+const MAX_REUSED_BYTES: usize = 64 << 10;
+const MAX_REUSED_CHANGES: usize = 256;
+
+/// The changes of one transaction, in order.
+#[derive(Clone, Debug, Default)]
+pub struct ChangeLog {
+    staged: Vec<Staged>,
+    /// The keys and small values of the staged changes.
+    bytes: Vec<u8>,
+    /// One record for each change that is already applied. These are the first of `staged`.
+    undo: Vec<Undo>,
+    /// The changes in the replication format, after [`ChangeLog::pack`].
+    packed: Vec<u8>,
+    /// How many expired keys the transaction found and deleted.
+    pub(super) expired: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Staged {
+    key: Range<usize>,
+    hint: Hint,
+    action: Action,
+}
+
+#[derive(Clone, Debug)]
+enum Action {
+    Put(Range<usize>, Option<u64>),
+    /// The keyspace, the backlog and the archive share a large value.
+    PutShared(Bytes, Option<u64>),
+    Delete,
+    Expire(Option<u64>),
+    Clear,
+}
+
+#[derive(Clone, Debug)]
+enum Undo {
+    /// The change that restores a key.
+    Key(Change),
+    /// The keyspace before it was cleared.
+    Keyspace(Box<Keyspace>),
+}
+
+impl ChangeLog {
+    /// Whether the transaction changed nothing.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.staged.is_empty()
+    }
+
+    /// The changes, in order.
+    #[inline]
+    pub fn changes(&self) -> impl Iterator<Item = ChangeRef<'_>> + Clone {
+        self.staged.iter().map(|staged| self.change(staged))
+    }
+
+    /// The changes, owned.
+    pub fn to_changes(&self) -> Vec<Change> {
+        self.changes().map(ChangeRef::to_change).collect()
+    }
+
+    /// How many expired keys the transaction found and deleted.
+    pub fn expired(&self) -> u64 {
+        self.expired
+    }
+
+    /// The earliest expiry that the transaction sets, in Unix milliseconds.
+    #[inline]
+    pub fn earliest_expiry(&self) -> Option<u64> {
+        let expiry = |staged: &Staged| match staged.action {
+            Action::Put(_, expiry) | Action::PutShared(_, expiry) | Action::Expire(expiry) => expiry,
+            Action::Delete | Action::Clear => None,
+        };
+        self.staged.iter().filter_map(expiry).min()
+    }
+
+    /// Prepares [`ChangeLog::as_write`].
+    #[inline]
+    pub fn pack(&mut self) {
+        if self.staged.len() > 1 && self.changes().all(|change| change.data_bytes() < LARGE) {
+            let mut packed = std::mem::take(&mut self.packed);
+            self.changes().for_each(|change| put_change(&mut packed, change));
+            self.packed = packed;
+        }
+    }
+
+    /// The changes as one borrowed write, after [`ChangeLog::pack`]. None for several changes of which one is large.
+    #[inline]
+    pub fn as_write(&self) -> Option<WriteRef<'_>> {
+        match &self.staged[..] {
+            [staged] => Some(WriteRef::One(self.change(staged))),
+            _ => (!self.packed.is_empty()).then(|| WriteRef::Packed(&self.packed)),
+        }
+    }
+
+    /// The first half of a commit: applies the changes that are only staged. `discard` takes a keyspace that was cleared, so that the
+    /// caller can free it incrementally.
+    #[inline]
+    pub fn apply(&self, keyspace: &mut Keyspace, mut discard: impl FnMut(Keyspace)) {
+        for staged in &self.staged[self.undo.len()..] {
+            match self.change(staged) {
+                ChangeRef::Put(key, data, expiry) => keyspace.set(staged.hint, key, data, expiry),
+                ChangeRef::Clear => discard(keyspace.take()),
+                change => keyspace.apply(change),
+            }
+        }
+    }
+
+    /// The second half of a commit: empties the log. `discard` is as for [`ChangeLog::apply`].
+    #[inline]
+    pub fn finish(&mut self, mut discard: impl FnMut(Keyspace)) {
+        while let Some(undo) = self.undo.pop() {
+            if let Undo::Keyspace(cleared) = undo {
+                discard(*cleared);
+            }
+        }
+        self.reset();
+    }
+
+    /// Restores the keyspace to what it held before the transaction, and empties the log.
+    pub fn roll_back(&mut self, keyspace: &mut Keyspace) {
+        while let Some(undo) = self.undo.pop() {
+            match undo {
+                Undo::Key(change) => keyspace.apply(&change),
+                Undo::Keyspace(cleared) => *keyspace = *cleared,
+            }
+        }
+        self.reset();
+    }
+
+    #[inline]
+    fn reset(&mut self) {
+        if self.bytes.capacity() > MAX_REUSED_BYTES || self.staged.capacity() > MAX_REUSED_CHANGES {
+            *self = Self::default();
+        }
+        self.staged.clear();
+        self.bytes.clear();
+        self.packed.clear();
+        self.expired = 0;
+    }
+
+    /// Makes the keyspace reflect every change so far, because the transaction is about to read it.
+    #[inline(always)]
+    pub(super) fn apply_early(&mut self, keyspace: &mut Keyspace) {
+        if self.undo.len() < self.staged.len() {
+            self.apply_with_undo(keyspace);
+        }
+    }
+
+    #[inline(never)]
+    fn apply_with_undo(&mut self, keyspace: &mut Keyspace) {
+        while let Some(staged) = self.staged.get(self.undo.len()) {
+            let change = self.change(staged);
+            let Some(key) = change.key() else {
+                self.undo.push(Undo::Keyspace(Box::new(keyspace.take())));
+                continue;
+            };
+            let undo = match keyspace.peek_at(staged.hint, key) {
+                Some(entry) => Change::Put(entry.to_key(), entry.to_value()),
+                None => Change::Delete(Bytes::copy_from_slice(key)),
+            };
+            keyspace.apply(change);
+            self.undo.push(Undo::Key(undo));
+        }
+    }
+
+    #[inline]
+    pub(super) fn put(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expiry: Option<u64>) {
+        // A put replaces the deletion of the expired key that the same command has just found.
+        if self.undo.len() < self.staged.len() && self.ends_with_deletion(key) {
+            self.staged.pop();
+        }
+        let action = match data {
+            DataRef::Alone(data) if data.len() > COPIED => Action::PutShared(data.clone(), expiry),
+            DataRef::Among(data) if data.len() >= LARGE => Action::PutShared(Bytes::copy_from_slice(data), expiry),
+            data => Action::Put(self.store(data.slice()), expiry),
+        };
+        self.stage(hint, key, action);
+    }
+
+    pub(super) fn delete(&mut self, hint: Hint, key: &[u8]) {
+        self.stage(hint, key, Action::Delete);
+    }
+
+    pub(super) fn expire(&mut self, hint: Hint, key: &[u8], expiry: Option<u64>) {
+        self.stage(hint, key, Action::Expire(expiry));
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.stage(Hint::default(), &[], Action::Clear);
+    }
+
+    fn ends_with_deletion(&self, key: &[u8]) -> bool {
+        matches!(self.staged.last().map(|staged| self.change(staged)), Some(ChangeRef::Delete(last)) if last == key)
+    }
+
+    #[inline(always)]
+    fn stage(&mut self, hint: Hint, key: &[u8], action: Action) {
+        let key = self.store(key);
+        self.staged.push(Staged { key, hint, action });
+    }
+
+    #[inline(always)]
+    fn store(&mut self, bytes: &[u8]) -> Range<usize> {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(bytes);
+        start..self.bytes.len()
+    }
+
+    #[inline(always)]
+    fn change<'a>(&'a self, staged: &'a Staged) -> ChangeRef<'a> {
+        let key = &self.bytes[staged.key.clone()];
+        match &staged.action {
+            Action::Put(data, expiry) => ChangeRef::Put(key, DataRef::Among(&self.bytes[data.clone()]), *expiry),
+            Action::PutShared(data, expiry) => ChangeRef::Put(key, DataRef::Alone(data), *expiry),
+            Action::Delete => ChangeRef::Delete(key),
+            Action::Expire(expiry) => ChangeRef::Expire(key, *expiry),
+            Action::Clear => ChangeRef::Clear,
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The units in which commands take and report an expiry.
+
+use super::CommandError;
+use crate::keyspace::Entry;
+
+/// The unit of an expiry argument or reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Unit {
+    /// Milliseconds rather than seconds.
+    millis: bool,
+    /// A Unix time rather than a time to live.
+    absolute: bool,
+}
+
+impl Unit {
+    pub(super) const EX: Self = Self { millis: false, absolute: false };
+    pub(super) const PX: Self = Self { millis: true, absolute: false };
+    pub(super) const EXAT: Self = Self { millis: false, absolute: true };
+    pub(super) const PXAT: Self = Self { millis: true, absolute: true };
+
+    /// The unit that an option of `SET` or `GETEX` names.
+    pub(super) fn of_option(option: &[u8]) -> Option<Self> {
+        let units = [("EX", Self::EX), ("PX", Self::PX), ("EXAT", Self::EXAT), ("PXAT", Self::PXAT)];
+        units.into_iter().find(|(name, _)| name.as_bytes().eq_ignore_ascii_case(option)).map(|(_, unit)| unit)
+    }
+
+    /// Converts `time` to Unix milliseconds, which may be negative. Fails on overflow.
+    pub(super) fn to_unix_ms(self, time: i64, wall_ms: u64, command: &'static str) -> Result<i64, CommandError> {
+        let time = if self.millis { Some(time) } else { time.checked_mul(1000) };
+        let base = if self.absolute { 0 } else { wall_ms as i64 };
+        time.and_then(|time| time.checked_add(base)).ok_or(CommandError::InvalidExpiry(command))
+    }
+
+    /// Like [`Unit::to_unix_ms`], for a `time` that must be positive.
+    pub(super) fn positive(self, time: i64, wall_ms: u64, command: &'static str) -> Result<u64, CommandError> {
+        if time <= 0 {
+            return Err(CommandError::InvalidExpiry(command));
+        }
+        self.to_unix_ms(time, wall_ms, command).map(|expiry| expiry as u64)
+    }
+
+    /// The expiry of a key that has not expired, in this unit: -1 without one, -2 for a missing key.
+    pub(super) fn expiry_of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
+        let Some(entry) = entry else { return -2 };
+        let Some(expiry) = entry.expires_ms else { return -1 };
+        let time = if self.absolute { expiry } else { expiry - wall_ms };
+        (if self.millis { time } else { time.saturating_add(500) / 1000 }) as i64
+    }
+}

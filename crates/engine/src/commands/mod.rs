@@ -1,0 +1,47 @@
+//! The data commands: one file per command family, each ending in its part of the table.
+//!
+//! A command is one [`DataCommand`] and one function of type [`Handler`]. The function reads its [`Args`], works on a [`Txn`] and
+//! writes its reply to a [`ReplyWriter`]. It runs the same way for a client of the local worker, of another worker or of another node.
+//!
+//! - A handler runs after admission. Its arity is right, and the range may execute it.
+//! - A handler depends on the keyspace, the wall clock and its arguments alone, because a replica may run it again
+//!   (`replication.mode = command`).
+//! - A handler that returns an error has no effect: its changes are rolled back and its partial reply is discarded.
+//! - The caller commits the [`ChangeLog`] or rolls it back.
+//!
+//! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-commands`).
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod args;
+mod call;
+mod change_log;
+pub mod deprecated;
+mod error;
+pub mod errors;
+mod expiry;
+pub mod flush;
+mod generic;
+pub mod glob;
+mod index;
+mod reply;
+pub mod scan;
+pub mod slot;
+mod spec;
+mod strings;
+mod table;
+mod txn;
+mod usage;
+
+#[cfg(test)]
+mod tests;
+
+pub use args::{ArgList, Args, arg_list};
+pub use call::{Call, Executed, execute};
+pub use change_log::ChangeLog;
+pub use error::CommandError;
+pub use index::{NameIndex, concat, count};
+pub use reply::ReplyWriter;
+pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route};
+pub use table::{COMMANDS, DataCommand, DataWork, Handler, SUBCOMMANDS, resolve};
+pub use txn::Txn;

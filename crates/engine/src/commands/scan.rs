@@ -1,0 +1,123 @@
+//! `SCAN` within one range. The planner in `keyval-commands` combines the ranges into one cursor.
+
+use bytes::Bytes;
+
+use super::args::integer;
+use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, glob};
+
+/// How many keys a call examines by default.
+pub const DEFAULT_COUNT: usize = 10;
+/// The cap on `COUNT`, so that no call takes long.
+const MAX_COUNT: usize = 10_000;
+/// A call ends early after this many pattern-matching steps, about 20 ms. That should be rare, because it wastes what the
+/// following ranges have found.
+const MAX_MATCH_STEPS: usize = 4 << 20;
+/// One key may take [`MAX_MATCH_STEPS`] and this many more per byte. Only a long pattern that nearly matches again and again takes more.
+const STEPS_PER_KEY_BYTE: usize = 16;
+
+/// The arguments of a `SCAN`.
+#[derive(Clone, Copy, Debug)]
+pub struct Scan<'a> {
+    /// Where to continue.
+    pub cursor: u64,
+    /// How many keys to examine.
+    pub count: usize,
+    pattern: Option<&'a [u8]>,
+    /// False if `TYPE` names another type than string, which no key has.
+    wants_strings: bool,
+}
+
+impl<'a> Scan<'a> {
+    /// Parses the arguments.
+    ///
+    /// # Errors
+    /// For an invalid cursor or option.
+    pub fn parse(args: Args<'a>) -> Result<Self, CommandError> {
+        let cursor = std::str::from_utf8(args[1]).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.ok_or_else(|| CommandError::other("ERR invalid cursor"))?;
+        let mut scan = Self { cursor, count: DEFAULT_COUNT, pattern: None, wants_strings: true };
+        for option in args.0[2..].chunks(2) {
+            let [name, value] = *option else { return Err(CommandError::Syntax) };
+            match &name.to_ascii_uppercase()[..] {
+                b"COUNT" => match integer(value)? {
+                    count if count < 1 => return Err(CommandError::Syntax),
+                    count => scan.count = count.min(MAX_COUNT as i64) as usize,
+                },
+                b"MATCH" if value.len() > glob::LONGEST => return Err(glob::too_long()),
+                b"MATCH" => scan.pattern = Some(value),
+                b"TYPE" => scan.wants_strings = value.eq_ignore_ascii_case(b"string"),
+                _ => return Err(CommandError::Syntax),
+            }
+        }
+        Ok(scan)
+    }
+
+    /// The shortest equivalent arguments. A client may repeat an option any number of times.
+    pub fn to_arguments(&self) -> Vec<Bytes> {
+        let mut arguments = vec!["SCAN".into(), self.cursor.to_string().into()];
+        if self.count != DEFAULT_COUNT {
+            arguments.extend(["COUNT".into(), self.count.to_string().into()]);
+        }
+        if let Some(pattern) = self.pattern {
+            arguments.extend(["MATCH".into(), Bytes::copy_from_slice(pattern)]);
+        }
+        if !self.wants_strings {
+            arguments.extend(["TYPE".into(), "none".into()]);
+        }
+        arguments
+    }
+}
+
+/// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
+///
+/// The cursor is a position in this range. A cursor of 0 in the reply means that the range is finished.
+fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (scan, wall_ms) = (Scan::parse(args)?, txn.wall_ms());
+    let keyspace = txn.keyspace();
+    let mut page = keyspace.scan(scan.cursor, scan.count);
+    let (mut found, mut examined, mut total_steps) = (Vec::new(), 0, 0);
+    while let Some(entry) = page.entries.get(examined).copied() {
+        examined += 1;
+        if !scan.wants_strings || entry.is_over(wall_ms) {
+            continue;
+        }
+        let (is_match, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;
+        if is_match {
+            found.push(entry);
+        }
+        if (total_steps..total_steps + steps).contains(&MAX_MATCH_STEPS) {
+            // End here, or after the keys that share this key's position.
+            page = keyspace.scan(scan.cursor, examined);
+        }
+        total_steps += steps;
+    }
+    reply.array(2);
+    reply.bulk(page.next.unwrap_or(0).to_string().as_bytes());
+    reply.array(found.len());
+    found.into_iter().for_each(|entry| reply.key(entry));
+    Ok(())
+}
+
+/// Whether a key matches the pattern, and how many steps that took.
+fn matches(pattern: &[u8], key: &[u8]) -> Result<(bool, usize), CommandError> {
+    glob::matches_within(pattern, key, MAX_MATCH_STEPS + STEPS_PER_KEY_BYTE * key.len()).ok_or_else(|| {
+        let length = key.len();
+        CommandError::other(format!(
+            "ERR the pattern takes too long for a key of {length} bytes; shorten the part after *"
+        ))
+    })
+}
+
+pub(super) const COMMANDS: &[DataCommand] = &[DataCommand {
+    name: "scan",
+    arity: -2,
+    flags: Flags::READONLY,
+    categories: &["keyspace"],
+    tips: &["nondeterministic_output", "request_policy:special"],
+    group: "generic",
+    since: "2.8.0",
+    summary: "Iterates over the keys. Returns every key that exists throughout the iteration.",
+    complexity: "O(1) per call, O(N) in the number of keys for a full iteration",
+    work: DataWork::new(Route::Scan, scan),
+    ..DataCommand::DEFAULTS
+}];

@@ -1,0 +1,78 @@
+//! The table of data commands.
+
+use super::{
+    Args, CommandError, CommandSpec, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic, scan, slot,
+    strings, usage,
+};
+
+/// The families of top-level commands, in the order in which `COMMAND` lists them.
+const FAMILIES: &[&[DataCommand]] = &[strings::COMMANDS, generic::COMMANDS, scan::COMMANDS, flush::COMMANDS];
+
+/// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.
+const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[usage::SUBCOMMANDS, slot::SUBCOMMANDS];
+
+/// Every top-level data command.
+pub const COMMANDS: [&DataCommand; count(FAMILIES)] = concat(FAMILIES);
+
+/// Every data subcommand, named `parent|subcommand`.
+pub const SUBCOMMANDS: [&DataCommand; count(SUBCOMMAND_FAMILIES)] = concat(SUBCOMMAND_FAMILIES);
+
+static INDEX: NameIndex<DataWork> = NameIndex::new(&COMMANDS);
+
+/// The default limit on the arguments of a command for one key. Options may be repeated, and all are parsed in one step.
+const MAX_ARGUMENTS: usize = 64;
+
+/// An entry of the table.
+pub type DataCommand = CommandSpec<DataWork>;
+
+/// The function that executes a data command.
+pub type Handler = fn(&mut Txn<'_>, Args<'_>, &mut ReplyWriter<'_>) -> Result<(), CommandError>;
+
+/// Where and how a data command is executed.
+#[derive(Clone, Copy, Debug)]
+pub struct DataWork {
+    /// Which ranges execute it.
+    pub route: Route,
+    /// What each of them runs.
+    pub handler: Handler,
+    /// More arguments than this, counting the name, are refused. A command with a list of elements raises it.
+    pub max_arguments: usize,
+}
+
+impl DataWork {
+    /// A handler for the ranges of `route`.
+    pub const fn new(route: Route, handler: Handler) -> Self {
+        let max_arguments = if matches!(route, Route::Keys | Route::Slot) { MAX_ARGUMENTS } else { usize::MAX };
+        Self { route, handler, max_arguments }
+    }
+}
+
+impl DataCommand {
+    /// The defaults of an entry. Every entry sets its own `name` and `work`.
+    pub(super) const DEFAULTS: Self =
+        Self::new(DataWork::new(Route::Keys, |_, _, _| unreachable!("a table entry lacks its handler")));
+
+    /// Whether the command accesses only the keys among its arguments.
+    #[inline]
+    pub fn is_keyed(&self) -> bool {
+        matches!(self.work.route, Route::Keys | Route::Split(_))
+    }
+}
+
+/// The data command or subcommand that these arguments invoke, if there is one and its arity fits.
+#[inline(always)]
+pub fn resolve(args: Args<'_>) -> Option<&'static DataCommand> {
+    let command = INDEX.get(args.first()?).or_else(|| subcommand(args))?;
+    command.takes(args.len()).then_some(command)
+}
+
+#[inline(never)]
+fn subcommand(args: Args<'_>) -> Option<&'static DataCommand> {
+    let [parent, name, ..] = *args else { return None };
+    SUBCOMMANDS.into_iter().find(|command| {
+        let Some((own_parent, [b'|', own_name @ ..])) = command.name.as_bytes().split_at_checked(parent.len()) else {
+            return false;
+        };
+        own_parent.eq_ignore_ascii_case(parent) && own_name.eq_ignore_ascii_case(name)
+    })
+}

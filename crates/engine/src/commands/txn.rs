@@ -1,0 +1,148 @@
+//! A transaction on the keyspace of one range.
+//!
+//! - It reads its own writes.
+//! - It records its writes in a [`ChangeLog`], which the caller commits or rolls back.
+//! - An expired key is missing for it, and the deletion of that key becomes one of its changes, even in a read. Replicas never
+//!   expire keys by their own clocks (docs/protocol.md, G9).
+
+use bytes::Bytes;
+use keyval_messages::chain::DataRef;
+use keyval_types::Now;
+
+use super::ChangeLog;
+use crate::keyspace::{Entry, Hint, Keyspace};
+
+/// What a command handler reads and writes through.
+#[derive(Debug)]
+pub struct Txn<'a> {
+    keyspace: &'a mut Keyspace,
+    log: &'a mut ChangeLog,
+    now: Now,
+    counts_reads: bool,
+    /// A key that was prefetched, and where it was found.
+    prefetched: Option<(&'a [u8], Hint)>,
+}
+
+impl<'a> Txn<'a> {
+    /// Begins a transaction, or continues the one whose changes are in `log`.
+    #[inline]
+    pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
+        Self { keyspace, log, now, counts_reads: false, prefetched: None }
+    }
+
+    /// Makes every read raise the key's access frequency, which only eviction needs.
+    #[inline]
+    pub fn count_reads(&mut self, counts_reads: bool) {
+        self.counts_reads = counts_reads;
+    }
+
+    /// Saves the search for a key that was prefetched.
+    #[inline]
+    pub fn use_hint(&mut self, key: &'a [u8], hint: Hint) {
+        self.prefetched = Some((key, hint));
+    }
+
+    /// The wall clock, in Unix milliseconds.
+    #[inline]
+    pub fn wall_ms(&self) -> u64 {
+        self.now.wall_ms
+    }
+
+    /// The whole keyspace, including keys that have expired and are not deleted yet.
+    pub fn keyspace(&mut self) -> &Keyspace {
+        self.log.apply_early(self.keyspace);
+        self.keyspace.tick(self.now.instant.seconds());
+        self.keyspace
+    }
+
+    /// Reads a key, and counts that as an access for eviction.
+    #[inline(always)]
+    pub fn get(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        self.log.apply_early(self.keyspace);
+        let hint = self.hint(key);
+        let entry = self.keyspace.read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
+        unless_expired(entry, hint, self.now.wall_ms, self.log)
+    }
+
+    /// Reads a key without counting an access: for metadata, or ahead of a write, which counts by itself.
+    #[inline(always)]
+    pub fn peek(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        self.log.apply_early(self.keyspace);
+        let hint = self.hint(key);
+        unless_expired(self.keyspace.peek_at(hint, key)?, hint, self.now.wall_ms, self.log)
+    }
+
+    /// Counts an access to a key under every eviction policy.
+    pub fn touch(&mut self, key: &[u8]) {
+        self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
+    }
+
+    /// Sets a key. An expiry in the past deletes it.
+    #[inline]
+    pub fn put(&mut self, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
+        self.put_data(key, DataRef::Among(value), expires_ms);
+    }
+
+    /// Like [`Txn::put`], without copying a large value.
+    pub fn put_owned(&mut self, key: &[u8], value: &Bytes, expires_ms: Option<u64>) {
+        self.put_data(key, DataRef::Alone(value), expires_ms);
+    }
+
+    #[inline(always)]
+    fn put_data(&mut self, key: &[u8], value: DataRef<'_>, expires_ms: Option<u64>) {
+        if self.has_passed(expires_ms) {
+            self.delete(key);
+        } else {
+            self.log.put(self.hint(key), key, value, expires_ms);
+        }
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub fn delete(&mut self, key: &[u8]) -> bool {
+        let exists = self.peek(key).is_some();
+        if exists {
+            self.log.delete(self.hint(key), key);
+        }
+        exists
+    }
+
+    /// Sets or removes the expiry of a key that exists. An expiry in the past deletes it.
+    pub fn set_expiry(&mut self, key: &[u8], expires_ms: Option<u64>) {
+        if self.has_passed(expires_ms) {
+            self.delete(key);
+        } else {
+            self.log.expire(self.hint(key), key, expires_ms);
+        }
+    }
+
+    /// Deletes every key.
+    pub fn clear(&mut self) {
+        if !self.keyspace().is_empty() {
+            self.log.clear();
+        }
+    }
+
+    #[inline]
+    fn has_passed(&self, expires_ms: Option<u64>) -> bool {
+        expires_ms.is_some_and(|expiry| expiry <= self.now.wall_ms)
+    }
+
+    #[inline(always)]
+    fn hint(&self, key: &[u8]) -> Hint {
+        match self.prefetched {
+            Some((prefetched, hint)) if std::ptr::eq(prefetched, key) => hint,
+            _ => self.keyspace.hint(key),
+        }
+    }
+}
+
+/// Stages the deletion of an entry that has expired, instead of returning it.
+#[inline(always)]
+fn unless_expired<'a>(entry: Entry<'a>, hint: Hint, wall_ms: u64, log: &mut ChangeLog) -> Option<Entry<'a>> {
+    if !entry.is_over(wall_ms) {
+        return Some(entry);
+    }
+    log.delete(hint, entry.key());
+    log.expired += 1;
+    None
+}

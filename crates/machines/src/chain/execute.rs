@@ -1,0 +1,296 @@
+//! The command path of a range: admit, run the handler, commit, reply. Every data command takes it, wherever it comes from.
+//!
+//! A command arrives in one of two ways. A *queued* command is a request in a step of the store, and may wait in the range's queue. A
+//! *direct* command is read by a session from its input buffer between two steps. It is declined where it would have to wait for
+//! anything but its own replication, and the session then sends it as a request.
+//!
+//! - A command that is blocked has had no effect.
+//! - A reply leaves only under valid leases, and only when every write that it reflects is clean (G11).
+//! - Only a head commits. Another replica answers keyed reads of clean keys, where the mesh allows that (G26).
+
+use std::time::Duration;
+
+use keyval_engine::commands::{Args, Call, ChangeLog, Flags, ReplyWriter, Txn, arg_list, errors};
+use keyval_engine::keyspace::Hint;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::Write;
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::writes::WriteRef;
+use keyval_types::Instant;
+
+use crate::chain::queue::{Fate, PendingRequest};
+use crate::chain::{Context, Holding};
+
+/// Where a reply goes if it has to wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplyTo {
+    /// The batch of the command.
+    pub ticket: u64,
+    /// The command's index in that batch.
+    pub place: u32,
+    /// When the command arrived.
+    pub since: Instant,
+}
+
+/// A command for one range, and how it arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Invocation<'a> {
+    pub operation: Operation<'a>,
+    pub writes: bool,
+    pub is_direct: bool,
+    /// Whether the client accepts a read from a replica that is not the head.
+    pub replica_reads: bool,
+    pub reply_to: ReplyTo,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Operation<'a> {
+    /// A data command, with the location of its first key if that was prefetched.
+    Data(Call<'a>, Option<Hint>),
+    /// Any other request: one for the replication state, or an unknown command from a peer.
+    Other(&'a Request),
+}
+
+/// What became of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// The reply is in the writer and may be sent.
+    Replied,
+    /// As `Replied`, and the command set an expiry for which the range's timer must be updated.
+    RepliedWithExpiry,
+    /// The reply waits in the range's queue. The range must be settled.
+    Waiting,
+    /// Nothing happened.
+    Blocked,
+}
+
+/// What admission allows a command to do.
+#[derive(Clone, Copy, Debug)]
+struct Admission {
+    /// The leases allow a reply at this instant. A new head may work ahead without them.
+    may_reply: bool,
+    /// A write is clean as soon as it is applied.
+    is_alone: bool,
+}
+
+impl<'a> Invocation<'a> {
+    /// The call, if it accesses only the keys among its arguments.
+    #[inline(always)]
+    fn keyed(&self) -> Option<Call<'a>> {
+        match self.operation {
+            Operation::Data(call, _) if call.command.is_keyed() => Some(call),
+            _ => None,
+        }
+    }
+}
+
+impl Holding {
+    /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
+    pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        let mut reply = ReplyWriter::building();
+        let status = {
+            let (request, args) = (&pending.request, arg_list(&pending.request.words));
+            let invocation = Invocation {
+                operation: Call::new(Args(&args)).map_or(Operation::Other(request), |call| Operation::Data(call, None)),
+                writes: request.write,
+                is_direct: false,
+                // The router sends a read to another replica only for a client that accepts that.
+                replica_reads: true,
+                reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
+            };
+            self.execute(&invocation, &mut reply, ctx)
+        };
+        match status {
+            Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
+            Status::Waiting => {}
+            Status::Blocked => return Err(pending),
+        }
+        Ok(())
+    }
+
+    /// Executes a command. `reply` is empty afterwards, unless the status says that it may be sent.
+    #[inline(always)]
+    pub(crate) fn execute(
+        &mut self,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let Some(admission) = self.admit(invocation, ctx) else { return Status::Blocked };
+        if invocation.writes && !admission.is_alone {
+            // The reply will probably wait for replication.
+            reply.restart_as_value();
+        }
+        self.run(invocation, reply, ctx);
+        let status = match () {
+            () if reply.overflowed() => Status::Blocked,
+            () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
+            () => self.finish_write(invocation, admission, reply, ctx),
+        };
+        if status == Status::Blocked {
+            ctx.around.change_log().roll_back(&mut self.keyspace);
+            reply.restart_as_value();
+        }
+        status
+    }
+
+    /// Checks role, leases, pauses and back pressure. None if the command has to wait, or belongs to the head.
+    #[inline(always)]
+    fn admit(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> Option<Admission> {
+        if !self.heads() {
+            let is_read = invocation.replica_reads && !invocation.writes && invocation.keyed().is_some();
+            return (is_read && self.is_read(ctx)).then_some(Admission { may_reply: true, is_alone: false });
+        }
+        // G11: the leases are checked for the instant of this step, which is also the instant at which the value is read.
+        let may_reply = self.answers(ctx);
+        if invocation.is_direct {
+            // Held commands must not be overtaken, and eviction runs only in a step.
+            if !may_reply || self.queue.held() > 0 || invocation.writes && !self.takes_more(ctx) {
+                return None;
+            }
+        } else if may_reply || self.works_ahead(ctx) {
+            self.advance(ctx);
+        } else {
+            return None;
+        }
+        if invocation.writes && self.writes_wait(ctx) {
+            return None;
+        }
+        Some(Admission { may_reply, is_alone: may_reply && self.is_alone(ctx) })
+    }
+
+    /// Runs the command, and leaves its changes in the store's change log.
+    #[inline(always)]
+    fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
+        // G9: a command that looks at all keys sees them after as many expiries as fit into this step.
+        if invocation.keyed().is_none() && self.expires_now(ctx) {
+            self.expire(ctx);
+        }
+        let (call, hint) = match invocation.operation {
+            Operation::Data(call, hint) => (call, hint),
+            Operation::Other(request) => {
+                let answer = self.tell_follower(&request.words, ctx);
+                return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
+            }
+        };
+        if let Some(refusal) = self.refusal(call, ctx) {
+            return reply.replace(refusal);
+        }
+        let (now, evicts) = (ctx.now, ctx.around.limits.eviction.evicts());
+        let log = ctx.around.change_log();
+        let mut txn = Txn::new(&mut self.keyspace, log, now);
+        txn.count_reads(evicts);
+        if let Some((key, hint)) = call.first_key().zip(hint) {
+            txn.use_hint(key, hint);
+        }
+        if let Err(error) = call.run(&mut txn, reply) {
+            log.roll_back(&mut self.keyspace);
+            reply.replace(error.into());
+        }
+    }
+
+    /// The error for a command that its table entry rules out at present.
+    #[inline(always)]
+    fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
+        if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
+    }
+
+    /// Finishes a command that changed nothing. Its reply waits for the dirty keys that it saw.
+    #[inline(always)]
+    fn finish_read(
+        &mut self,
+        invocation: &Invocation<'_>,
+        admission: Admission,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let saw_dirty =
+            self.clean < self.applied.sequence && self.has_dirty_key(invocation) && !planted::is(Bug::DirtyRead);
+        if admission.may_reply && !saw_dirty {
+            return Status::Replied;
+        }
+        if invocation.is_direct || !self.heads() || !self.has_room_for_reply(admission, ctx) {
+            return Status::Blocked;
+        }
+        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, Fate::Read, ctx);
+        Status::Waiting
+    }
+
+    /// Finishes a command that has changes. That includes a read that found an expired key (G9).
+    #[inline(always)]
+    fn finish_write(
+        &mut self,
+        invocation: &Invocation<'_>,
+        admission: Admission,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let Invocation { is_direct, writes, .. } = *invocation;
+        let may_wait = |holding: &Self| match is_direct {
+            true => writes && holding.queue.has_room(ctx),
+            false => holding.has_room_for_reply(admission, ctx),
+        };
+        if !self.heads() || !(admission.is_alone || may_wait(self)) || !self.numbers(ctx) {
+            return Status::Blocked;
+        }
+        let expiry = ctx.around.change_log().earliest_expiry();
+        self.commit(invocation, admission, ctx);
+        // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
+        if admission.is_alone || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
+            let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx));
+            return if is_covered { Status::Replied } else { Status::RepliedWithExpiry };
+        }
+        let fate = if writes { Fate::Numbered } else { Fate::Read };
+        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, fate, ctx);
+        Status::Waiting
+    }
+
+    /// Makes the changes in the log the range's next write.
+    #[inline(always)]
+    fn commit(&mut self, invocation: &Invocation<'_>, admission: Admission, ctx: &mut Context) {
+        let mut log: Box<ChangeLog> = ctx.around.change_log.take().expect("one command runs at a time");
+        ctx.around.memory.gone.expired += log.expired();
+        let recipe = match invocation.operation {
+            Operation::Data(call, _) => self.recipe(call.args, &log, ctx),
+            Operation::Other(_) => None,
+        };
+        log.pack();
+        let owned;
+        let write = match log.as_write() {
+            Some(write) if recipe.is_none() => write,
+            _ => {
+                owned = Write { changes: log.to_changes(), recipe };
+                WriteRef::Apart(&owned)
+            }
+        };
+        self.record_by(self.next_stamp(), write, ctx, |holding, _, ctx| {
+            log.apply(&mut holding.keyspace, |cleared| ctx.around.garbage.add_keyspace(cleared));
+        });
+        log.finish(|cleared| ctx.around.garbage.add_keyspace(cleared));
+        ctx.around.change_log = Some(log);
+        if admission.is_alone {
+            self.clean = self.applied.sequence;
+        } else {
+            self.advance(ctx);
+        }
+    }
+
+    /// Whether the queue can take a reply, or will not have to.
+    fn has_room_for_reply(&self, admission: Admission, ctx: &Context) -> bool {
+        self.queue.has_room(ctx) || admission.may_reply && !self.waits_for_successor() && !self.is_held_back(ctx)
+    }
+
+    fn has_dirty_key(&self, invocation: &Invocation<'_>) -> bool {
+        invocation.keyed().is_none_or(|call| call.keys().any(|key| self.dirty.has(key, self.clean)))
+    }
+
+    /// Whether the range's timer fires by this wall-clock time anyway. It usually does where many keys expire, which saves a step.
+    fn wakes_by(&self, expires_ms: u64, ctx: &Context) -> bool {
+        let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
+        self.alarm.is_some_and(|alarm| alarm <= deadline) && !self.is_outrun()
+    }
+}
+
+fn take_reply(reply: &mut ReplyWriter<'_>) -> Reply {
+    reply.take_value().expect("a reply that may wait is built as a value")
+}

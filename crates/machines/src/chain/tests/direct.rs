@@ -1,0 +1,188 @@
+//! A direct call gets the same reply as a request, and leaves the same data behind.
+
+use keyval_engine::commands::{Args, Call, ReplyWriter};
+use keyval_messages::ownership::Pause;
+use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand_chacha::ChaCha8Rng;
+
+use super::*;
+use crate::direct::{Client, DirectCall, Execution};
+
+/// Runs a command directly on the store of node A. A reply that has to wait comes under `ticket`.
+pub(super) fn call_directly(world: &mut World, command: &str, ticket: u64) -> (Execution, Option<Reply>) {
+    let (now, args) = (world.now_of(A), command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+    let call = Call::new(Args(&args)).expect("a data command");
+    let way = store.way(call.routing_key().expect("one slot"), true).expect("its range is held");
+    let (client, mut reply) = (Client { replica_reads: false, ticket, place: 0 }, ReplyWriter::building());
+    (DirectCall { call, way }.execute(store, now, client, &mut reply), reply.take_value())
+}
+
+/// Keys repeat, expire and are sometimes dirty. Some commands fail.
+const COMMANDS: &[&str] = &[
+    "GET a",
+    "GET b",
+    "GET c",
+    "GET a",
+    "SET a 1",
+    "SET a 22",
+    "SET b 3",
+    "set c 4",
+    "SET a 1 NX",
+    "SET b 5 PX 40",
+    "SET c 6 PX 40 GET",
+    "SET a 7 KEEPTTL",
+    "SET c 8 EX 1",
+    "SETEX b 1 9",
+    "SETEX b 0 9",
+    "PSETEX c 40 10",
+    "PSETEX c -1 10",
+    "MSET b 11",
+    "MSET a 12 c 13",
+    "SET b 5 PXAT 1",
+    "INCR a",
+    "DECR b",
+    "INCRBY c 9223372036854775807",
+    "INCRBY a -3",
+    "SET a x",
+    "DEL b",
+    "DEL a",
+    "UNLINK c",
+    "DEL a c",
+    "PEXPIRE a 30",
+    "PEXPIRE b 0",
+    "EXPIRE b 1",
+    "EXPIRE c 1 NX",
+    "EXPIRE c 9223372036854775807",
+    "PTTL a",
+    "TTL b",
+    "EXISTS a",
+    "EXISTS c",
+    "EXISTS a b",
+    "MGET a b c",
+    "MSET a 1 b",
+    "GETEX b PX 30",
+    "GETDEL c",
+    "APPEND a 1",
+    "STRLEN a",
+    "SETNX c 2",
+    "OBJECT ENCODING a",
+];
+
+/// What may happen besides commands.
+fn happen(world: &mut World, what: u32, random: &mut ChaCha8Rng) {
+    match what {
+        0..40 => world.deliver(),
+        40..70 => world.advance(random.gen_range(1..60)),
+        70..80 => world.lease_all(),
+        // The leases end.
+        80..84 => world.advance(3_000),
+        84..88 => world.break_link(A, B),
+        88..94 => world.mend_link(A, B),
+        _ => {
+            let pause = world.dictionary.paused.is_none().then_some(Pause { by: A, since_ms: 0, for_ms: None });
+            world.apply(&Command::Pause(pause));
+            world.adopt_all();
+        }
+    }
+}
+
+/// Gives the keys `a`, `b` and `c` a hash tag of the range under test.
+fn tagged(command: &str) -> String {
+    let tag = (0..).map(|n| format!("{{{n}}}")).find(|tag| RangeId::of_key(tag.as_bytes(), 16) == R).expect("some tag");
+    let tag_key = |word: &str| if matches!(word, "a" | "b" | "c") { format!("{tag}{word}") } else { word.into() };
+    command.split(' ').map(tag_key).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_direct_call_and_a_request_have_the_same_result() {
+    for (seed, members) in (0..200).zip([&[A][..], &[A, B]].into_iter().cycle()) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut world = World::chain_of(members, 2, members.len() as u8);
+        let (mut replied, mut waited) = (0, 0);
+        for _ in 0..90 {
+            let command = tagged(COMMANDS.choose(&mut random).expect("some"));
+            let (mut other, ticket) = (world.clone(), world.tickets);
+            let (execution, reply) = call_directly(&mut world, &command, ticket);
+            if execution == Execution::Declined {
+                assert_eq!((world.see(A), reply), (other.see(A), None), "seed {seed}: {command}");
+            } else {
+                world.tickets += 1;
+                world.tell(A, Input::Timer);
+                assert_eq!(other.ask(A, &command), ticket);
+                assert_eq!(other.outcome(ticket), reply.map(Outcome::Replied).as_ref(), "seed {seed}: {command}");
+                assert!(
+                    world.outcome(ticket).is_none(),
+                    "seed {seed}: {command} was answered before it was replicated"
+                );
+                assert_eq!(world.see(A).digest, other.see(A).digest, "seed {seed}: {command}");
+                replied += usize::from(execution == Execution::Replied);
+            }
+            if execution == Execution::Waiting {
+                waited += 1;
+                let mut world = world.clone();
+                world.deliver();
+                other.deliver();
+                assert_eq!(world.outcome(ticket), other.outcome(ticket), "seed {seed}: {command}");
+            }
+            let what = random.gen_range(0..if waited > 0 { 100 } else { 94 });
+            happen(&mut world, what, &mut random);
+        }
+        assert!(replied > 0 && (waited > 0) == (members.len() > 1), "seed {seed}: {replied} replied, {waited} waited");
+    }
+}
+
+#[test]
+fn a_direct_read_of_a_write_that_is_not_replicated_yet_is_declined() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    assert_eq!(call_directly(&mut world, &tagged("SET a 1"), 100), (Execution::Waiting, None));
+    for read in ["GET a", "STRLEN a", "SETNX a 2", "MGET b a", "INCRBY a 9223372036854775807"] {
+        assert_eq!(call_directly(&mut world, &tagged(read), 101), (Execution::Declined, None), "{read}");
+    }
+    assert_eq!(call_directly(&mut world, &tagged("GET b"), 101), (Execution::Replied, Some(Reply::Null)));
+}
+
+#[test]
+fn an_expiry_set_by_a_direct_call_deletes_the_key_in_time() {
+    for members in [&[A][..], &[A, B]] {
+        for command in ["SET a v PX 40", "PEXPIRE a 40", "GETEX a PX 40"] {
+            let mut world = World::chain_of(members, 2, members.len() as u8);
+            world.ask(A, &tagged("SET a lasting"));
+            world.deliver();
+            assert_ne!(call_directly(&mut world, &tagged(command), 100).0, Execution::Declined);
+            assert!(world.nodes[&A].store.is_unsettled(), "{command}");
+            world.tell(A, Input::Timer);
+            world.deliver();
+            assert_eq!(world.nodes[&A].store.keys(R), 1);
+            world.advance(45);
+            assert_eq!(world.nodes[&A].store.keys(R), 0);
+        }
+    }
+}
+
+#[test]
+fn a_direct_call_that_changes_nothing_leaves_nothing_to_settle() {
+    for command in ["PEXPIRE a 40", "DEL a"] {
+        let mut world = World::chain_of(&[A, B], 2, 2);
+        assert_eq!(call_directly(&mut world, &tagged(command), 100), (Execution::Replied, Some(Reply::Integer(0))));
+        assert!(!world.nodes[&A].store.is_unsettled(), "{command}");
+    }
+}
+
+#[test]
+#[allow(deprecated)]
+fn the_deprecated_entry_points_still_work() {
+    use keyval_engine::commands::deprecated::{Fact, brief};
+
+    use crate::store::{Told, Written};
+
+    let (mut world, key) = (World::chain_of(&[A], 1, 1), tagged("a"));
+    let (now, key) = (world.now_of(A), key.as_bytes());
+    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+    let way = store.way(key, true).expect("its range is held");
+    let mut write = |args: &[&[u8]]| store.write_at_once(now, way, &brief(args, now.wall_ms).expect("brief"), (0, 0));
+    assert_eq!(write(&[b"PSETEX", key, b"40", b"1"]), Written::Clean(Told::Ok));
+    assert_eq!(write(&[b"INCR", key]), Written::Clean(Told::Number(2)));
+    assert_eq!(store.look_at_once(now, way, key, Fact::Millis, false), Some(40));
+    assert_eq!(store.get_at_once(now, way, key, false).flatten().map(|entry| entry.data()), Some(&b"2"[..]));
+}

@@ -1,0 +1,171 @@
+//! Direct execution: a session runs commands on a store between two steps, straight from its input buffer.
+//!
+//! Any data command whose keys share a slot qualifies. It takes the same path as a request (`chain::execute`), but nothing is copied
+//! or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the same range,
+//! and must step the store afterwards if [`Store::is_unsettled`].
+
+use std::ops::Range;
+use std::time::Duration;
+
+use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
+use keyval_engine::resp;
+use keyval_types::{Now, RangeId};
+use smallvec::SmallVec;
+
+use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
+use crate::store::{GROUP, Store, Way, held};
+
+/// A command with more arguments is sent as a request, so that other clients are served in between.
+pub const MAX_ARGUMENTS: usize = 257;
+
+/// The client of a direct call.
+#[derive(Clone, Copy, Debug)]
+pub struct Client {
+    /// Whether it accepts a read from a replica that is not the head.
+    pub replica_reads: bool,
+    /// The ticket of the [`Effect::Outcomes`](super::Effect::Outcomes) that brings a reply that had to wait.
+    pub ticket: u64,
+    /// The command's index under that ticket.
+    pub place: u32,
+}
+
+/// The result of a direct call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Execution {
+    /// The reply is in the writer.
+    Replied,
+    /// The write is committed, and its reply follows as an effect once every replica has it.
+    Waiting,
+    /// Nothing happened. The command must be sent as a request.
+    Declined,
+}
+
+/// A data command for a range that a store holds.
+#[derive(Clone, Copy, Debug)]
+pub struct DirectCall<'a> {
+    /// The command. Its keys share a slot.
+    pub call: Call<'a>,
+    /// The location of its first key.
+    pub way: Way,
+}
+
+impl DirectCall<'_> {
+    /// The range of its keys.
+    #[inline]
+    pub fn range(&self) -> RangeId {
+        self.way.range
+    }
+
+    /// Executes the command. `now` must have been read after the command arrived.
+    pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
+        let range = self.way.range;
+        let Some(holding) = held(&mut store.holdings, range) else { return Execution::Declined };
+        let invocation = Invocation {
+            operation: Operation::Data(self.call, Some(self.way.hint)),
+            writes: self.call.command.writes(),
+            is_direct: true,
+            replica_reads: client.replica_reads,
+            reply_to: ReplyTo { ticket: client.ticket, place: client.place, since: now.instant },
+        };
+        let mut effects = Vec::new();
+        let mut ctx = Context { now, around: &mut store.around, effects: &mut effects, expected: 1 };
+        let status = holding.execute(&invocation, reply, &mut ctx);
+        assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
+        if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
+            store.touched.push(range);
+        }
+        match status {
+            Status::Replied | Status::RepliedWithExpiry => Execution::Replied,
+            Status::Waiting => Execution::Waiting,
+            Status::Blocked => Execution::Declined,
+        }
+    }
+}
+
+/// The next few commands of an input buffer, read ahead so that their keys are prefetched together.
+#[derive(Default)]
+pub struct Lookahead<'a> {
+    arguments: SmallVec<[&'a [u8]; 4 * GROUP]>,
+    commands: SmallVec<[Parsed; GROUP]>,
+    ways: SmallVec<[Way; GROUP]>,
+    /// The data command that ended the lookahead, because its keys span slots or the store does not hold them.
+    rejected: Option<Parsed>,
+}
+
+struct Parsed {
+    command: &'static DataCommand,
+    arguments: Range<usize>,
+    /// Its length in the input, in bytes.
+    length: usize,
+}
+
+impl<'a> Lookahead<'a> {
+    /// Reads up to `limit` commands, as long as they qualify for direct execution on `store`. Returns how many.
+    #[inline]
+    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, limit: usize) -> usize {
+        self.arguments.clear();
+        self.commands.clear();
+        self.ways.clear();
+        self.rejected = None;
+        while self.commands.len() < limit.min(GROUP) {
+            let first = self.arguments.len();
+            let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
+            let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
+            let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
+            let Some(way) = call.routing_key().and_then(|key| store.way(key, call.command.writes())) else {
+                self.rejected = Some(parsed);
+                break;
+            };
+            self.commands.push(parsed);
+            self.ways.push(way);
+            input = &input[length..];
+        }
+        self.commands.len()
+    }
+
+    /// Prefetches the first key of each command.
+    #[inline]
+    pub fn prefetch(&mut self, store: &Store) {
+        store.approach(&mut self.ways);
+    }
+
+    /// The commands, each with its length in the input.
+    #[inline]
+    pub fn calls(&self) -> impl Iterator<Item = (DirectCall<'_>, usize)> {
+        let calls = self.commands.iter().zip(&self.ways);
+        calls.map(|(parsed, way)| (DirectCall { call: self.call(parsed), way: *way }, parsed.length))
+    }
+
+    /// The data command after those, with its length, if it was read and does not qualify.
+    pub fn rejected(&self) -> Option<(Call<'_>, usize)> {
+        self.rejected.as_ref().map(|parsed| (self.call(parsed), parsed.length))
+    }
+
+    #[inline]
+    fn call(&self, parsed: &Parsed) -> Call<'_> {
+        Call { command: parsed.command, args: Args(&self.arguments[parsed.arguments.clone()]) }
+    }
+}
+
+/// The range of a key and its worker, if this node heads the range or, with `replica_reads`, may be read for it. This is a guess from
+/// the dictionary: that worker's store decides.
+#[inline]
+pub fn locate(store: &Store, key: &[u8], replica_reads: bool) -> Option<(RangeId, usize)> {
+    let (range, dictionary) = (store.range_of(key)?, store.around.dictionary.as_ref()?);
+    let candidates = if replica_reads && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
+    let mut replicas = dictionary.chain(range).holders.iter().take(candidates);
+    let is_local = replicas.any(|holder| holder.node == store.config.me && holder.state.serves());
+    is_local.then(|| (range, range.worker(store.config.workers)))
+}
+
+impl Store {
+    /// The longest time from the commit of a write to its outcome.
+    pub fn patience(&self) -> Duration {
+        self.around.patience()
+    }
+
+    /// Whether direct calls left work for a step. The store must then get an input, at least [`Input::Timer`](super::Input::Timer).
+    pub fn is_unsettled(&self) -> bool {
+        !self.touched.is_empty()
+    }
+}

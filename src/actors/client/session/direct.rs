@@ -1,0 +1,132 @@
+//! Executes data commands on this worker's store, straight from the input buffer into the output buffer.
+
+use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
+use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
+
+use super::Session;
+use super::long::PIECE;
+use super::pipeline::Turn;
+use crate::actors::runtime::read_batching;
+use crate::machines::store::{GROUP, Store, Way};
+use crate::resp;
+
+/// A longer command is not copied just to prefetch its key together with those of other clients.
+const MAX_ANNOUNCED_BYTES: usize = 2 << 10;
+
+impl Session {
+    /// When several clients send one command each, all are read first, so that their keys can be prefetched together. Returns whether
+    /// this input is such a command and has to wait for that.
+    pub(super) fn announce(&self, input: &[u8]) -> bool {
+        if input.len() > MAX_ANNOUNCED_BYTES
+            || !read_batching::has_several_clients()
+            || !self.connection.is_authenticated()
+        {
+            return false;
+        }
+        let Some(glance) = resp::glance(input).filter(|glance| glance.length == input.len()) else { return false };
+        matches!(glance.words(), [_, key, rest @ ..] if self.worker.expect(key, !rest.is_empty()))
+    }
+
+    /// Executes commands from the front of `input` up to the first that the store cannot run. Returns their length in bytes.
+    pub(super) fn execute_direct(&mut self, input: &[u8], turn: &mut Turn) -> usize {
+        self.prepare_output();
+        let worker = self.worker.clone();
+        let (mut store, mut lookahead, mut consumed) = (worker.store(), Lookahead::default(), 0);
+        while consumed < input.len() {
+            if lookahead.fill(&input[consumed..], &store, turn.lookahead) == 0 {
+                match lookahead.rejected() {
+                    Some((call, length)) if self.execute_per_key(call, &mut store, turn) => consumed += length,
+                    _ => break,
+                }
+            } else if !self.announced {
+                lookahead.prefetch(&store);
+            }
+            for (call, length) in lookahead.calls() {
+                if !self.execute_call(&call, &mut store, turn) {
+                    turn.lookahead = 1;
+                    return consumed;
+                }
+                consumed += length;
+            }
+            turn.lookahead = GROUP.min(2 * turn.lookahead);
+        }
+        consumed
+    }
+
+    /// Registers for the replies to this turn's writes, and has their ranges settled.
+    pub(super) fn finish_direct(&self, turn: &Turn) {
+        if turn.waiting_writes > 0 {
+            self.worker.waiting.enter_session(turn.ticket, &self.tray, turn.waiting_writes);
+        }
+        if self.worker.store().is_unsettled() {
+            self.worker.settle();
+        }
+    }
+
+    /// Returns false if nothing happened.
+    #[inline(always)]
+    fn execute_call(&mut self, call: &DirectCall<'_>, store: &mut Store, turn: &mut Turn) -> bool {
+        if !self.has_room() || self.batch.may_have_request(call.range()) {
+            return false;
+        }
+        let (client, protocol) = (self.direct_client(turn), self.connection.protocol());
+        let mut reply = match self.batch.is_done() {
+            true => ReplyWriter::encoding(&mut self.output, protocol, PIECE),
+            false => ReplyWriter::building(),
+        };
+        match call.execute(store, turn.now, client, &mut reply) {
+            Execution::Replied => reply.take_value().into_iter().for_each(|reply| self.reply(reply)),
+            Execution::Waiting => {
+                self.batch.later(protocol);
+                turn.waiting_writes += 1;
+            }
+            Execution::Declined => return false,
+        }
+        self.connection.command = call.call.command.name;
+        turn.commands += 1;
+        true
+    }
+
+    /// Whether a command whose keys span slots can run once per key, with the replies concatenated. `MGET` is such a command.
+    pub(super) fn runs_per_key(&self, call: Call<'_>) -> bool {
+        let is_joined_read = call.command.work.route == Route::Split(Join::Values) && !call.command.writes();
+        is_joined_read && self.connection.forwards()
+    }
+
+    /// Runs a command once per key, if this store can read all of them now. Returns false, without any output, if not.
+    fn execute_per_key(&mut self, call: Call<'_>, store: &mut Store, turn: &mut Turn) -> bool {
+        if !self.runs_per_key(call) || !self.batch.is_done() || !self.has_room() {
+            return false;
+        }
+        let (client, protocol, start) = (self.direct_client(turn), self.connection.protocol(), self.output.len());
+        resp::encode_array(call.args.len() - 1, &mut self.output);
+        for keys in call.args[1..].chunks(GROUP) {
+            let mut ways = [Way::default(); GROUP];
+            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false).unwrap_or_default());
+            store.approach(&mut ways[..keys.len()]);
+            for (key, way) in keys.iter().zip(ways) {
+                let (args, mut reply) =
+                    ([call.args[0], key], ReplyWriter::encoding_elements(&mut self.output, protocol));
+                let part = DirectCall { call: Call { args: Args(&args), ..call }, way };
+                if part.execute(store, turn.now, client, &mut reply) != Execution::Replied
+                    || reply.take_value().is_some()
+                {
+                    self.output.truncate(start);
+                    return false;
+                }
+            }
+        }
+        self.connection.command = call.command.name;
+        turn.commands += 1;
+        true
+    }
+
+    #[inline]
+    fn direct_client(&self, turn: &Turn) -> Client {
+        Client {
+            replica_reads: self.connection.accepts_replica_reads(),
+            ticket: turn.ticket,
+            place: self.batch.next_place(),
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Dispatches a parsed command: the session answers it from the connection's state, or turns it into requests for ranges.
+
+use std::sync::Arc;
+
+use actix::{AsyncContext, Context};
+use bytes::Bytes;
+
+use super::shelf::is_kept;
+use super::{Later, Session};
+use crate::actors::client::admin;
+use crate::actors::client::slot_map_delay::SlotMapDelay;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::clients::Client;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+use crate::commands::connection::{self as connection_commands, Need};
+use crate::commands::errors;
+use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
+use crate::commands::{Plan, Reach, Route, Spec, Work, admit, plan};
+use crate::machines::election::Published;
+use crate::messages::client::{Reply, WordList};
+use crate::resp::{self, Limits, Protocol};
+use crate::settings::Settings;
+use crate::types::{RangeId, Version};
+
+/// The state of a connection that commands depend on.
+#[derive(Clone)]
+pub struct Connection {
+    state: ConnectionState,
+    door: Door,
+    /// The mesh's state when this batch began.
+    published: Option<Arc<Published>>,
+    /// The ranges that this node headed at that version, for the cluster port.
+    headed: (Version, Vec<RangeId>),
+    /// The last command.
+    pub(super) command: &'static str,
+    /// The client sent `MULTI`, which was refused. The commands of that transaction must not run on their own.
+    pub(super) in_transaction: bool,
+}
+
+impl Connection {
+    /// A new connection.
+    pub fn new(node: &Node, client: &Client) -> Self {
+        let state = ConnectionState::new(client.id, node.settings.client.password.is_set());
+        Self {
+            state,
+            door: client.door,
+            published: None,
+            headed: (Version(0), Vec::new()),
+            command: "",
+            in_transaction: false,
+        }
+    }
+
+    /// Takes the current state of the mesh.
+    pub fn refresh(&mut self, node: &Node) {
+        self.published = node.adopted();
+    }
+
+    /// Updates what `CLIENT LIST` shows.
+    pub fn record_activity(&self, client: &Client, wall_ms: u64) {
+        client.record_activity(wall_ms, &self.state, self.command);
+    }
+
+    /// Transactions are not supported. Clients pipeline them, so the whole transaction must be refused, not only `MULTI`.
+    fn refuse_transaction(&mut self, arguments: &[Bytes]) -> Option<Reply> {
+        let is = |name: &str| arguments.first().is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+        if is("MULTI") {
+            self.in_transaction = true;
+            return Some(errors::no_transactions());
+        }
+        self.in_transaction &= !is("RESET") && !is("QUIT");
+        let refused = self.in_transaction.then(|| errors::of_a_transaction(is("EXEC")));
+        self.in_transaction &= !is("EXEC") && !is("DISCARD");
+        refused
+    }
+
+    /// The protocol of the replies.
+    pub fn protocol(&self) -> Protocol {
+        self.state.protocol
+    }
+
+    /// The limits on its input.
+    pub fn limits(&self) -> Limits {
+        if self.state.authenticated { Limits::CLIENT } else { Limits::STRANGER }
+    }
+
+    /// Whether the client has authenticated, or need not.
+    pub fn is_authenticated(&self) -> bool {
+        self.state.authenticated
+    }
+
+    /// Whether commands for other nodes are forwarded, rather than answered with `MOVED`.
+    pub fn forwards(&self) -> bool {
+        self.door == Door::Plain
+    }
+
+    /// Whether a replica that is not the head may serve its reads. A cluster client must opt in, or it would never learn of a new head.
+    pub fn accepts_replica_reads(&self) -> bool {
+        self.forwards() || self.state.readonly
+    }
+
+    fn view(&self, node: &Node, spec: &Spec) -> View {
+        let need = connection_commands::need(spec);
+        View {
+            me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
+            published: self.published.clone(),
+            door: self.door,
+            now: node.now(),
+            clients: match need {
+                Some(Need::Clients) => node.clients.list(..),
+                Some(Need::Client) => node.clients.list(self.state.id..=self.state.id),
+                _ => Vec::new(),
+            },
+            facts: (need == Some(Need::Facts)).then(|| Arc::new(info::facts(node))),
+        }
+    }
+
+    /// The node's identity, with the mesh-wide settings in place of its own.
+    fn identity(&self, node: &Node) -> Identity {
+        let mut identity = (*node.identity).clone();
+        if let Some(published) = &self.published {
+            let of_mesh = Settings::of_mesh(&published.dictionary.settings).into_iter();
+            identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
+        }
+        identity
+    }
+
+    fn ranges(&self, node: &Node) -> usize {
+        let agreed = self.published.as_ref().map(|published| published.dictionary.chains.len());
+        agreed.unwrap_or_else(|| usize::from(node.settings.mesh.ranges))
+    }
+
+    /// Updates the list of ranges that this node heads, if the dictionary has changed.
+    fn count_headed(&mut self, node: &Node) {
+        let Some(published) = &self.published else { return };
+        let version = published.dictionary.version;
+        if self.headed.0 != version {
+            self.headed = (version, headed(published, node.me.id));
+        }
+    }
+}
+
+impl Session {
+    /// Answers a command, or adds its requests to the batch.
+    pub(super) fn dispatch(&mut self, arguments: WordList, context: &mut Context<Self>) {
+        let refused = self.connection.in_transaction;
+        if let Some(reply) = self.connection.refuse_transaction(&arguments) {
+            // With nothing after MULTI, the rest of the transaction may be in flight, or the client may go on with something else.
+            // The two cannot be told apart, so the connection is closed after the reply.
+            self.closing |= !refused && self.connection.in_transaction && self.input.is_empty();
+            return self.reply(reply);
+        }
+        let spec = match admit(&self.connection.state, &arguments) {
+            Ok(spec) => spec,
+            Err(reply) => return self.reply(reply),
+        };
+        self.connection.command = spec.name;
+        match spec.work {
+            Work::Data(route, _) | Work::Head(route) => self.on_data(spec, route, arguments),
+            Work::Mesh => self.on_mesh(&arguments, context),
+            Work::Connection(_) | Work::Subcommands => self.on_connection(spec, &arguments, context),
+        }
+    }
+
+    fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
+        if is_kept(spec.name, arguments.len()) {
+            return self.on_cached(spec, arguments, context);
+        }
+        if connection_commands::need(spec) == Some(Need::Facts) {
+            self.worker.count_now();
+        }
+        let view = self.connection.view(&self.node, spec);
+        let ran = connection_commands::run(&mut self.connection.state, &view, spec, arguments);
+        self.reply(ran.reply);
+        self.closing |= ran.close;
+        self.parser.set_limits(self.connection.limits());
+    }
+
+    /// Answers from the reply cache. A slot map is delayed just after a head has failed, because clients ask at that very moment
+    /// and would be sent to the failed node again.
+    fn on_cached(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
+        let protocol = self.connection.protocol();
+        let is_map = spec.name.starts_with("cluster|");
+        if is_map && let Some(hold) = SlotMapDelay::of(&self.node) {
+            let place = self.batch.later(protocol);
+            let (session, node, arguments) = (context.address(), self.node.clone(), arguments.to_vec());
+            let mut connection = self.connection.clone();
+            actix_rt::spawn(async move {
+                hold.wait(&node).await;
+                connection.refresh(&node);
+                let view = connection.view(&node, spec);
+                let reply = connection_commands::run(&mut connection.state, &view, spec, &arguments).reply;
+                deliver(&session, Later { place, reply });
+            });
+            return;
+        }
+        let Self { connection, node, shelf, .. } = self;
+        let key = (spec.name, connection.door, connection.state.readonly, protocol);
+        let published = connection.published.clone();
+        let bytes = shelf.borrow_mut().reply(key, published.as_ref(), || {
+            let view = connection.view(node, spec);
+            let ran = connection_commands::run(&mut connection.state, &view, spec, arguments);
+            resp::encode_flat(&ran.reply, protocol)
+        });
+        self.batch.encoded(bytes, 0);
+    }
+
+    fn on_data(&mut self, spec: &'static Spec, route: Route, arguments: WordList) {
+        let ranges = self.connection.ranges(&self.node);
+        if self.connection.door == Door::Cluster && matches!(route, Route::Every(_) | Route::Scan) {
+            if self.connection.published.is_none() {
+                return self.reply(errors::joining());
+            }
+            self.connection.count_headed(&self.node);
+        }
+        let reach = match self.connection.door {
+            Door::Plain => Reach::Mesh,
+            Door::Cluster => Reach::Node(&self.connection.headed.1),
+        };
+        let protocol = self.connection.protocol();
+        match plan(spec, arguments, ranges, reach) {
+            Ok(Plan::One(request)) => self.batch.one(protocol, request),
+            Ok(Plan::Many(requests, merge)) => self.batch.many(protocol, requests, merge),
+            Ok(Plan::Connection | Plan::Mesh) => unreachable!("what concerns no range was seen to before"),
+            Err(reply) => self.reply(reply),
+        }
+    }
+
+    /// Operator commands. Queries are answered locally, and changes wait for the commander.
+    fn on_mesh(&mut self, arguments: &[Bytes], context: &mut Context<Self>) {
+        let protocol = self.connection.protocol();
+        match admin::mesh(&self.node, arguments) {
+            admin::Answer::Now(reply) => self.reply(reply),
+            admin::Answer::Later(answer) => {
+                let place = self.batch.later(protocol);
+                let session = context.address();
+                actix_rt::spawn(async move {
+                    let reply: Reply = answer.await;
+                    deliver(&session, Later { place, reply });
+                });
+            }
+        }
+    }
+}
