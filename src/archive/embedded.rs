@@ -146,7 +146,7 @@ impl Embedded {
     /// As [`Embedded::open`], and when its store is missing or has nothing in it.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
         let what = match Self::is_in(directory) {
-            false => "is not there",
+            false => "is missing",
             true if doubt::is_unfinished(&directory.join(Self::FILE)) => "is empty",
             true => return Self::open(directory),
         };
@@ -160,7 +160,7 @@ impl Embedded {
 
     fn over(place: String, sizes: Sizes, open: Opener) -> Result<Self, ArchiveError> {
         let archive = Self { place, open, sizes, readers: Readers::default(), opened: Mutex::new(None) };
-        let what = "its pages contradict each other".into();
+        let what = "its pages are inconsistent".into();
         let ruined = ArchiveError::Ruined { place: archive.place.clone(), what };
         doubt::doubting(&ruined, || archive.with(|_| Ok(()))).unwrap_or(Err(ruined.clone()))?;
         Ok(archive)

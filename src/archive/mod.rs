@@ -103,7 +103,7 @@ pub struct Volume {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
     /// A holder that the mesh has gone on without wanted to write late.
-    #[error("ArchiveFenced: range {range} is fenced at epoch {fence}, and this came from epoch {epoch}")]
+    #[error("ArchiveFenced: range {range} is fenced at epoch {fence}, but this write is from epoch {epoch}")]
     Fenced {
         /// Which range.
         range: RangeId,
@@ -133,7 +133,7 @@ pub enum ArchiveError {
     },
     /// Another version of keyval wrote it.
     #[error(
-        "ArchiveOtherFormat: the archive at {place} has form {found}, and this version of keyval knows {known}; start the version that wrote it"
+        "ArchiveOtherFormat: the archive at {place} has format {found}, but this version of keyval uses format {known}; start the version that wrote it"
     )]
     OtherFormat {
         /// Where it is.
@@ -145,7 +145,7 @@ pub enum ArchiveError {
     },
     /// None of it can be read.
     #[error(
-        "ArchiveDamaged: the archive at {place} is damaged as a whole: {what}; nothing was changed. move it away, to begin a new one"
+        "ArchiveDamaged: the archive at {place} is damaged: {what}; nothing was changed. Move it away to start a new one"
     )]
     Ruined {
         /// Where it is.
@@ -154,7 +154,7 @@ pub enum ArchiveError {
         what: String,
     },
     /// It works again when somebody has made room, or the device or the other side is back.
-    #[error("ArchiveUnavailable: the archive at {place} does not work now: {cause}")]
+    #[error("ArchiveUnavailable: the archive at {place} is unavailable: {cause}")]
     Unavailable {
         /// Where it is.
         place: String,

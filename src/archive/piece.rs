@@ -140,7 +140,7 @@ pub fn unseal(piece: &[u8], range: RangeId, sheet: u64) -> Result<&[u8], String>
     match piece.split_first_chunk() {
         Some((sum, text)) if checksum(text, range, sheet) == *sum => Ok(text),
         Some(_) => Err("does not match its checksum".into()),
-        None => Err("is cut off".into()),
+        None => Err("is truncated".into()),
     }
 }
 

@@ -214,12 +214,12 @@ impl Postgres {
         for (row, archived) in copies.iter().filter_map(|row| Some((row, archived(row)?))) {
             let (keys, checksum): (Option<i64>, Option<i64>) = (row.get(7), row.get(8));
             if checksum.is_some_and(|checksum| checksum != checksum_of_copy(range, archived)) {
-                damage = Some("what is said of it does not match its checksum".into());
+                damage = Some("its metadata does not match its checksum".into());
                 continue;
             }
             damage = Some(match (hand_over_keys(&mut reading, row.get(0), pieces)?, keys) {
                 (None, _) => "a key does not match its checksum".into(),
-                (Some(found), Some(keys)) if found != keys => format!("it has {found} keys, and {keys} were written"),
+                (Some(found), Some(keys)) if found != keys => format!("it has {found} keys, but {keys} were written"),
                 (Some(_), _) => return Ok(archived),
             });
             // Another node's may be whole.
@@ -363,7 +363,7 @@ fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 fn encryption() -> Result<MakeRustlsConnect, String> {
     let (encryption, _) = MakeRustlsConnect::with_native_certs().map_err(|errors| {
         let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        format!("this machine trusts nobody who could say that the server is the right one (ca-certificates, SSL_CERT_FILE): {}", why.join(", "))
+        format!("no trusted CA certificates were found to verify the server (install ca-certificates, or set SSL_CERT_FILE): {}", why.join(", "))
     })?;
     Ok(encryption)
 }

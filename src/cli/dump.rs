@@ -24,15 +24,15 @@ use crate::wire::codec;
 /// So much of a record is printed for people: one that gives many ranges to others says all of them.
 const WIDTH: usize = 160;
 
-/// Which directory.
+/// Arguments of `keyval dump`.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
     /// The data directory of a node (`node.data_dir`).
     directory: PathBuf,
-    /// Print it as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
-    /// Write the keys that its archive has to a file (- for the standard output), as keyval ctl export does.
+    /// Export the keys in the node's archive to a file (- for standard output), in the format of keyval ctl export.
     #[arg(long, value_name = "FILE", conflicts_with = "json")]
     keys: Option<PathBuf>,
 }
@@ -100,7 +100,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
     if !Embedded::is_in(&directory) {
-        return Err(format!("{} has no archive of its own", arguments.directory.display()));
+        return Err(format!("{} has no embedded archive", arguments.directory.display()));
     }
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
     let mut output = std::io::stdout().lock();
@@ -121,7 +121,7 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     if missing == 0 {
         Ok(())
     } else {
-        Err(format!("{missing} ranges are damaged, or had not wholly arrived, and are missing"))
+        Err(format!("{missing} ranges are damaged or incomplete, and were not exported"))
     }
 }
 
@@ -207,9 +207,9 @@ impl Dump {
         });
         let parts = [
             [who, mesh, vote].join("\n"),
-            listing(&["node", "id", "standing", "incarnation", "peer door"], roster),
-            listing(&["record", "term", "says"], log),
-            listing(&["range", "epoch", "generation", "last write", "whole"], archive),
+            listing(&["node", "id", "standing", "incarnation", "peer address"], roster),
+            listing(&["record", "term", "content"], log),
+            listing(&["range", "epoch", "generation", "last write", "complete"], archive),
         ];
         parts.join("\n\n")
     }

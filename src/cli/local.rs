@@ -27,24 +27,24 @@ const GRACE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
 
 const ABOUT: &str = "\
-A node that is killed stays dead, so that one can see what the mesh makes of it. SIGUSR1 starts all that have ended again, in their \
-folders and with their doors. Ctrl-C and SIGTERM stop all.";
+A killed node is not restarted automatically, so that you can watch the mesh react. SIGUSR1 restarts all stopped nodes with \
+the same directories and ports. Ctrl-C or SIGTERM stops all nodes.";
 
-/// Which mesh.
+/// Arguments of `keyval local`.
 #[derive(Debug, Args)]
 #[command(after_long_help = ABOUT)]
 pub(super) struct Arguments {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=500))]
     nodes: u16,
-    /// How many holders each range should have (replication.factor).
+    /// Number of replicas per range (replication.factor).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
     copies: Option<u8>,
-    /// Plain door of the first node; the next nodes have the next ports. Cluster doors are 1000 above, consoles 2000, peer
-    /// doors 10000.
+    /// Client port of the first node; the other nodes use the following ports. A node's cluster port is 1000 higher, its HTTP
+    /// console 2000 higher and its peer port 10000 higher.
     #[arg(long, default_value_t = 6234, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
-    /// Folder for data directories, logs and nodes.json.
+    /// Directory for the data directories, logs and nodes.json.
     #[arg(long, default_value = "./keyval-local")]
     dir: PathBuf,
 }
@@ -82,17 +82,17 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
                     say(&ended);
                     if !is_ready && ended.by_itself {
                         finish(running, &mut stop).await;
-                        return Err(format!("{} could not be started; its last words: {}", ended.name, last_words(&ended)));
+                        return Err(format!("{} could not be started; its log ends with: {}", ended.name, last_words(&ended)));
                     }
                 }
                 if running.is_empty() {
-                    return Err("every node has ended".to_owned());
+                    return Err("every node has exited".to_owned());
                 }
             }
             _ = wanted_back.recv() => {
                 running.ended().iter().for_each(say);
                 for name in running.start_again(&nodes, arguments.copies)? {
-                    say(format_args!("{name} is started again"));
+                    say(format_args!("{name} was restarted"));
                 }
                 tell_where(&arguments.dir, &running, &mut known)?;
             }
@@ -218,7 +218,7 @@ mod tests {
         let id = roster.nodes[0].id.clone();
         let ids = BTreeSet::from([id.as_str()]);
         let lacks = |status: &Status, roster: &Nodes| ready::lacks(status, roster, &ids).unwrap_or_default();
-        assert!(lacks(&status, &roster).contains("no mesh yet"));
+        assert!(lacks(&status, &roster).contains("not joined a mesh yet"));
         status.mesh = Some("1".into());
         assert!(lacks(&status, &roster).contains("no commander"));
         status.commander = Some(Commander { id: "1".into(), name: "n".into(), client: "c".into() });

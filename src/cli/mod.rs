@@ -33,17 +33,17 @@ enum Command {
     Node(node::Arguments),
     /// Run a mesh of several nodes on this machine.
     Local(local::Arguments),
-    /// Ask a running mesh how it is, or order it to do something.
+    /// Inspect and administer a running mesh.
     Ctl(ctl::Arguments),
-    /// Bring the keys of a backup (keyval ctl backup) into a mesh of any size.
+    /// Restore a backup (keyval ctl backup) into a mesh of any size.
     Restore(backup::Arguments),
-    /// Tell what a node that does not run keeps in its data directory: votes, log, roster, archive; or write its keys.
+    /// Show the vote, Raft log, roster and archive in a stopped node's data directory, or export its keys.
     Dump(dump::Arguments),
-    /// Play a mesh in a made-up world.
+    /// Run a mesh in the deterministic simulator.
     Sim(sim::Arguments),
-    /// Harm a real mesh while clients work on it, and judge what they were told.
+    /// Inject faults into a real mesh under load, and check the replies that clients received.
     Chaos(keyval_chaos::Arguments),
-    /// Measure, beside other servers, what keyval costs and how fast it is.
+    /// Measure keyval's speed and resource use, and compare them with other servers.
     Bench(keyval_bench::Arguments),
 }
 

@@ -14,53 +14,53 @@ use super::parent;
 use crate::actors;
 use crate::settings::{LogFormat, LogSettings, Settings, Sources};
 
-/// What can be said to a node on its command line; flags overrule the environment, that the file, that the defaults.
+/// Arguments of `keyval node`. Flags override the environment, which overrides the settings file and the defaults.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
     /// Settings file (TOML); config/default.toml explains every key.
     #[arg(long, value_name = "FILE", env = "KEYVAL_CONFIG")]
     config: Option<PathBuf>,
-    /// Set any key, as in --set failure_timeout=1s. Lists are separated by commas.
+    /// Set any setting, as in --set failure_timeout=1s. Lists are comma-separated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE", value_parser = key_and_value)]
     set: Vec<(String, String)>,
-    /// Name for people (node.name).
+    /// Human-readable node name (node.name).
     #[arg(long)]
     name: Option<String>,
-    /// drone, or witness: votes and holds no data (node.role).
+    /// drone, or witness for a node that votes but holds no data (node.role).
     #[arg(long)]
     role: Option<String>,
-    /// Where identity and agreed log are kept (node.data_dir).
+    /// Directory for the node's identity, Raft log and embedded archive (node.data_dir).
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
     /// Rack or region (node.zone).
     #[arg(long)]
     zone: Option<String>,
-    /// Plain door (client.listen).
+    /// Address of the client port (client.listen).
     #[arg(long, value_name = "HOST:PORT")]
     client: Option<String>,
-    /// Cluster door (cluster.listen).
+    /// Address of the cluster port (cluster.listen).
     #[arg(long, value_name = "HOST:PORT")]
     cluster: Option<String>,
-    /// Console (console.listen).
+    /// Address of the HTTP console (console.listen).
     #[arg(long, value_name = "HOST:PORT")]
     console: Option<String>,
-    /// Peer door (peer.listen).
+    /// Address of the peer port (peer.listen).
     #[arg(long, value_name = "HOST:PORT")]
     peer: Option<String>,
-    /// Peer doors of nodes to join (mesh.join).
+    /// Peer addresses of the nodes to join (mesh.join).
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Vec<String>,
-    /// Found a mesh if nobody to join knows one (mesh.found).
+    /// Create a new mesh if none of the nodes to join belongs to one (mesh.found).
     #[arg(long)]
     found: bool,
-    /// Read and check the settings, print them, and end.
+    /// Validate and print the settings, then exit.
     #[arg(long)]
     check: bool,
-    /// The process with which this one ends.
+    /// Exit when this process exits.
     #[arg(long, value_name = "PID", hide = true)]
     parent: Option<i32>,
-    /// Plant this bug in the machines of this node; `keyval sim plants` lists them. Nodes that `keyval local` or `keyval chaos`
-    /// starts hear of it by the environment.
+    /// Plant this bug in the node; `keyval sim plants` lists the bugs. Nodes started by `keyval local` or `keyval chaos`
+    /// inherit it from the environment.
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME", env = "KEYVAL_PLANT")]
     plant: Option<crate::planted::Bug>,
@@ -114,13 +114,13 @@ impl Arguments {
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("SECTION.KEY=VALUE is wanted")?;
+    let (key, value) = text.split_once('=').ok_or("expected SECTION.KEY=VALUE")?;
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
 fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
     let wanted =
-        "error, warn, info, debug or trace is wanted, or parts with levels as in \"info,keyval::machines=debug\"";
+        "expected error, warn, info, debug or trace, or per-module levels as in \"info,keyval::machines=debug\"";
     EnvFilter::builder().parse(&log.level).map_err(|error| format!("log.level = {:?}: {error}; {wanted}", log.level))
 }
 

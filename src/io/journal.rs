@@ -57,21 +57,21 @@ pub struct Identity {
 pub enum JournalError {
     #[error("DataDirInUse: the data directory {path} is in use by another keyval process; give each node its own node.data_dir", path = path.display())]
     InUse { path: PathBuf },
-    #[error("DataDirNotADirectory: {path} is no directory; set node.data_dir to a directory, or to a path where one can be made", path = path.display())]
+    #[error("DataDirNotADirectory: {path} is not a directory; set node.data_dir to a directory, or to a path where one can be created", path = path.display())]
     NotADirectory { path: PathBuf },
-    #[error("DataDirPermission: may not use {path}: {cause}; let the user who runs keyval own it, or set another node.data_dir", path = path.display())]
+    #[error("DataDirPermission: cannot access {path}: {cause}; make the user that runs keyval its owner, or set another node.data_dir", path = path.display())]
     Permission { path: PathBuf, cause: String },
-    #[error("DiskFull: the disk under {path} is full; make room: nothing that was promised is lost", path = path.display())]
+    #[error("DiskFull: the disk that holds {path} is full; free some space. Nothing that was committed is lost", path = path.display())]
     Full { path: PathBuf },
-    #[error("JournalDamaged: {path} is damaged: {what}; nothing was changed. move the data directory away and start again, to join as a new node", path = path.display())]
+    #[error("JournalDamaged: {path} is damaged: {what}; nothing was changed. Move the data directory away and restart to join as a new node", path = path.display())]
     Damaged { path: PathBuf, what: String },
-    #[error("JournalNewer: {path} was written by a later version of keyval (form {found}, this one knows {FORMAT}); start that version", path = path.display())]
+    #[error("JournalNewer: {path} was written by a later version of keyval (format {found}, this version uses {FORMAT}); start that version", path = path.display())]
     Newer { path: PathBuf, found: u32 },
-    #[error("JournalOlder: {path} was written by an earlier version of keyval (form {found}, this one knows {FORMAT}); start that version, or move the data directory away to join as a new node", path = path.display())]
+    #[error("JournalOlder: {path} was written by an earlier version of keyval (format {found}, this version uses {FORMAT}); start that version, or move the data directory away to join as a new node", path = path.display())]
     Older { path: PathBuf, found: u32 },
     #[error("DataDirOfOtherMesh: {path} belongs to mesh {found}, not to {wanted}; use another node.data_dir", path = path.display())]
     OtherMesh { path: PathBuf, found: MeshId, wanted: MeshId },
-    #[error("DiskFailed: {path}: {cause}; see to the disk and start again", path = path.display())]
+    #[error("DiskFailed: {path}: {cause}; fix the disk and restart the node", path = path.display())]
     Io { path: PathBuf, cause: String },
 }
 
@@ -245,7 +245,7 @@ impl Journal {
     /// When the disk still does not take anything.
     pub fn open_again(&mut self) -> Outcome<()> {
         if !self.path.exists() {
-            return Err(self.damaged("it is not there any more"));
+            return Err(self.damaged("it no longer exists"));
         }
         let nothing = Database::builder().create_with_backend(InMemoryBackend::new());
         // The lock of the file goes first.
@@ -424,7 +424,7 @@ fn open_store(path: &Path, known: bool) -> Outcome<Database> {
 
 /// Opens a store that may be damaged.
 fn doubting<T>(path: &Path, open: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
-    let damaged = JournalError::Damaged { path: path.into(), what: "its pages contradict each other".into() };
+    let damaged = JournalError::Damaged { path: path.into(), what: "its pages are inconsistent".into() };
     doubt::doubting(&damaged, open).unwrap_or(Err(damaged))
 }
 
@@ -437,8 +437,8 @@ fn open_error(path: &Path, error: DatabaseError) -> JournalError {
             _ => io_error(path, &error),
         },
         DatabaseError::Storage(StorageError::Corrupted(what)) => damaged(what),
-        DatabaseError::UpgradeRequired(form) => damaged(format!("the store has the unknown form {form}")),
-        DatabaseError::RepairAborted => damaged("it was not closed, and cannot be read".into()),
+        DatabaseError::UpgradeRequired(form) => damaged(format!("the store has the unknown format {form}")),
+        DatabaseError::RepairAborted => damaged("it was not closed cleanly and cannot be read".into()),
         other => JournalError::Io { path: path.into(), cause: other.to_string() },
     }
 }

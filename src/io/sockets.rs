@@ -25,7 +25,7 @@ const PEER_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(5), Duration::
 /// # Errors
 /// When the address has no meaning, is in use, or may not be used.
 pub fn listen(address: &str) -> io::Result<TcpListener> {
-    let mut last = io::Error::new(io::ErrorKind::InvalidInput, "the name stands for no address");
+    let mut last = io::Error::new(io::ErrorKind::InvalidInput, "the host name resolves to no address");
     for address in address.to_socket_addrs()? {
         match listen_at(address) {
             Ok(listener) => return Ok(listener),

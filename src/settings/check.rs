@@ -40,20 +40,20 @@ pub(super) fn check(settings: &Settings, said: &[&str]) -> Verdict {
 fn check_times(settings: &Settings) -> Verdict {
     let timeout = settings.times.failure_timeout;
     require(settings, (SHORTEST_TIMEOUT..=LONGEST_TIMEOUT).contains(&timeout), &["failure_timeout"], || {
-        "must be from 100ms to 60s: a beacon goes out each fifth of it, and three of them must fit into it even when one is \
-         late"
+        "must be from 100ms to 60s: heartbeats are sent at a fifth of this interval, and three must fit into it even if one \
+         is late"
             .into()
     })?;
     let timing = settings.timing();
     let drift = ["failure_timeout", "clock_drift"];
     require(settings, timing.drift_ppm >= LEAST_DRIFT_PPM, &["clock_drift"], || {
-        "must be at least 0.1%: no two clocks run at the same pace".into()
+        "must be at least 0.1%: no two clocks run at the same rate".into()
     })?;
     // A holder that misses two beacons must still have its lease when the third comes.
     let member = timing.holder(timing.lease());
     require(settings, member >= timing.beat() * 3, &drift, || {
         format!(
-            "a lease of {} would end before it can be renewed after two lost beacons; make clock_drift smaller",
+            "a lease of {} would expire before it can be renewed after two lost heartbeats; reduce clock_drift",
             member.show()
         )
     })?;
@@ -63,14 +63,14 @@ fn check_times(settings: &Settings) -> Verdict {
     let election = timing.giver(timeout * 3 / 2) + timing.beat() * 3;
     require(settings, sole >= election, &drift, || {
         format!(
-            "a sole holder's lease of {} would end during an election, which takes up to {}; make clock_drift smaller",
+            "a sole replica's lease of {} would expire during an election, which takes up to {}; reduce clock_drift",
             sole.show(),
             election.show()
         )
     })?;
     require(settings, settings.times.node_expiry >= timing.seat_timeout(), &["node_expiry", "failure_timeout"], || {
         format!(
-            "a node may leave the roster only after its seat was given away: at least {}",
+            "a node can leave the roster only after it has been replaced as a voter: must be at least {}",
             timing.seat_timeout().show()
         )
     })
@@ -83,10 +83,10 @@ fn check_node(settings: &Settings, said: &[&str]) -> Verdict {
         settings,
         !(witness && said.contains(&"node.weight") && node.weight > 0),
         &["node.role", "node.weight"],
-        || "a witness holds no data, so it has no weight; leave node.weight out".into(),
+        || "a witness holds no data, so it has no weight; remove node.weight".into(),
     )?;
     require(settings, witness || (1..=10_000).contains(&node.weight), &["node.weight"], || {
-        "must be from 1 to 10000; 100 is usual".into()
+        "must be from 1 to 10000; the default is 100".into()
     })?;
     require(
         settings,
@@ -96,7 +96,7 @@ fn check_node(settings: &Settings, said: &[&str]) -> Verdict {
     )?;
     for (key, name) in [("node.name", &node.name), ("node.zone", &node.zone)] {
         require(settings, name.is_empty() || is_name(name), &[key], || {
-            format!("must be letters, digits, and any of . _ - between them, {LONGEST_NAME} at most")
+            format!("must be at most {LONGEST_NAME} letters and digits, with any of . _ - between them")
         })?;
     }
     require(settings, node.grace <= Duration::from_secs(3600), &["node.grace"], || "must be at most 1h".into())
@@ -111,26 +111,26 @@ fn check_mesh(settings: &Settings) -> Verdict {
     require(settings, (1..=9).contains(&replication.factor), &["replication.factor"], || "must be from 1 to 9".into())?;
     let copies = ["replication.min_copies", "replication.factor"];
     require(settings, (1..=replication.factor).contains(&replication.min_copies), &copies, || {
-        "a write cannot wait for more copies than there are, nor for none".into()
+        "replication.min_copies must be from 1 to replication.factor".into()
     })?;
     if let GiveUp::After(span) = replication.give_up {
         let least = settings.timing().sole_lease();
         require(settings, span >= least, &["replication.give_up", "failure_timeout"], || {
-            format!("nobody may be given up while a lease can still run: at least {}", least.show())
+            format!("a node cannot be given up while its lease may still be valid: must be at least {}", least.show())
         })?;
         require(settings, span < settings.times.node_expiry, &["replication.give_up", "node_expiry"], || {
-            "a node leaves the roster only after it has been given up".into()
+            "replication.give_up must be shorter than node_expiry".into()
         })?;
     }
     require(settings, (1..=15).contains(&settings.election.voters), &["election.voters"], || {
-        "must be from 1 to 15: each vote more makes each decision slower, and five bear the loss of two".into()
+        "must be from 1 to 15: each additional voter slows down commits, and five tolerate the loss of two".into()
     })
 }
 
 fn check_memory(settings: &Settings) -> Verdict {
     let max = settings.memory.max;
     require(settings, max == 0 || max >= LEAST_MEMORY, &["memory.max"], || {
-        "must be at least 4MiB, or 0 for no bound".into()
+        "must be at least 4MiB, or 0 for no limit".into()
     })
 }
 
@@ -153,7 +153,7 @@ fn check_doors(settings: &Settings) -> Verdict {
     let mut taken: BTreeMap<u16, Vec<(&str, SocketAddr)>> = BTreeMap::new();
     for (listen_key, announce_key, listen, announce) in doors {
         require(settings, listen.port() != 0, &[listen_key], || {
-            "a port is needed: others must know it beforehand".into()
+            "needs a fixed port, because other nodes must know it in advance".into()
         })?;
         require(settings, announce.is_empty() || address::is_concrete(announce), &[announce_key], || {
             "must be one address that others can reach: host or host:port, and not 0.0.0.0".into()
@@ -163,7 +163,7 @@ fn check_doors(settings: &Settings) -> Verdict {
             other.ip() == listen.ip() || other.ip().is_unspecified() || listen.ip().is_unspecified()
         });
         if let Some((other, _)) = clash {
-            return require(settings, false, &[other, listen_key], || "two doors cannot listen at one port".into());
+            return require(settings, false, &[other, listen_key], || "two listeners cannot use the same port".into());
         }
         others.push((listen_key, listen));
     }

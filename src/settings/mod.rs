@@ -240,7 +240,7 @@ pub enum SettingsError {
         why: String,
     },
     /// There is no such key.
-    #[error("{key} ({origin}): there is no such key; config/default.toml explains all there are{}", hint(.near))]
+    #[error("{key} ({origin}): unknown setting; config/default.toml lists all settings{}", hint(.near))]
     UnknownKey {
         /// As it was written.
         key: String,
@@ -272,7 +272,7 @@ pub enum SettingsError {
 }
 
 fn hint(near: &Option<&'static str>) -> String {
-    near.map(|near| format!(" (is {near} meant?)")).unwrap_or_default()
+    near.map(|near| format!(" (did you mean {near}?)")).unwrap_or_default()
 }
 
 /// Where settings are looked for.
@@ -305,7 +305,7 @@ impl Settings {
                 SettingsError::BadValue { key: name.clone(), value, origin: text.origin.clone(), why }
             };
             if text.is_list && !key.list {
-                return Err(bad("one value is wanted, not a list".into()));
+                return Err(bad("expected one value, not a list".into()));
             }
             (key.read)(&mut settings, &text.written).map_err(bad)?;
             said.push(key.name);

@@ -125,25 +125,28 @@ fn values_are_written_as_people_write_them() {
 #[test]
 fn an_unknown_key_is_named_with_its_origin() {
     let line = load("[node]\nnme = 'x'", &[], &[]).unwrap_err().to_string();
-    assert!(line.starts_with("node.nme (") && line.contains(".toml") && line.contains("is node.name meant?"), "{line}");
+    assert!(
+        line.starts_with("node.nme (") && line.contains(".toml") && line.contains("did you mean node.name?"),
+        "{line}"
+    );
     let line = load("", &[("KEYVAL__PEER__LISTEN__PORT", "1")], &[]).unwrap_err().to_string();
     assert!(line.starts_with("peer.listen.port (the environment): "), "{line}");
     assert!(complaint(&[("nonsense", "1")]).contains("(flags)"));
-    assert!(complaint(&[("node", "1")]).contains("no such key"));
+    assert!(complaint(&[("node", "1")]).contains("unknown setting"));
 }
 
 #[test]
 fn a_bad_value_is_named_with_what_is_wanted() {
     for (key, value, wanted) in [
-        ("failure_timeout", "500", "with its unit"),
-        ("client.listen", "here", "an address is wanted"),
+        ("failure_timeout", "500", "with a unit"),
+        ("client.listen", "here", "expected an address"),
         ("node.role", "king", "drone, witness"),
-        ("node.weight", "-1", "a whole number"),
+        ("node.weight", "-1", "an integer"),
         ("mesh.found", "perhaps", "true or false"),
         ("mesh.join", "a:b", "host:port"),
         ("clock_drift", "much", "5%"),
         ("replication.give_up", "soon", "\"never\""),
-        ("client.query_limit", "1 heap", "number of bytes"),
+        ("client.query_limit", "1 heap", "size in bytes"),
         ("log.format", "rhyme", "text, plain"),
     ] {
         let line = complaint(&[(key, value)]);
@@ -157,18 +160,18 @@ fn a_bad_value_is_named_with_what_is_wanted() {
 fn inconsistent_sets_are_refused_by_name() {
     for (flags, why) in [
         (&[("failure_timeout", "99ms")][..], "100ms"),
-        (&[("clock_drift", "45%")], "lost beacons"),
+        (&[("clock_drift", "45%")], "lost heartbeats"),
         (&[("clock_drift", "38%")], "election"),
         (&[("clock_drift", "0")], "no two clocks"),
-        (&[("node_expiry", "4s")], "seat"),
-        (&[("replication.min_copies", "3"), ("replication.factor", "2")], "more copies"),
+        (&[("node_expiry", "4s")], "replaced as a voter"),
+        (&[("replication.min_copies", "3"), ("replication.factor", "2")], "from 1 to replication.factor"),
         (&[("replication.give_up", "1s")], "lease"),
         (&[("replication.factor", "0")], "1 to 9"),
         (&[("mesh.ranges", "1000")], "power of two"),
         (&[("mesh.ranges", "8")], "power of two"),
-        (&[("client.listen", ":7234")], "one port"),
-        (&[("peer.listen", "127.0.0.1:8234")], "one port"),
-        (&[("peer.listen", ":0")], "a port is needed"),
+        (&[("client.listen", ":7234")], "the same port"),
+        (&[("peer.listen", "127.0.0.1:8234")], "the same port"),
+        (&[("peer.listen", ":0")], "needs a fixed port"),
         (&[("peer.announce", "0.0.0.0")], "others can reach"),
         (&[("node.role", "witness"), ("node.weight", "100")], "holds no data"),
         (&[("node.weight", "0")], "1 to 10000"),

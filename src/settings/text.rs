@@ -50,7 +50,7 @@ impl Text for Secret {
 
 impl Text for PathBuf {
     fn read(text: &str) -> Result<Self, String> {
-        if text.is_empty() { Err("a path is wanted".into()) } else { Ok(text.into()) }
+        if text.is_empty() { Err("expected a path".into()) } else { Ok(text.into()) }
     }
 
     fn show(&self) -> String {
@@ -63,7 +63,7 @@ impl Text for bool {
         match text.to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(true),
             "false" | "no" | "off" | "0" => Ok(false),
-            _ => Err("true or false is wanted".into()),
+            _ => Err("expected true or false".into()),
         }
     }
 
@@ -77,7 +77,7 @@ macro_rules! whole_numbers {
         impl Text for $kind {
             fn read(text: &str) -> Result<Self, String> {
                 let digits: String = text.trim().chars().filter(|letter| *letter != '_').collect();
-                digits.parse().map_err(|_| format!("a whole number from 0 to {} is wanted", <$kind>::MAX))
+                digits.parse().map_err(|_| format!("expected an integer from 0 to {}", <$kind>::MAX))
             }
 
             fn show(&self) -> String {
@@ -95,7 +95,7 @@ impl Text for Option<usize> {
         if text.trim() == "auto" {
             return Ok(None);
         }
-        usize::read(text).map(Some).map_err(|_| "a whole number or \"auto\" is wanted".into())
+        usize::read(text).map(Some).map_err(|_| "expected an integer or \"auto\"".into())
     }
 
     fn show(&self) -> String {
@@ -106,7 +106,7 @@ impl Text for Option<usize> {
 impl Text for Duration {
     fn read(text: &str) -> Result<Self, String> {
         humantime::parse_duration(text.trim())
-            .map_err(|_| "a time with its unit is wanted, as in \"500ms\", \"1.5s\" or \"15min\"".to_owned())
+            .map_err(|_| "expected a duration with a unit, as in \"500ms\", \"1.5s\" or \"15min\"".to_owned())
             .or_else(|error| read_decimal(text.trim()).ok_or(error))
     }
 
@@ -144,7 +144,7 @@ impl Text for GiveUp {
             "never" => Ok(Self::Never),
             span => Duration::read(span)
                 .map(Self::After)
-                .map_err(|_| "\"auto\", \"never\", or a time with its unit is wanted".into()),
+                .map_err(|_| "expected \"auto\", \"never\", or a duration with a unit".into()),
         }
     }
 
@@ -163,7 +163,7 @@ macro_rules! words {
             fn read(text: &str) -> Result<Self, String> {
                 match text.trim() {
                     $($word => Ok($value),)*
-                    _ => Err(format!("one of {} is wanted", [$($word),*].join(", "))),
+                    _ => Err(format!("expected one of {}", [$($word),*].join(", "))),
                 }
             }
 
@@ -187,7 +187,7 @@ impl Text for Eviction {
     fn read(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|(name, _)| *name == text.trim());
         let names = || Self::ALL.map(|(name, _)| name).join(", ");
-        found.map(|(_, policy)| policy).ok_or_else(|| format!("one of {} is wanted", names()))
+        found.map(|(_, policy)| policy).ok_or_else(|| format!("expected one of {}", names()))
     }
 
     fn show(&self) -> String {
@@ -199,7 +199,7 @@ impl Text for Eviction {
 impl Text for SocketAddr {
     fn read(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let wanted = "an address is wanted, as in \"0.0.0.0:6234\", \"[::1]:6234\" or \":6234\"";
+        let wanted = "expected an address, as in \"0.0.0.0:6234\", \"[::1]:6234\" or \":6234\"";
         if let Some(port) = text.strip_prefix(':') {
             let port: u16 = port.parse().map_err(|_| wanted)?;
             return Ok((Ipv4Addr::UNSPECIFIED, port).into());
@@ -224,7 +224,7 @@ impl Text for Vec<String> {
 }
 
 fn read_address(text: &str) -> Result<String, String> {
-    let wrong = || format!("{text:?} is no address: host:port is wanted, or several separated by commas");
+    let wrong = || format!("{text:?} is not an address: expected host:port, or a comma-separated list of them");
     let (host, port) = match text.rsplit_once(':') {
         // More colons without brackets: an IPv6 address alone.
         Some((host, _)) if host.contains(':') && !host.ends_with(']') => return Err(wrong()),
@@ -246,7 +246,7 @@ impl Text for Bytes {
             .unwrap_or((text, 1));
         let number: Option<usize> = number.parse().ok();
         let bytes = number.and_then(|number| number.checked_mul(unit));
-        bytes.map(Self).ok_or_else(|| "a number of bytes is wanted, as in \"64MiB\" or \"1GiB\"".into())
+        bytes.map(Self).ok_or_else(|| "expected a size in bytes, as in \"64MiB\" or \"1GiB\"".into())
     }
 
     fn show(&self) -> String {
@@ -277,7 +277,7 @@ impl Text for Drift {
         };
         match number.parse::<f64>() {
             Ok(number) if (0.0..=1e6).contains(&(number * scale)) => Ok(Self((number * scale).round() as u32)),
-            _ => Err("a part of the whole is wanted, as in \"5%\" or 0.05".into()),
+            _ => Err("expected a percentage or fraction, as in \"5%\" or 0.05".into()),
         }
     }
 

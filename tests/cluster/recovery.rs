@@ -16,7 +16,7 @@ fn three_of_five_directories_are_lost_and_the_mesh_runs_again() {
     let told = mesh.ctl(left, &["recover", "--list"]).expect("an answer");
     let version = told[0]["version"].to_string();
     let refused = mesh.ctl(left, &["recover", "--use", &version]).expect("an answer");
-    assert!(refused["error"].as_str().is_some_and(|why| why.contains("nothing has to be recovered")), "{refused}");
+    assert!(refused["error"].as_str().is_some_and(|why| why.contains("there is nothing to recover")), "{refused}");
 
     for node in &lost {
         mesh.kill(*node);

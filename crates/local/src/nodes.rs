@@ -31,9 +31,9 @@ impl fmt::Display for Ended {
         let Self { name, status, log, .. } = self;
         match status.signal() {
             Some(signal) => {
-                write!(f, "{name} was ended by signal {signal} and is not started again, unless SIGUSR1 asks for it")
+                write!(f, "{name} was killed by signal {signal}; send SIGUSR1 to keyval local to restart it")
             }
-            None => write!(f, "{name} has ended ({status}); its log: {}", log.display()),
+            None => write!(f, "{name} has exited ({status}); its log: {}", log.display()),
         }
     }
 }

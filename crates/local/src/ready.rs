@@ -95,7 +95,7 @@ fn look(node: &NodeInfo, password: Option<&str>) -> Result<(Status, Nodes), Clie
 /// Returns why one node does not yet see a ready mesh of the nodes in `ids`.
 pub fn lacks(status: &Status, roster: &Nodes, ids: &BTreeSet<&str>) -> Option<String> {
     if status.mesh.is_none() {
-        return Some(format!("{}, belongs to no mesh yet", status.state));
+        return Some(format!("{}, has not joined a mesh yet", status.state));
     }
     if status.commander.is_none() {
         return Some("knows no commander".to_owned());
@@ -104,7 +104,7 @@ pub fn lacks(status: &Status, roster: &Nodes, ids: &BTreeSet<&str>) -> Option<St
         roster.nodes.iter().filter(|node| node.state == "up").map(|node| node.id.as_str()).collect();
     let lacking = ids.difference(&up).count();
     if lacking > 0 {
-        return Some(format!("does not know {lacking} of the nodes as up"));
+        return Some(format!("does not yet see {lacking} of the nodes as up"));
     }
     (status.ranges.unserved > 0).then(|| format!("{} ranges are not served", status.ranges.unserved))
 }

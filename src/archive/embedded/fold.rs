@@ -160,7 +160,7 @@ impl Fold {
     }
 
     fn strange(&self) -> Fault {
-        damaged(self.range, "it has something that is no key".into())
+        damaged(self.range, "it contains an entry that is not a key".into())
     }
 }
 

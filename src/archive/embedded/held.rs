@@ -202,7 +202,7 @@ impl Copies {
         let mut needed = false;
         self.lacks = true;
         for held in self.ranges.0.iter_mut().flatten().filter(|held| held.folded < append) {
-            held.damage = Some(format!("what append {append:x} changed in it cannot be read"));
+            held.damage = Some(format!("its changes in append {append:x} cannot be read"));
             needed = true;
         }
         if !needed {

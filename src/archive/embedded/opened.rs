@@ -79,10 +79,10 @@ impl Opened {
         opened.read_news()?;
         let there = opened.store.begin_read()?.open_table(META)?.get("there")?.map(|there| there.value());
         if there.is_some_and(|there| there != opened.there) {
-            return Err(ruined("something that was kept is not found"));
+            return Err(ruined("a stored entry is missing"));
         }
         if !opened.annex.is_whole().map_err(redb::Error::Io)? {
-            return Err(ruined("archive.annex, which belongs to it, is not there, or is cut off"));
+            return Err(ruined("its archive.annex file is missing or truncated"));
         }
         for (range, what) in damaged {
             // What came later cannot heal it: that may be older than the entry was.
@@ -286,7 +286,7 @@ impl Opened {
             let number = |name| Ok::<_, Fault>(meta.get(name)?.map(|number| number.value()));
             (number("salt")?, number("noted")?, number("noted, again")?)
         };
-        let alien = || ruined("archive.pad, which belongs to it, is not there, or another one is");
+        let alien = || ruined("its archive.pad file is missing or belongs to another archive");
         if let Some(salt) = salt {
             let taken = noted.filter(|_| noted == again).ok_or_else(alien)?;
             let opened = Pad::open(file, length, salt, taken).map_err(redb::Error::Io)?;
@@ -310,7 +310,7 @@ impl Opened {
 
     /// Something was noted that cannot be read. So stands in the log, where it says at each start that it says nothing.
     fn miss(&mut self) -> Result<(), Fault> {
-        tracing::error!("what the archive noted last cannot be read: all its copies are written anew");
+        tracing::error!("the archive's latest writes cannot be read; rewriting all its ranges");
         let (append, first) = (self.next, first_sheet(self.next));
         let there = self.there.wrapping_add(first);
         store::change(&self.store, |transaction| {

@@ -115,11 +115,11 @@ impl Reading {
         if length == 0 {
             return Ok(Bytes::new());
         }
-        let damaged = |what: &str| damaged(range, format!("sheet {number:x} of the log {what}"));
+        let damaged = |what: &str| damaged(range, format!("log segment {number:x} {what}"));
         if let Some(start) = annex::start_of(number) {
             let mut piece = vec![0; length as usize];
             match self.annex.read(start + u64::from(from), &mut piece) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(damaged("is cut off")),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(damaged("is truncated")),
                 read => read.map_err(redb::Error::Io)?,
             }
             piece::unseal(&piece, range, number).map_err(|what| damaged(&what))?;
@@ -127,7 +127,7 @@ impl Reading {
         }
         let sheet = self.log.get(number)?.ok_or_else(|| damaged("is missing"))?;
         let piece = sheet.value().get(from as usize..).and_then(|piece| piece.get(..length as usize));
-        let piece = piece.ok_or_else(|| damaged("is cut off"))?;
+        let piece = piece.ok_or_else(|| damaged("is truncated"))?;
         piece::unseal(piece, range, number).map(Bytes::copy_from_slice).map_err(|what| damaged(&what))
     }
 
@@ -235,7 +235,7 @@ pub fn store_error(place: &str, error: &redb::Error) -> ArchiveError {
             return ArchiveError::Ruined { place: place.into(), what: error.to_string() };
         }
         redb::Error::Io(error) => io_cause(error),
-        redb::Error::PreviousIo => "its disk failed a moment ago".into(),
+        redb::Error::PreviousIo => "its disk failed recently".into(),
         other => other.to_string(),
     };
     ArchiveError::Unavailable { place: place.into(), cause }
@@ -245,11 +245,11 @@ pub fn store_error(place: &str, error: &redb::Error) -> ArchiveError {
 pub fn io_cause(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "the disk is full. make room: it goes on by itself then".into()
+            "the disk is full; free some space, and archiving resumes automatically".into()
         }
         io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-            format!("{error}. let the user who runs keyval own it")
+            format!("{error}; make the user that runs keyval its owner")
         }
-        _ => format!("{error}. see to the disk: it goes on by itself then"),
+        _ => format!("{error}; fix the disk, and archiving resumes automatically"),
     }
 }

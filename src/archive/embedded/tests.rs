@@ -360,7 +360,7 @@ fn a_full_disk_is_said_and_forgiven() {
     for _ in 0..3 {
         let error = archive.append(&[record(A, copy(1, 2), &[put("a", "2")])]).expect_err("there is no room");
         let ArchiveError::Unavailable { place, cause } = error else { panic!("{error}") };
-        assert!(place == "made up" && cause.contains("full") && cause.contains("make room"), "{cause}");
+        assert!(place == "made up" && cause.contains("full") && cause.contains("free some space"), "{cause}");
     }
     disk.fill(false);
     assert_eq!(read(&archive, A).expect("whole").0, copy(1, 1));

@@ -115,7 +115,7 @@ fn a_missing_row_and_a_changed_stamp_are_damage() {
     for (harm, said) in [
         (
             "DELETE FROM keyval_keys WHERE key = 'b' AND copy IN (SELECT copy FROM keyval_copies WHERE node = $1)",
-            "2 keys, and 3",
+            "2 keys, but 3",
         ),
         ("UPDATE keyval_copies SET applied_sequence = 3 WHERE node = $1", "does not match its checksum"),
     ] {

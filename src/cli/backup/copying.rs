@@ -105,20 +105,19 @@ impl<'a, P: Progress> Copying<'a, P> {
         for tries in 1..=TRIES {
             self.catch_up()?;
             if !self.is_swift(SWIFT * tries)? {
-                self.progress.say("ranges change hands, and a pause of clients' writes would be long; trying again");
+                self.progress.say("ranges are moving, so client writes would be paused for too long; retrying");
                 thread::sleep(AWAY); // between looks
                 continue;
             }
             let Some(cut) = self.cut()? else {
-                self.progress
-                    .say("the heads of all ranges were not paused in time; clients' writes go on. trying again");
+                self.progress.say("not all heads paused in time; client writes have resumed; retrying");
                 thread::sleep(AWAY * tries); // between looks
                 continue;
             };
             if self.complete(&cut)? {
                 return Ok(cut);
             }
-            self.progress.say("a range began anew during the cut; trying again");
+            self.progress.say("a range's copy restarted while writes were paused; retrying");
         }
         Err(Failure::NoCut)
     }
@@ -228,7 +227,9 @@ impl<'a, P: Progress> Copying<'a, P> {
         let taken = if let Ok(Some(stamps)) = &stamps { self.take_busy(stamps) } else { Ok(()) };
         // Whatever came of it. What was seen stays true if nobody hears this: the pause ends by itself then.
         if let Err(error) = self.door.call(&["MESH", "RESUME", "BRIEF"]) {
-            self.progress.say(&format!("clients' writes go on after {PAUSE_MS} ms only: {error}"));
+            self.progress.say(&format!(
+                "could not resume client writes; they resume automatically after {PAUSE_MS} ms: {error}"
+            ));
         }
         let paused = begun.elapsed();
         let wall_ms = wall_ms();

@@ -42,7 +42,7 @@ pub enum FolderError {
         error: io::Error,
     },
     /// What was written is not what is read.
-    #[error("BackupDamaged: {}: {what}; nothing was restored from here on", path.display())]
+    #[error("BackupDamaged: {}: {what}; nothing was restored past this point", path.display())]
     Damaged {
         /// Which file.
         path: PathBuf,
@@ -50,16 +50,16 @@ pub enum FolderError {
         what: String,
     },
     /// It was interrupted.
-    #[error("BackupUnfinished: {} has no manifest: run `keyval ctl backup` with it again, and it goes on", .0.display())]
+    #[error("BackupUnfinished: {} has no manifest; run `keyval ctl backup` with the same target to resume the backup", .0.display())]
     Unfinished(PathBuf),
     /// It is complete.
-    #[error("BackupExists: {} has a whole backup already; name another", .0.display())]
+    #[error("BackupExists: {} already contains a complete backup; choose another target", .0.display())]
     Exists(PathBuf),
     /// Its data is of another mesh.
-    #[error("BackupOtherMesh: {} has a backup of another mesh, that was not finished; name another folder", .0.display())]
+    #[error("BackupOtherMesh: {} contains an unfinished backup of another mesh; choose another directory", .0.display())]
     OtherMesh(PathBuf),
     /// Two processes never write to one backup.
-    #[error("BackupInUse: another process writes to {}", .0.display())]
+    #[error("BackupInUse: another process is writing to {}", .0.display())]
     InUse(PathBuf),
 }
 
@@ -246,7 +246,7 @@ impl Data {
             Err(Break::Disk(error)) => Err(data.failed(error)),
             Err(Break::Damage(what)) => Err(data.damaged(what)),
             Ok(found) if found != Some(manifest.origin) || data.length != manifest.length => {
-                Err(data.damaged("it is not the file that the manifest is of".into()))
+                Err(data.damaged("the file does not match the manifest".into()))
             }
             Ok(_) => Ok(data),
         }
@@ -270,7 +270,7 @@ impl Data {
             } else {
                 let (range, told): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
                 let kept = self.ranges.get_mut(usize::from(range.0));
-                let kept = kept.ok_or_else(|| Break::Damage(format!("{place}: range {range} is none")))?;
+                let kept = kept.ok_or_else(|| Break::Damage(format!("{place}: range {range} does not exist")))?;
                 kept.note(&told, (self.length, payload.len() as u32));
             }
             self.length += (HEAD + payload.len()) as u64;
@@ -346,7 +346,7 @@ impl Data {
         let cut = manifest.ranges_held[usize::from(range.0)];
         let applied = self.place(range).map(|place| place.applied);
         if applied != Some(cut.applied) || keyspace.contents(0, None) != cut.contents {
-            return Err(self.damaged(format!("range {range} is not as the manifest says")));
+            return Err(self.damaged(format!("range {range} does not match the manifest")));
         }
         Ok(keyspace)
     }
@@ -396,7 +396,7 @@ fn file_length(file: &File) -> io::Result<u64> {
 
 fn read_record(reader: &mut impl Read, at: u64, end: u64) -> Result<Vec<u8>, Break> {
     let left = end - at;
-    let short = || Break::Damage(format!("at byte {at}: cut short"));
+    let short = || Break::Damage(format!("at byte {at}: truncated"));
     if left < HEAD as u64 {
         return Err(short());
     }
@@ -414,7 +414,7 @@ fn read_record(reader: &mut impl Read, at: u64, end: u64) -> Result<Vec<u8>, Bre
 
 fn check(head: &[u8], payload: &[u8], at: u64) -> Result<(), String> {
     let is_good = head[4..] == checksum(payload, at).to_le_bytes();
-    if is_good { Ok(()) } else { Err(format!("at byte {at}: its checksum is wrong")) }
+    if is_good { Ok(()) } else { Err(format!("at byte {at}: checksum mismatch")) }
 }
 
 /// XXH3 (Collet) of a record, and of where it stands: one that is found elsewhere is as bad as one that was changed.

@@ -51,7 +51,7 @@ impl Data {
             .map(byte)
             .collect::<Option<Vec<u8>>>()
             .map(Bytes::from)
-            .ok_or(format!("{hex:?} is no hex"))
+            .ok_or(format!("{hex:?} is not valid hex"))
     }
 }
 

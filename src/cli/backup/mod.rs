@@ -57,44 +57,42 @@ pub enum Failure {
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// An answer that none of our nodes gives.
-    #[error("a node gave an answer that this version of keyval does not understand: {0}")]
+    #[error("a node sent a reply that this version of keyval does not understand: {0}")]
     Odd(String),
     /// Something always came between.
     #[error(
-        "no cut through all ranges came about: is the mesh well? (keyval ctl status). What was copied is kept: run it again"
+        "could not take a consistent snapshot of all ranges; check `keyval ctl status`. Run the command again to resume"
     )]
     NoCut,
     /// Nobody serves a range, while others are served.
     #[error(
-        "range {0} has not answered for a minute: keyval ctl explain range {0}. What was copied is kept: run it again"
+        "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
     )]
     Silent(RangeId),
     /// More is written than can be copied.
-    #[error(
-        "ranges began anew again and again: more is written to them than their heads remember until they are asked"
-    )]
+    #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
     TooBusy,
     /// Where a file or a line is wrong.
     #[error("{0}")]
     Input(String),
 }
 
-/// Which backup, and into which mesh.
+/// Arguments of `keyval restore`.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// The folder of the backup, or `s3://BUCKET/NAME`.
+    /// The backup's directory, or `s3://BUCKET/NAME`.
     #[arg(value_name = "TARGET", value_parser = target())]
     target: Target,
-    /// Plain door of any node of the mesh that is to have its keys.
+    /// Client address of any node of the mesh to restore into.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT")]
     at: String,
-    /// The clients' password, if one is set.
+    /// The client password, if one is set.
     #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// Into a mesh that has keys, too: those of the backup replace theirs.
+    /// Restore even if the mesh is not empty, overwriting keys of the same name.
     #[arg(long)]
     over: bool,
-    /// Print what came of it as JSON.
+    /// Print the result as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -124,8 +122,8 @@ impl Done {
         if json {
             return say_to(output, serde_json::to_string(self).expect("plain data always has an encoding"));
         }
-        let paused = self.paused_ms.map(|ms| format!("; clients' writes were paused for {ms} ms"));
-        let over = self.over.filter(|over| *over > 0).map(|over| format!("; {over} more had ended by now"));
+        let paused = self.paused_ms.map(|ms| format!("; client writes were paused for {ms} ms"));
+        let over = self.over.filter(|over| *over > 0).map(|over| format!("; {over} more had already expired"));
         let (paused, over) = (paused.unwrap_or_default(), over.unwrap_or_default());
         say_to(output, format_args!("{}, as of {}{paused}{over}", self.sum, time(self.cut_ms)));
     }
@@ -196,7 +194,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         Reply::Integer(keys) if keys > 0 && !arguments.over => {
             let at = &arguments.at;
             return Err(Failure::Input(format!(
-                "the mesh at {at} has {keys} keys; --over replaces those of the same name"
+                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name"
             )));
         }
         _ => {}
@@ -260,7 +258,7 @@ fn send(door: &mut Door, known: (MeshId, usize), place: &Place) -> Result<Made, 
         // An earlier call made it, and did not come to its end.
         Err(Failure::Folder(FolderError::Exists(_))) => match Data::open(&folder) {
             Ok((_, manifest)) if wall_ms().saturating_sub(manifest.cut_ms) < FRESH.as_millis() as u64 => {
-                complain(format_args!("sending the copy that was made at {}", time(manifest.cut_ms)));
+                complain(format_args!("uploading the backup taken at {}", time(manifest.cut_ms)));
                 (manifest, None)
             }
             _ => {
@@ -315,7 +313,7 @@ pub(super) fn import(at: &str, password: Option<&str>, file: &Path, cbor: bool) 
         writer.put(key, value)?;
     }
     writer.flush()?;
-    complain(format_args!("imported {} keys; {} more had ended by now", writer.written, writer.over));
+    complain(format_args!("imported {} keys; {} more had already expired", writer.written, writer.over));
     Ok(())
 }
 
@@ -323,7 +321,7 @@ pub(super) fn import(at: &str, password: Option<&str>, file: &Path, cbor: bool) 
 fn known(door: &mut Door) -> Result<(MeshId, usize), Failure> {
     let status: Status = json(door, "STATUS")?;
     let mesh = status.mesh.and_then(|mesh| u128::from_str_radix(&mesh, 16).ok()).map(MeshId);
-    let mesh = mesh.ok_or_else(|| Failure::Input(format!("the node at {} belongs to no mesh yet", door.at())))?;
+    let mesh = mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", door.at())))?;
     let map: Map = json(door, "MAP")?;
     Ok((mesh, map.ranges))
 }

@@ -59,7 +59,7 @@ impl Target {
             Some((bucket, name)) if !bucket.is_empty() && !name.is_empty() => {
                 Ok(Self::Objects(Place { bucket: bucket.into(), name: name.into() }))
             }
-            _ => Err("a backup lies in a folder, or at s3://BUCKET/NAME".into()),
+            _ => Err("expected a directory or s3://BUCKET/NAME".into()),
         }
     }
 }
@@ -122,7 +122,7 @@ impl Objects {
         }
         let store = builder.build().map_err(|error| failure(place, &error))?;
         let runtime = Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| Failure::Input(format!("nobody can wait for the network: {error}")))?;
+        let runtime = runtime.map_err(|error| Failure::Input(format!("cannot start the network runtime: {error}")))?;
         Ok(Self { store, place: place.clone(), runtime })
     }
 
@@ -149,7 +149,7 @@ impl Objects {
         }
         let name = self.name(DATA);
         let tried = self.ask(async { self.store.put_multipart(&name).await?.abort().await })?;
-        tried.ok_or_else(|| Failure::Input(format!("{}: there is no such bucket", self.place)))
+        tried.ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
     }
 
     /// Sends the whole backup of a folder, and says how much is on its way.
@@ -164,7 +164,10 @@ impl Objects {
         let part = PART.max(length / PARTS);
         let lost = |error| {
             let said = failure(&self.place, &error);
-            Failure::Input(format!("{said}. What was copied is kept in {}: run it again", folder.display()))
+            Failure::Input(format!(
+                "{said}. The backup is kept in {}: run the command again to upload it",
+                folder.display()
+            ))
         };
         self.runtime.block_on(async {
             let upload = self.store.put_multipart(&self.name(&manifest.name_of_data())).await.map_err(lost)?;
@@ -194,7 +197,7 @@ impl Objects {
     pub fn fetch(&self, told: impl Fn(u64, u64)) -> Result<(Data, Manifest), Failure> {
         let name = self.name(MANIFEST);
         let text = self.ask(async { self.store.get(&name).await?.bytes().await })?;
-        let text = text.ok_or_else(|| Failure::Input(format!("{}: there is no whole backup", self.place)))?;
+        let text = text.ok_or_else(|| Failure::Input(format!("{}: no complete backup found", self.place)))?;
         let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
         let (file, length) = (nameless()?, manifest.length());
         let unwritten = |error| FolderError::Io { path: on_the_way(), error };

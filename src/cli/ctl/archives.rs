@@ -56,7 +56,7 @@ pub(super) fn render(nodes: &[Checked]) -> String {
             (Some(found), _) => {
                 let damaged = match found.damaged.len() {
                     0 => "undamaged".to_owned(),
-                    count => format!("DAMAGED: {count} ranges, written anew from memory"),
+                    count => format!("DAMAGED: {count} ranges, rewritten from memory"),
                 };
                 row(found.ranges.to_string(), found.bytes.to_string(), damaged)
             }

@@ -31,16 +31,16 @@ const COMPARING: Duration = Duration::from_secs(3600);
 /// Between two looks of a watcher.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Whom to ask, and what.
+/// Arguments of `keyval ctl`.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// Plain door of any node.
+    /// Client address of any node.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", global = true)]
     at: String,
-    /// Print what the node answers, as JSON.
+    /// Print the node's reply as JSON.
     #[arg(long, global = true)]
     json: bool,
-    /// The clients' password, if one is set.
+    /// The client password, if one is set.
     #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true, global = true)]
     password: Option<String>,
     #[command(subcommand)]
@@ -49,158 +49,158 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Config {
-    /// It is this from now on, whatever the nodes' own settings say.
+    /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
         /// archive.wait_for_members, node_expiry, replication.on_total_loss or replication.repair_after.
         key: String,
-        /// As in config/default.toml, without quotation marks.
+        /// The value as in config/default.toml, without quotes.
         value: String,
     },
 }
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// How the mesh is: what is wrong, and what it does about it. Ends with 1 if something is wrong.
+    /// Show the mesh's health, its problems and what is being done about them. Exits with 1 if the mesh is unhealthy.
     Status,
-    /// Who is in the mesh, and what each holds.
+    /// List the nodes and how many ranges each holds.
     Nodes,
-    /// Which node holds which slots. Ends with 1 if some are not served.
+    /// Show which nodes hold which slots. Exits with 1 if any slot is not served.
     Map,
-    /// Where a key lies. Ends with 1 if it is not served.
+    /// Show a key's slot, range and replicas. Exits with 1 if the key is not served.
     Locate {
         /// The key.
         key: String,
     },
-    /// How a range or a node stands, and what led to it.
+    /// Show the state of a range or node, and the events that led to it.
     Explain {
         /// range:N, slot:N, node:NAME, a number (a slot) or a node's name.
         #[arg(value_name = "RANGE|SLOT|NODE")]
         what: String,
     },
-    /// Whether all holders hold the same, while clients go on. Ends with 1 if one differs or does not answer.
+    /// Check that all replicas hold the same data, without blocking clients. Exits with 1 if a replica differs or does not reply.
     Verify {
-        /// range:N or slot:N; else all ranges.
+        /// range:N or slot:N. Defaults to all ranges.
         #[arg(value_name = "RANGE|SLOT")]
         what: Option<String>,
-        /// Instead: whether each node's archive is as it was written. Every node reads its own through.
+        /// Check the archives for corruption instead. Every node reads its whole archive.
         #[arg(long, conflicts_with = "what")]
         archive: bool,
     },
-    /// The commander hands over.
+    /// Make the commander hand over to another voter.
     StepDown {
-        /// To this voter; else to the best one.
+        /// The voter to hand over to. Defaults to the most suitable one.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// The process of this node has ended for good: take it off the roster at once.
+    /// Remove a permanently stopped node from the roster immediately.
     Drop {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
     },
-    /// This node gives away all it holds while clients go on, then leaves the mesh, and its process ends.
+    /// Move all ranges off a node without blocking clients. The node then leaves the mesh and exits.
     Drain {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
-        /// Do nothing, and list which ranges would move.
+        /// Only list the ranges that would move.
         #[arg(long)]
         dry_run: bool,
     },
-    /// A node that drains stays after all.
+    /// Cancel a drain, so that the node stays in the mesh.
     Abort {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
     },
-    /// This node votes as soon as it has the whole log, if need be instead of another.
+    /// Make a node a voter once its Raft log has caught up, replacing another voter if necessary.
     Promote {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
     },
-    /// This node does not vote.
+    /// Make a node a non-voter.
     Demote {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
     },
-    /// This node takes such a share of the data from now on, relative to others' weights, whatever its settings say.
+    /// Set a node's share of the data relative to the other nodes, overriding its node.weight.
     Weight {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
-        /// A number, 100 is usual; own: what its settings say.
+        /// A number (100 is the default weight), or "own" to return to the node's setting.
         #[arg(value_name = "NUMBER|own")]
         weight: String,
     },
-    /// This node is in this zone from now on, whatever its settings say; copies go to different zones where there are enough.
+    /// Set a node's zone, overriding its node.zone. The replicas of a range go to different zones if there are enough.
     Zone {
-        /// Its name or id.
+        /// The node's name or id.
         node: String,
-        /// A name; none: in no zone; own: where its settings say.
+        /// A zone name, "none" for no zone, or "own" to return to the node's setting.
         #[arg(value_name = "NAME|none|own")]
         zone: String,
     },
-    /// Settings of the whole mesh.
+    /// Change mesh-wide settings.
     #[command(subcommand)]
     Config(Config),
-    /// Moves that were put off are tried at once, and what is yet to move is listed. (A mesh balances itself: this makes it
-    /// do nothing else than it would.)
+    /// Retry postponed moves now, and list the ranges that have yet to move. The mesh balances itself, so this starts no
+    /// additional moves.
     Rebalance {
-        /// Do nothing, and list them.
+        /// Only list the ranges that have yet to move.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Most voters are lost for good, with their data directories, so that nobody can command any more: who is left, and what they know.
+    /// Recover a mesh that cannot elect a commander because a majority of the voters and their data directories are permanently lost.
     #[command(group(clap::ArgGroup::new("what").required(true)))]
     Recover {
-        /// Do nothing, and list them.
+        /// Only list the surviving nodes and their dictionary versions.
         #[arg(long, group = "what")]
         list: bool,
-        /// A node that knows this version of the dictionary goes on with it. Those who do not answer are dropped.
+        /// Continue from this dictionary version, on a node that has it. Nodes that do not reply are dropped.
         #[arg(long = "use", group = "what", value_name = "VERSION")]
         known: Option<u64>,
     },
-    /// For whoever starts all nodes anew, one after the other: whether the next one may go. Ends with 1 if not yet.
+    /// Check whether it is safe to restart the next node in a rolling restart. Exits with 1 if it is not.
     Rolling {
-        /// Look once, and say it.
+        /// Check once and print the result.
         #[arg(long, required = true)]
         check: bool,
     },
-    /// Clients' writes wait, in the whole mesh, and are refused as surely not applied when they have waited for client.park;
-    /// reads go on.
+    /// Pause client writes in the whole mesh; reads continue. A write that has waited for client.park is rejected without being
+    /// applied.
     Pause,
-    /// Clients' writes go on.
+    /// Resume client writes.
     Resume,
-    /// Copies all keys, as they were at one instant, while clients go on; writes wait for a moment. If it is interrupted, the same
-    /// command goes on with it.
+    /// Take a point-in-time backup of all keys; writes pause briefly. Run the same command again to resume an interrupted
+    /// backup.
     Backup {
-        /// A folder of its own, or `s3://BUCKET/NAME`: in a store that speaks like S3. How that is reached stands in the environment
-        /// (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL); TMPDIR (or /var/tmp) needs room for the whole.
+        /// A directory for this backup alone, or `s3://BUCKET/NAME` in an S3-compatible store. S3 is configured by the environment
+        /// (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL) and needs room for the whole backup in TMPDIR (or /var/tmp).
         #[arg(value_parser = backup::target())]
         target: Target,
     },
-    /// Writes all keys as lines of JSON, each range as of an instant of its own.
+    /// Export all keys as JSON Lines. Each range is read at a different point in time.
     Export {
-        /// A file; -: the standard output.
+        /// The output file, or - for standard output.
         file: PathBuf,
-        /// As CBOR instead, one item behind the other: [key, value, milliseconds since 1970 or null].
+        /// Write a CBOR sequence instead. Each item is [key, value, expiry in Unix milliseconds or null].
         #[arg(long)]
         cbor: bool,
     },
-    /// Has the mesh hold the keys of such lines, until they end.
+    /// Import keys, with their expiry times, from a JSON Lines file.
     Import {
-        /// A file; -: the standard input.
+        /// The input file, or - for standard input.
         file: PathBuf,
-        /// It has such CBOR.
+        /// Read a CBOR sequence, as written by export --cbor.
         #[arg(long)]
         cbor: bool,
     },
-    /// What happens, as it happens, beginning with what is remembered.
+    /// Print the node's recent events, then follow new ones.
     Watch {
-        /// Begin after this number.
+        /// Start after this event number.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         after: u64,
-        /// End after what is remembered.
+        /// Print the recent events and exit.
         #[arg(long)]
         once: bool,
     },
-    /// Whether the node answers and knows who commands; for health checks. Ends with 1 if not.
+    /// Check that the node replies and knows the commander, for use in health checks. Exits with 1 otherwise.
     Health,
 }
 
@@ -309,7 +309,7 @@ impl Asked<'_> {
             let asked = Instant::now();
             let watched: Watched = self.client.json(&["MESH", "WATCH", &after.to_string()])?;
             if watched.missed > 0 && !self.json {
-                say_to(self.output, format_args!("({} earlier events are not remembered any more)", watched.missed));
+                say_to(self.output, format_args!("({} earlier events are no longer available)", watched.missed));
             }
             for event in &watched.events {
                 say_to(self.output, if self.json { to_json(event) } else { render::event(event) });

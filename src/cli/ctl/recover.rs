@@ -35,7 +35,7 @@ pub(super) struct Survivor {
 impl Survivor {
     fn of(node: &NodeStatus, answer: Result<Status, ClientError>) -> Self {
         let answer = answer.map_err(|error| error.to_string()).and_then(|status| {
-            let stranger = || format!("{} is there now", status.me.name);
+            let stranger = || format!("its address now belongs to {}", status.me.name);
             if status.me.id == node.id { Ok(status) } else { Err(stranger()) }
         });
         let known = answer.as_ref().ok();
@@ -74,21 +74,27 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
     let refused = |why: String| Err(ClientError::Refused(why));
     if let Some(one) = survivors.iter().find(|one| one.commander.is_some()) {
         let commander = one.commander.as_deref().unwrap_or_default();
-        return refused(format!("{commander} commands, {} says: nothing has to be recovered", one.name));
+        return refused(format!(
+            "{commander} is the commander, according to {}: there is nothing to recover",
+            one.name
+        ));
     }
     let Some(chosen) = survivors.iter().max_by_key(|one| (one.version, one.term)).filter(|one| one.version.is_some())
     else {
-        return refused("nobody who is left knows anything of the mesh".into());
+        return refused("no surviving node has a copy of the dictionary".into());
     };
     if chosen.version != Some(version) {
         let newest = chosen.version.unwrap_or_default();
-        return refused(format!("the newest version that is left is {newest}, and {} knows it", chosen.name));
+        return refused(format!("the newest surviving version is {newest}, on {}", chosen.name));
     }
     let mut door = Client::connect(&chosen.client, password, PATIENCE)?;
     let (mut done, begun) = (OrderDone { lines: Vec::new() }, Instant::now());
     while door.json::<Status>(&["MESH", "STATUS"])?.commander.is_none_or(|commander| commander.id != chosen.id) {
         if begun.elapsed() > PATIENCE {
-            return refused(format!("{} has not taken over; `keyval ctl watch --once` there says why", chosen.name));
+            return refused(format!(
+                "{} has not taken over; run `keyval ctl watch --once` on that node to see why",
+                chosen.name
+            ));
         }
         // Said again: it does so only once nobody has commanded for a while.
         match door.json(&["MESH", "TAKEOVER", &version.to_string()]) {
@@ -132,13 +138,13 @@ pub(super) fn render(survivors: &[Survivor]) -> String {
     let newest = survivors.iter().filter_map(|one| one.version).max();
     let advice = match newest {
         Some(_) if survivors.iter().any(|one| one.commander.is_some()) => {
-            "Somebody commands: nothing has to be recovered.".to_owned()
+            "The mesh has a commander: there is nothing to recover.".to_owned()
         }
         Some(newest) => format!(
-            "If those who are silent will never be back with what they kept: keyval ctl recover --use {newest}\n\
-             They are dropped then, and what they alone held is lost. One that may be back: start it instead."
+            "If the silent nodes and their data are permanently lost, run: keyval ctl recover --use {newest}\n\
+             This drops them, and data that only they held is lost. If a node can be restarted, restart it instead."
         ),
-        None => "Nobody who is left knows anything of the mesh.".to_owned(),
+        None => "No surviving node has a copy of the dictionary.".to_owned(),
     };
     format!("{}\n{advice}", table(&rows))
 }
@@ -166,6 +172,6 @@ mod tests {
             assert!(text.contains(part), "{part} in {text}");
         }
         let text = render(&[survivor("a", Some(17), Some("b")), survivor("c", None, None)]);
-        assert!(text.contains("follows b") && text.contains("nothing has to be recovered"), "{text}");
+        assert!(text.contains("follows b") && text.contains("there is nothing to recover"), "{text}");
     }
 }

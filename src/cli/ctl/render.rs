@@ -11,24 +11,24 @@ use crate::messages::status::{
 /// `keyval ctl status`.
 pub(super) fn status(status: &Status) -> String {
     let mut lines = vec![
-        format!("asked      {} ({}), {}", status.me.name, status.me.id, status.state),
+        format!("node       {} ({}), {}", status.me.name, status.me.id, status.state),
         match &status.mesh {
             Some(mesh) => format!("mesh       {mesh}, term {}, dictionary version {}", status.term, status.version),
             None => "mesh       none yet".to_owned(),
         },
         match &status.commander {
             Some(commander) => format!("commander  {} ({})", commander.name, commander.client),
-            None => "commander  none is known".to_owned(),
+            None => "commander  unknown".to_owned(),
         },
     ];
     if status.mesh.is_some() {
         let (nodes, ranges) = (&status.nodes, &status.ranges);
         lines.push(format!(
-            "nodes      {} on the roster, {} up; {} vote, {} learn",
+            "nodes      {} on the roster, {} up; {} voters, {} learners",
             nodes.roster, nodes.up, nodes.voters, nodes.learners
         ));
         let moving = ranges.loading.max(ranges.leaving);
-        let moving = if moving > 0 { format!(", {moving} on their way") } else { String::new() };
+        let moving = if moving > 0 { format!(", {moving} moving") } else { String::new() };
         lines.push(format!("ranges     {}, {} served{moving}", ranges.total, ranges.served));
     }
     lines.push(String::new());
@@ -38,7 +38,7 @@ pub(super) fn status(status: &Status) -> String {
         lines.push(format!("       {}", problem.doing));
     }
     if status.well {
-        lines.push("All is well.".to_owned());
+        lines.push("The mesh is healthy.".to_owned());
     }
     lines.join("\n")
 }
@@ -57,13 +57,17 @@ pub(super) fn rolling(status: &Status) -> String {
         .into_iter()
         .map(|problem| format!("wait: {}  [{}]; {}", problem.what, problem.code, problem.doing))
         .collect();
-    if lines.is_empty() { "the next node may go: every range has all its copies".to_owned() } else { lines.join("\n") }
+    if lines.is_empty() {
+        "safe to restart the next node: every range has all its replicas".to_owned()
+    } else {
+        lines.join("\n")
+    }
 }
 
 /// `keyval ctl health`.
 pub(super) fn health(status: &Status) -> String {
     match &status.commander {
-        Some(commander) => format!("{} is {}; {} commands", status.me.name, status.state, commander.name),
+        Some(commander) => format!("{} is {}; the commander is {}", status.me.name, status.state, commander.name),
         None => format!("{} is {}; no commander is known", status.me.name, status.state),
     }
 }
@@ -98,7 +102,7 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
 
 /// `keyval ctl map`.
 pub(super) fn map(map: &Map) -> String {
-    let mut rows = vec![["slots", "ranges", "served", "holders, head first"].map(str::to_owned).to_vec()];
+    let mut rows = vec![["slots", "ranges", "served", "replicas, head first"].map(str::to_owned).to_vec()];
     rows.extend(map.runs.iter().map(|run: &Run| {
         vec![span(run.slots), span(run.ranges), if run.served { "yes" } else { "NO" }.to_owned(), holders(&run.holders)]
     }));
@@ -111,7 +115,7 @@ fn span((first, last): (u16, u16)) -> String {
 
 fn holders(holders: &[HolderStatus]) -> String {
     if holders.is_empty() {
-        return "nobody".to_owned();
+        return "none".to_owned();
     }
     let shown = |holder: &HolderStatus| match holder.state.as_str() {
         "serving" => holder.name.clone(),
@@ -124,13 +128,13 @@ fn holders(holders: &[HolderStatus]) -> String {
 pub(super) fn location(location: &Location) -> String {
     let head = match &location.head {
         Some(head) if location.served => {
-            format!("{} (plain door {}, cluster door {})", head.name, head.client, head.cluster)
+            format!("{} (client port {}, cluster port {})", head.name, head.client, head.cluster)
         }
         Some(head) => format!("{}, which does not serve it now", head.name),
-        None => "nobody".to_owned(),
+        None => "none".to_owned(),
     };
     format!(
-        "key      {}\nslot     {}\nrange    {}, epoch {}, generation {}\nhead     {head}\nholders  {}",
+        "key       {}\nslot      {}\nrange     {}, epoch {}, generation {}\nhead      {head}\nreplicas  {}",
         location.key,
         location.slot,
         location.range,
@@ -145,7 +149,7 @@ pub(super) fn verification(verification: &Verification, all: bool) -> String {
     let told: Vec<&RangeCompared> = verification.ranges.iter().filter(|range| !all || !range.well).collect();
     let mut lines = Vec::new();
     if !told.is_empty() {
-        let head = ["range", "slots", "epoch", "holder", "state", "keys", "digest", "compared"];
+        let head = ["range", "slots", "epoch", "replica", "state", "keys", "digest", "compared"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         rows.extend(told.iter().flat_map(|range| range.holders.iter().map(|holder| copy_row(range, holder))));
         lines.push(table(&rows));
@@ -154,8 +158,8 @@ pub(super) fn verification(verification: &Verification, all: bool) -> String {
     let (ranges, keys, digest) = (verification.ranges.len(), verification.keys, &verification.digest);
     let bad = verification.ranges.iter().filter(|range| !range.well).count();
     lines.push(match bad {
-        0 => format!("{ranges} ranges, {keys} keys, digest {digest}: all holders hold the same."),
-        _ => format!("{bad} of {ranges} ranges: a holder differs or did not answer."),
+        0 => format!("{ranges} ranges, {keys} keys, digest {digest}: all replicas match."),
+        _ => format!("{bad} of {ranges} ranges: a replica differs or did not reply."),
     });
     lines.join("\n")
 }
@@ -185,8 +189,8 @@ pub(super) fn explanation(explanation: &Explanation) -> String {
     let mut lines = vec![explanation.what.clone()];
     lines.extend(explanation.now.iter().map(|line| format!("  {line}")));
     lines.push(match explanation.events.len() {
-        0 => "the asked node remembers nothing that happened to it".to_owned(),
-        _ => "what happened, as the asked node saw it:".to_owned(),
+        0 => "the queried node has no events for it".to_owned(),
+        _ => "events, as seen by the queried node:".to_owned(),
     });
     lines.extend(explanation.events.iter().map(|told| format!("  {}", event(told))));
     lines.join("\n")
@@ -241,11 +245,11 @@ mod tests {
     fn status_says_what_is_wrong_and_what_is_done_about_it() {
         assert_eq!(
             status(&with_problem("node-suspect", true)),
-            "asked      node-1 (0a), up\n\
+            "node       node-1 (0a), up\n\
              mesh       7, term 3, dictionary version 9\n\
              commander  node-2 (127.0.0.1:6235)\n\
-             nodes      3 on the roster, 2 up; 3 vote, 0 learn\n\
-             ranges     1024, 700 served, 2 on their way\n\
+             nodes      3 on the roster, 2 up; 3 voters, 0 learners\n\
+             ranges     1024, 700 served, 2 moving\n\
              \n\
              WRONG  node-3 does not answer  [node-suspect]\n       \
              it leaves the roster after 15m"
@@ -266,9 +270,9 @@ mod tests {
         });
         assert_eq!(
             text,
-            "slots  ranges  served  holders, head first\n\
+            "slots  ranges  served  replicas, head first\n\
              0-31   0-1     yes     n1, n2 (loading)\n\
-             32-47  2       NO      nobody"
+             32-47  2       NO      none"
         );
     }
 

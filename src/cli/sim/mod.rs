@@ -23,33 +23,33 @@ use crate::sim::script;
 use crate::sim::swarm::{Harm, Options, Outcome};
 use crate::sim::trace::Keep;
 
-/// Play the mesh in a made-up world
+/// Run a mesh in the deterministic simulator
 #[derive(Debug, Args)]
 pub struct Arguments {
-    /// What to play.
+    /// The simulator command.
     #[command(subcommand)]
     pub what: What,
 }
 
-/// What can be played.
+/// The subcommands of `keyval sim`.
 #[derive(Debug, Subcommand)]
 pub enum What {
-    /// Play what seeds decide, under all checkers; a seed that breaks a rule is shrunk, and ends it with exit code 1
+    /// Run seeds under all checkers; shrinks a seed that breaks a rule and exits with 1
     Run(run::RunArgs),
-    /// Play one seed again, and tell what happened
+    /// Replay one seed and print its events
     Replay(ReplayArgs),
-    /// Look for the shortest run with the fewest nodes and faults in which a seed breaks the same rule
+    /// Find the shortest run, with the fewest nodes and faults, in which a seed breaks the same rule
     Shrink(shrink::ShrinkArgs),
-    /// Tell a story, and print it with what came of it
+    /// Run a scenario file and print it with its output
     Story(StoryArgs),
-    /// Play what is typed, line by line, in the language of stories; `help` lists it
+    /// Run scenario commands interactively; `help` lists them
     Shell,
-    /// Draw who said what to whom, in a seed or a story, as a sequence diagram
+    /// Draw the messages of a seed or scenario as a sequence diagram
     Trace(trace::TraceArgs),
     /// List the bugs that can be planted
     #[cfg(feature = "planted")]
     Plants,
-    /// Plant each bug, play seeds until it is found, and print the table; exit code 1 if one is not found
+    /// Plant each bug, run seeds until it is detected, and print a table; exits with 1 if a bug is not detected
     #[cfg(feature = "planted")]
     Teeth(teeth::TeethArgs),
 }
@@ -57,7 +57,7 @@ pub enum What {
 /// Arguments of `keyval sim story`.
 #[derive(Debug, Args)]
 pub struct StoryArgs {
-    /// The story's file
+    /// The scenario file
     pub file: PathBuf,
     /// Replace the file's recorded output instead of printing it
     #[arg(long)]
@@ -67,37 +67,37 @@ pub struct StoryArgs {
 /// Arguments of `keyval sim replay`.
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
-    /// Which
+    /// The seed to replay
     pub seed: u64,
     #[command(flatten)]
     mesh: MeshArgs,
-    /// Print everything that happened, every message too
+    /// Print every event and every message
     #[arg(long)]
     pub trace: bool,
 }
 
-/// What a seed is played with.
+/// Options of a simulation run.
 #[derive(Clone, Debug, Args)]
 pub struct MeshArgs {
-    /// How many simulated minutes each mesh is harmed for
+    /// Simulated minutes of fault injection per seed
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// How many nodes a mesh has at first; drawn from 3 to 9 unless given
+    /// Initial number of nodes; by default each seed picks 3 to 9
     #[arg(long)]
     nodes: Option<usize>,
-    /// How many holders each range should have; drawn from 1 to 3 unless given
+    /// Number of replicas per range; by default each seed picks 1 to 3
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=9))]
     copies: Option<u8>,
-    /// How many clients work at once
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// The only faults that happen, separated by commas, as kill,pause; each seed has about half of all unless given
+    /// Inject only these faults, comma-separated, as in kill,pause; by default each seed picks about half of all faults
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<Harm>>,
-    /// Leave what is lawful and rare as rare as it is, instead of making it happen often
+    /// Do not force rare but valid code paths to run more often
     #[arg(long)]
     no_sites: bool,
-    /// Plant this bug in the machines; `keyval sim plants` lists them
+    /// Plant this bug in the state machines; `keyval sim plants` lists the bugs
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME")]
     plant: Option<crate::planted::Bug>,

@@ -28,24 +28,24 @@ use crate::sim::trace::Keep;
 /// Arguments of `keyval sim run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Which seeds: the first, and the one after the last, as 1..1001; or one seed
+    /// One seed, or a range that excludes its end, as in 1..1001
     #[arg(long, value_parser = seeds)]
     seeds: (u64, u64),
     #[command(flatten)]
     mesh: MeshArgs,
-    /// How many seeds are played at once; one for each core unless given
+    /// Number of seeds to run in parallel; defaults to one per core
     #[arg(long)]
     threads: Option<usize>,
-    /// Do not look for a smaller run in which a seed breaks the same rule
+    /// Do not shrink a seed that breaks a rule
     #[arg(long)]
     no_shrink: bool,
-    /// Add what came of it to this file, which sums up runs of one commit, and print the sum
+    /// Add the results to this file, which accumulates the runs of one commit, and print the totals
     #[arg(long, value_name = "FILE")]
     tally: Option<PathBuf>,
 }
 
 pub(super) fn seeds(text: &str) -> Result<(u64, u64), String> {
-    let number = |text: &str| text.trim().parse::<u64>().map_err(|_| format!("{text:?} is no seed"));
+    let number = |text: &str| text.trim().parse::<u64>().map_err(|_| format!("{text:?} is not a valid seed"));
     match text.split_once("..") {
         Some((first, end)) => Ok((number(first)?, number(end)?)),
         None => number(text).map(|seed| (seed, seed + 1)),
@@ -65,7 +65,7 @@ pub(super) fn swarm(args: &RunArgs) -> ExitCode {
     let tally = match opened.transpose() {
         Ok(tally) => tally,
         Err::<_, String>(why) => {
-            output::complain(format_args!("nothing can be added to the tally: {why}"));
+            output::complain(format_args!("cannot add to the tally: {why}"));
             return ExitCode::FAILURE;
         }
     };
@@ -171,14 +171,14 @@ impl Total {
     fn tell(self, took: Duration, args: &RunArgs, tally: Option<(&Path, Tally)>) -> ExitCode {
         let told = self.print(tally, &mut std::io::stdout().lock());
         let (simulated, took) = (self.counts.simulated.as_secs_f64(), took.as_secs_f64());
-        eprintln!("took {took:.1} s: {:.0} times as fast as time", simulated / took);
+        eprintln!("took {took:.1} s: {:.0} times real time", simulated / took);
         if let Err(error) = &told {
-            output::complain(format_args!("not told, or not added to the tally: {error}"));
+            output::complain(format_args!("cannot print the results or add them to the tally: {error}"));
         }
         let Some(Outcome { seed, violation: Some(violation), .. }) = &self.broken else {
             return told.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         };
-        output::say(format_args!("seed {seed} breaks a rule: {violation}\nplay it again: {}", args.mesh.again(*seed)));
+        output::say(format_args!("seed {seed} breaks a rule: {violation}\nreplay it with: {}", args.mesh.again(*seed)));
         if !args.no_shrink {
             shrunk(*seed, &args.mesh);
         }
@@ -206,7 +206,7 @@ pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Re
     writeln!(out, "{} seeds, {:.1} simulated hours", counts.seeds, counts.simulated.as_secs_f64() / 3600.0)?;
     writeln!(out, "{} events; clients had {answered} operations answered, {unanswered} not", counts.events)?;
     if counts.unfinished > 0 {
-        writeln!(out, "{} histories of objects were too wide to be judged", counts.unfinished)?;
+        writeln!(out, "{} key histories had too many concurrent operations to check", counts.unfinished)?;
     }
     let faults: Vec<String> = counts.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
     writeln!(out, "faults: {}", faults.join(", "))
@@ -226,9 +226,9 @@ fn tell_on_panic(mesh: &MeshArgs, shrink: bool) {
         let _first = FIRST.lock();
         usual(panic);
         let again = mesh.again(seed);
-        eprintln!("seed {seed} breaks a rule: beliefs: {panic}\nplay it again: {again}");
+        eprintln!("seed {seed} breaks a rule: beliefs: {panic}\nreplay it with: {again}");
         eprintln!(
-            "see what came before, in a build that outlives it: cargo run --profile teeth -- {}",
+            "to see the preceding events, use a build that survives the panic: cargo run --profile teeth -- {}",
             again.trim_start_matches("keyval ")
         );
         if shrink {

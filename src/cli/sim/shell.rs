@@ -8,7 +8,7 @@ use crate::sim::script::ByHand;
 use crate::sim::trace::Keep;
 
 const GREETING: &str =
-    "A mesh in a made-up world. Begin with `mesh nodes=3 copies=2`; `help` lists what can be done, `quit` ends.";
+    "A simulated mesh. Start with `mesh nodes=3 copies=2`; `help` lists the commands, and `quit` exits.";
 
 pub(super) fn run() -> ExitCode {
     let by_hand = std::io::stdin().is_terminal();

@@ -16,7 +16,7 @@ use crate::sim::swarm::{Harm, harms, most_nodes};
 /// Arguments of `keyval sim shrink`.
 #[derive(Debug, Args)]
 pub struct ShrinkArgs {
-    /// Which seed
+    /// The seed to shrink
     seed: u64,
     #[command(flatten)]
     mesh: MeshArgs,

@@ -82,10 +82,10 @@ impl Tally {
             Err(error) => return Err(error.to_string()),
         };
         if tally.options != options {
-            return Err(format!("its runs had other options: {}", tally.options));
+            return Err(format!("its runs used different options: {}", tally.options));
         }
         match tally.runs.iter().find(|run| run.seeds.0 < seeds.1 && seeds.0 < run.seeds.1) {
-            Some(run) => Err(format!("it has seeds {}..{} already", run.seeds.0, run.seeds.1)),
+            Some(run) => Err(format!("it already contains seeds {}..{}", run.seeds.0, run.seeds.1)),
             None => {
                 tally.runs.push(Run { seeds, digest: None, violation: None });
                 tally.keep(path).map_err(|error| error.to_string())?;
@@ -117,11 +117,7 @@ impl Tally {
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let broken = self.runs.iter().filter(|run| run.violation.is_some()).count();
         let cut_short = self.runs.iter().filter(|run| run.digest.is_none()).count();
-        writeln!(
-            out,
-            "all {} runs together: {broken} broke a rule, {cut_short} did not come to an end",
-            self.runs.len()
-        )?;
+        writeln!(out, "all {} runs together: {broken} broke a rule, {cut_short} did not finish", self.runs.len())?;
         print_counts(&self.together, out)
     }
 }
@@ -142,7 +138,7 @@ mod tests {
         Tally::open(&path, "usual", (1, 11)).unwrap().add(&path, &total(10)).unwrap();
         Tally::open(&path, "usual", (11, 31)).unwrap().add(&path, &total(20)).unwrap();
         assert!(Tally::open(&path, "usual", (30, 40)).unwrap_err().contains("11..31"));
-        assert!(Tally::open(&path, "fewer nodes", (31, 40)).unwrap_err().contains("other options"));
+        assert!(Tally::open(&path, "fewer nodes", (31, 40)).unwrap_err().contains("different options"));
         let tally = Tally::open(&path, "usual", (31, 40)).unwrap();
         assert_eq!(tally.together, Counts { seeds: 30, faults: [("kill".into(), 90)].into(), ..Counts::default() });
         let mut told = Vec::new();
@@ -150,7 +146,7 @@ mod tests {
         assert!(
             String::from_utf8(told)
                 .unwrap()
-                .starts_with("all 3 runs together: 0 broke a rule, 1 did not come to an end\n30 seeds")
+                .starts_with("all 3 runs together: 0 broke a rule, 1 did not finish\n30 seeds")
         );
     }
 }

@@ -16,15 +16,15 @@ use crate::sim::swarm::{Options, play};
 /// Arguments of `keyval sim teeth`.
 #[derive(Debug, Args)]
 pub struct TeethArgs {
-    /// Which bugs; all unless given
+    /// The bugs to plant; defaults to all
     pub bugs: Vec<Bug>,
-    /// Which seeds are played at most, in order: the first, and the one after the last
+    /// The seeds to try, in order, as a range that excludes its end
     #[arg(long, value_parser = seeds, default_value = "1..301")]
     pub seeds: (u64, u64),
-    /// How many simulated minutes each mesh is harmed for
+    /// Simulated minutes of fault injection per seed
     #[arg(long, default_value_t = 10.0)]
     pub minutes: f64,
-    /// How many seeds are played at once; one for each core unless given
+    /// Number of seeds to run in parallel; defaults to one per core
     #[arg(long)]
     pub threads: Option<usize>,
 }
@@ -40,7 +40,7 @@ pub fn list() -> ExitCode {
 pub fn bite(args: &TeethArgs) -> ExitCode {
     if cfg!(panic = "abort") {
         eprintln!(
-            "in this build a false belief ends the process; `make teeth` makes one in which it is told like any other rule"
+            "a failed assertion aborts this build; use `make teeth`, whose build reports it like any other violation"
         );
         return ExitCode::FAILURE;
     }
@@ -80,7 +80,7 @@ fn hunt(bug: Bug, args: &TeethArgs) -> Result<String, String> {
     let violation = broken.violation.ok_or("a seed breaks no rule")?;
     eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);
     if again.violation.as_ref() != Some(&violation) || again.digest != broken.digest {
-        return Err(format!("seed {} is not the same twice", broken.seed));
+        return Err(format!("seed {} is not deterministic", broken.seed));
     }
     Ok(format!("{} | {}", total.counts.seeds, violation.checker))
 }

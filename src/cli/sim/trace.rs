@@ -24,21 +24,21 @@ const ARROWS: usize = 400;
 /// Arguments of `keyval sim trace`.
 #[derive(Debug, Args)]
 pub struct TraceArgs {
-    /// A seed, or the file of a story
+    /// A seed or a scenario file
     what: String,
-    /// Draw only what happened from this time on, as 2s or 350ms
+    /// Start at this simulated time, as in 2s or 350ms
     #[arg(long, value_parser = humantime::parse_duration, default_value = "0s")]
     from: Duration,
-    /// Draw only what happened up to this time
+    /// Stop at this simulated time
     #[arg(long, value_parser = humantime::parse_duration)]
     to: Option<Duration>,
-    /// Draw only what these nodes say to each other, separated by commas, as n1,n2
+    /// Draw only the messages between these nodes, comma-separated, as in n1,n2
     #[arg(long, value_delimiter = ',')]
     between: Vec<String>,
-    /// Draw what is said all the time, too: beacons, leases, the commander's rounds
+    /// Include periodic messages: heartbeats, leases and the commander's rounds
     #[arg(long)]
     all: bool,
-    /// In which language
+    /// Output format
     #[arg(long, value_enum, default_value_t = Language::Mermaid)]
     language: Language,
     /// The same as `--language mermaid`
@@ -48,12 +48,12 @@ pub struct TraceArgs {
     mesh: MeshArgs,
 }
 
-/// In which language a diagram is written.
+/// The output format of a diagram.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Language {
-    /// A `sequenceDiagram`, as many a viewer of Markdown draws it.
+    /// A Mermaid `sequenceDiagram`, which many Markdown viewers render.
     Mermaid,
-    /// One line for each thing that happened.
+    /// One line per event.
     Lines,
 }
 
@@ -114,7 +114,10 @@ fn mermaid(happenings: &[&Happening], all: bool) -> String {
     }
     let mut diagram = String::from("sequenceDiagram\n");
     if left_out > 0 {
-        let _ = writeln!(diagram, "    %% {left_out} later ones are left out: --from, --to and --between choose");
+        let _ = writeln!(
+            diagram,
+            "    %% {left_out} later events omitted: narrow the diagram with --from, --to or --between"
+        );
     }
     for name in names {
         let _ = writeln!(diagram, "    participant {name}");
