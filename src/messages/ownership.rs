@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::Counted;
 pub use crate::orders::Order;
-use keyval_types::{Epoch, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
+use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
 /// What all nodes of a mesh must agree on. Set by the founder's settings, travels in the dictionary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -462,6 +462,8 @@ pub enum Command {
         /// What is said of it now; what was said before is forgotten.
         part: Part,
     },
+    /// Commit a higher feature level. Proposed only when every node on the roster supports it.
+    RaiseFeatureLevel(FeatureLevel),
 }
 
 /// An operator's word that clients' writes shall wait.

@@ -9,13 +9,13 @@ use crate::client::RelayMessage;
 use crate::election::ElectionMessage;
 use crate::heartbeat::HeartbeatMessage;
 use crate::ownership::OwnershipMessage;
-use keyval_types::{Incarnation, MeshId, NodeId, Version};
+use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 
 /// The first bytes of every peer connection.
 pub const MAGIC: [u8; 4] = *b"KVL1";
 
-/// The versions of the peer protocol that this build speaks, oldest and newest.
-pub const PROTOCOL: (u16, u16) = (3, 3);
+/// The versions of the peer protocol that this build supports, oldest and newest: one for each feature level.
+pub const PROTOCOL: (u16, u16) = (FeatureLevel::BASE.protocol_version(), FeatureLevel::HIGHEST.protocol_version());
 
 /// Connections between two nodes are kept apart by what they carry, so that a beacon never waits behind a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -168,7 +168,13 @@ impl fmt::Display for PeerRefusal {
                 "{code}: this is the peer port of a keyval node; clients connect to the plain or the cluster door"
             ),
             Self::BadVersion { mine } => {
-                write!(f, "{code}: this node speaks peer protocol {} to {}; upgrade the older one", mine.0, mine.1)
+                let (lowest, highest) =
+                    (FeatureLevel::of_protocol_version(mine.0), FeatureLevel::of_protocol_version(mine.1));
+                write!(
+                    f,
+                    "{code}: no common feature level: this node needs at least level {lowest} and supports up to {highest} (peer protocol {} to {}); upgrade the older node",
+                    mine.0, mine.1
+                )
             }
             Self::WrongMesh { mine: Some(mine) } => write!(f, "{code}: this node belongs to mesh {mine}"),
             Self::WrongMesh { mine: None } => write!(f, "{code}: this node belongs to no mesh yet"),

@@ -41,6 +41,20 @@ pub struct Status {
     pub well: bool,
     /// What is wrong or under way; grave ones first.
     pub problems: Vec<Problem>,
+    /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<FeatureLevelStatus>,
+}
+
+/// The mesh's feature level, as the asked node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FeatureLevelStatus {
+    /// The level that the mesh uses.
+    pub committed: u16,
+    /// The highest level that the asked node supports.
+    pub supported: u16,
+    /// The nodes that keep the mesh below `supported`, because they run an older build or are not up.
+    pub held_back_by: Vec<NodeName>,
 }
 
 /// Who commands.
@@ -104,6 +118,9 @@ pub struct Nodes {
     pub version: u64,
     /// In the order of their names.
     pub nodes: Vec<NodeStatus>,
+    /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub feature_level: Option<FeatureLevelStatus>,
 }
 
 /// One node of the roster.

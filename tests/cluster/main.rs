@@ -40,6 +40,7 @@ mod ruler;
 mod shared;
 mod shift;
 mod siege;
+mod upgrade;
 
 use keyval::cli::chaos::proxy;
 

@@ -8,7 +8,7 @@ use keyval::messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
 };
-use keyval::types::{Epoch, NodeId, RangeId};
+use keyval::types::{Epoch, FeatureLevel, NodeId, RangeId};
 use keyval::wire::codec;
 
 use crate::golden::{Golden, case, wrap};
@@ -46,6 +46,7 @@ fn log_entries_keep_their_bytes() {
         Drain { node, drains: true },
         Enfranchise { node, franchise: Franchise::Votes },
         Assign { node, part: part() },
+        RaiseFeatureLevel(FeatureLevel(2)),
     );
     let payloads = variants!(Payload:
         Empty,
@@ -90,7 +91,7 @@ fn apply(dictionary: &mut Dictionary, command: &Command) {
 /// A dictionary that uses every field of the snapshot format.
 fn dictionary() -> Dictionary {
     use HolderState::{Loading, Serving};
-    let mut dictionary = Dictionary::found(MESH, settings(), candidate(A));
+    let mut dictionary = Dictionary::found_at(FeatureLevel::BASE, MESH, settings(), candidate(A));
     let lost = Cause::Lost { node: A, evidence: "why".into() };
     let commands = [
         Command::Admit(candidate(B)),
@@ -113,8 +114,11 @@ fn dictionary() -> Dictionary {
 
 #[test]
 fn snapshots_keep_their_bytes() {
+    let mut raised = dictionary();
+    apply(&mut raised, &Command::RaiseFeatureLevel(FeatureLevel(2)));
     Golden::open("snapshot.txt")
         .cbor(case("Snapshot", snapshot(vec![1, 2])))
         .cbor(case("Dictionary/level-1", dictionary()))
+        .cbor(case("Dictionary/level-2", raised))
         .finish();
 }

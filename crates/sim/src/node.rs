@@ -31,7 +31,7 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Chain, Command, MeshSettings};
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_messages::status::Verification;
-use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId};
+use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
 /// A write of a made-up client takes no more than this, and the last write may exceed a bound.
 const ONE_WRITE: usize = 3 << 10;
@@ -152,6 +152,8 @@ struct Part {
 
 /// One process.
 pub struct Node {
+    /// The highest feature level that this process supports.
+    pub(crate) feature_level: FeatureLevel,
     /// How it began.
     pub setup: Setup,
     /// The newest that it published.
@@ -253,6 +255,18 @@ impl Node {
         now: Now,
         out: &mut Vec<Out>,
     ) -> Self {
+        Self::start_at(FeatureLevel::HIGHEST, setup, known, archived, now, out)
+    }
+
+    /// The same for a build that supports no higher feature level.
+    pub(crate) fn start_at(
+        feature_level: FeatureLevel,
+        setup: Setup,
+        known: Option<(MeshId, MeshSettings, Recovered)>,
+        archived: &[RangeId],
+        now: Now,
+        out: &mut Vec<Out>,
+    ) -> Self {
         let Candidate { id: me, incarnation, .. } = setup.candidate;
         let store = |worker| {
             let config = store::Config { me, incarnation, worker, workers: setup.workers, park: setup.park };
@@ -275,6 +289,7 @@ impl Node {
             stalled: BTreeMap::new(),
             deadlines: vec![None; OTHERS + setup.workers],
             heard: u32::MAX,
+            feature_level,
             setup,
         };
         node.stores.iter_mut().for_each(|store| store.expect(archived.iter().copied()));
@@ -297,7 +312,7 @@ impl Node {
         self.mesh = Some(mesh);
         self.joining = None;
         self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).of_mesh(mesh);
-        self.election = Some(Election::new(config, recovered, now));
+        self.election = Some(Election::new(config, recovered, now).with_feature_level(self.feature_level));
         self.heard = u32::MAX;
     }
 

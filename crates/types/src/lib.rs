@@ -4,6 +4,7 @@
 //! thread. Words are those of ARCHITECTURE.md, section "Words".
 
 mod eviction;
+mod feature_level;
 mod ids;
 pub mod near;
 mod slot;
@@ -11,6 +12,7 @@ pub mod span;
 mod time;
 
 pub use eviction::Eviction;
+pub use feature_level::FeatureLevel;
 pub use ids::{Epoch, Generation, Incarnation, MeshId, NodeId, Sequence, Stamp, Term, Version};
 pub use slot::{RangeId, SLOTS, Slot};
 pub use time::{Instant, Now, Timing};

@@ -21,9 +21,9 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
-use crate::machines::{door, heartbeat, store};
+use crate::machines::{door, election, heartbeat, store};
 use crate::messages::peer::Lane;
-use crate::types::NodeId;
+use crate::types::{FeatureLevel, NodeId};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -206,6 +206,10 @@ impl LinkTask {
         tracing::debug!(peer = %self.peer, lane = ?self.lane, incarnation = %peer.incarnation, "link up");
         self.logged_error = None;
         let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: self.lane };
+        if let (Lane::Control, Some(election)) = (self.lane, self.node.election()) {
+            let level = FeatureLevel::of_protocol_version(peer.version);
+            deliver(election, election::Input::PeerLevel { node: peer.node, incarnation: peer.incarnation, level });
+        }
         self.outbox.set_state(LinkState::Up);
         // Opening a bulk connection on demand loses nothing, so it is not reported.
         if self.lane == Lane::Data || std::mem::take(&mut self.has_lost_frames) {

@@ -25,7 +25,7 @@ use crate::actors::store::addresses::Stores;
 use crate::io::streams::{Listener, Stream};
 use crate::machines::store;
 use crate::messages::joining::{JoinAnswer, JoinMessage};
-use crate::messages::peer::Lane;
+use crate::messages::peer::{Lane, PeerRefusal};
 use crate::types::NodeId;
 use crate::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
@@ -90,7 +90,8 @@ async fn on_handshake(node: Arc<Node>, stores: Stores, handshake: Result<Establi
 
 /// Answers one join request and closes the connection.
 async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), ConnectError> {
-    let Established { mut stream, mut input, .. } = inbound;
+    let Established { peer, mut stream, mut input } = inbound;
+    let accepted = || node.known().versions;
     let request = timeout(JOIN_REQUEST_TIMEOUT, read_join_request(&mut stream, &mut input))
         .await
         .map_err(|_| ConnectError::Timeout(JOIN_REQUEST_TIMEOUT))?;
@@ -99,6 +100,9 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
         let settings = &node.settings.mesh;
         let founds = settings.found || settings.join.is_empty();
         if founds { JoinAnswer::Founding { node: node.me.id } } else { JoinAnswer::NoMesh }
+    } else if peer.version < accepted().0 {
+        // The feature level was raised after the handshake.
+        JoinAnswer::Refused(PeerRefusal::BadVersion { mine: accepted() }.to_string())
     } else {
         let (sender, receiver) = oneshot::channel();
         offer(&node.actors().joins, JoinRequest { candidate, answer: sender });

@@ -90,13 +90,14 @@ pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, reco
         seed: node.environment.seed(),
     };
     let shared = node.clone();
-    let election = control.start(move |context| {
+    let _election = control.start(move |context| {
+        // Set before the first publication, because the links that it starts report to this address.
+        shared.set_election(context.address().recipient());
         let machine = election::Election::new(config, recovered, shared.now());
         Election::new(shared, machine, journal, context.address())
     });
     #[cfg(test)]
-    node.faults.register(Target::Election, election.clone());
-    node.set_election(election.recipient());
+    node.faults.register(Target::Election, _election);
 }
 
 /// Starts an actor on `thread`, giving its constructor clones of the shared handles.

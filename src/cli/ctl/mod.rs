@@ -378,6 +378,7 @@ mod tests {
             nodes: NodeCounts::default(),
             ranges: RangeCounts::default(),
             progress: None,
+            feature_level: None,
             well,
             problems: Vec::new(),
         };

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::cli::output::table;
 use crate::messages::status::{
-    Compared, EventStatus, Explanation, HolderCompared, HolderStatus, Location, Map, NodeStatus, Nodes, OrderDone,
-    Problem, RangeCompared, Run, Status, Verification,
+    Compared, EventStatus, Explanation, FeatureLevelStatus, HolderCompared, HolderStatus, Location, Map, NodeStatus,
+    Nodes, OrderDone, Problem, RangeCompared, Run, Status, Verification,
 };
 
 /// `keyval ctl status`.
@@ -31,6 +31,7 @@ pub(super) fn status(status: &Status) -> String {
         let moving = if moving > 0 { format!(", {moving} moving") } else { String::new() };
         lines.push(format!("ranges     {}, {} served{moving}", ranges.total, ranges.served));
     }
+    lines.extend(status.feature_level.as_ref().map(|level| format!("features   {}", feature_level(level))));
     lines.push(String::new());
     for problem in &status.problems {
         let mark = if problem.grave { "WRONG" } else { "note " };
@@ -41,6 +42,29 @@ pub(super) fn status(status: &Status) -> String {
         lines.push("The mesh is healthy.".to_owned());
     }
     lines.join("\n")
+}
+
+fn feature_level(FeatureLevelStatus { committed, supported, held_back_by }: &FeatureLevelStatus) -> String {
+    let names: Vec<&str> = held_back_by.iter().map(|node| node.name.as_str()).collect();
+    if committed >= supported {
+        format!("level {committed}")
+    } else if names.is_empty() {
+        format!("level {committed}; level {supported} is about to be committed")
+    } else {
+        format!("level {committed}; level {supported} waits for {} (not upgraded, or not up)", names.join(", "))
+    }
+}
+
+/// The `level` column of `keyval ctl nodes`.
+fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
+    let Some(FeatureLevelStatus { committed, supported, held_back_by }) = level else { return "-".into() };
+    if committed >= supported {
+        committed.to_string()
+    } else if held_back_by.iter().any(|held| held.id == node.id) {
+        format!("{committed} (holds back {supported})")
+    } else {
+        format!("{committed} (ready for {supported})")
+    }
 }
 
 /// What speaks against starting another node anew: all that is wrong, and all that is under way. What will always be so is not.
@@ -74,13 +98,13 @@ pub(super) fn health(status: &Status) -> String {
 
 /// `keyval ctl nodes`.
 pub(super) fn nodes(nodes: &Nodes) -> String {
-    let head = ["name", "id", "role", "state", "seat", "heads", "holds", "weight", "zone", "client", "peer"];
+    let head = ["name", "id", "role", "state", "seat", "heads", "holds", "weight", "zone", "client", "peer", "level"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-    rows.extend(nodes.nodes.iter().map(node_row));
+    rows.extend(nodes.nodes.iter().map(|node| node_row(node, nodes.feature_level.as_ref())));
     table(&rows)
 }
 
-fn node_row(node: &NodeStatus) -> Vec<String> {
+fn node_row(node: &NodeStatus, level: Option<&FeatureLevelStatus>) -> Vec<String> {
     let role = if node.commander { "commander" } else { &node.role };
     let holds =
         if node.loading > 0 { format!("{} ({} loading)", node.holds, node.loading) } else { node.holds.to_string() };
@@ -97,6 +121,7 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
         or_none(&node.zone),
         node.client.clone(),
         node.peer.clone(),
+        node_level(level, node),
     ]
 }
 
@@ -224,6 +249,7 @@ mod tests {
             nodes: NodeCounts { roster: 3, up: 2, drones: 3, voters: 3, learners: 0 },
             ranges: RangeCounts { total: 1024, served: 700, unserved: 324, loading: 2, leaving: 0 },
             progress: None,
+            feature_level: None,
             well: false,
             problems: vec![Problem {
                 code: code.into(),

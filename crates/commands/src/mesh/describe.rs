@@ -9,10 +9,10 @@ use keyval_machines::election::Published;
 use keyval_messages::election::Seats;
 use keyval_messages::ownership::{Chain, HolderState, Member, Role, Standing};
 use keyval_messages::status::{
-    Commander, EventStatus, Head, HolderStatus, Location, Map, NodeCounts, NodeName, NodeStatus, Nodes, RangeCounts,
-    Run,
+    Commander, EventStatus, FeatureLevelStatus, Head, HolderStatus, Location, Map, NodeCounts, NodeName, NodeStatus,
+    Nodes, RangeCounts, Run,
 };
-use keyval_types::{NodeId, RangeId, Slot};
+use keyval_types::{FeatureLevel, NodeId, RangeId, Slot};
 
 /// Before a node knows a dictionary there is nothing to tell.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS says what it waits for";
@@ -103,7 +103,11 @@ pub(super) fn has(chain: &Chain, state: HolderState) -> bool {
 pub fn nodes(view: &View<'_>) -> Nodes {
     let Some(agreed) = view.published else {
         let me = Member::new(0, view.me.clone(), Standing::Joining);
-        return Nodes { version: 0, nodes: vec![node_status(view, &me, Share::default(), &Seats::default(), false)] };
+        return Nodes {
+            version: 0,
+            nodes: vec![node_status(view, &me, Share::default(), &Seats::default(), false)],
+            feature_level: None,
+        };
     };
     let shares = shares(&agreed.dictionary);
     let mut nodes: Vec<NodeStatus> = agreed
@@ -117,7 +121,14 @@ pub fn nodes(view: &View<'_>) -> Nodes {
         })
         .collect();
     nodes.sort_by(|a, b| (natural(&a.name), &a.id).cmp(&(natural(&b.name), &b.id)));
-    Nodes { version: agreed.dictionary.version.0, nodes }
+    Nodes { version: agreed.dictionary.version.0, nodes, feature_level: Some(feature_level(&agreed.dictionary)) }
+}
+
+pub(super) fn feature_level(dictionary: &Dictionary) -> FeatureLevelStatus {
+    let name = |member: &Member| NodeName { id: member.node.id.to_string(), name: member.node.name.clone() };
+    let mut held_back_by: Vec<NodeName> = dictionary.holding_back(FeatureLevel::HIGHEST).map(name).collect();
+    held_back_by.sort_by(|a, b| natural(&a.name).cmp(&natural(&b.name)));
+    FeatureLevelStatus { committed: dictionary.feature_level().0, supported: FeatureLevel::HIGHEST.0, held_back_by }
 }
 
 /// Names with a number at the end in the order of the numbers.

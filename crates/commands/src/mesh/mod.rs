@@ -210,6 +210,7 @@ pub fn status(view: &View<'_>) -> Status {
         progress: view.progress,
         well: !problems.iter().any(|problem| problem.grave),
         problems,
+        feature_level: view.published.map(|agreed| describe::feature_level(&agreed.dictionary)),
     }
 }
 

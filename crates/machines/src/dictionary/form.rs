@@ -9,14 +9,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
-use crate::dictionary::{Counts, Dictionary, Gone};
+use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
-use keyval_types::{Epoch, Generation, Incarnation, MeshId, NodeId, Version};
+use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
 
 /// What is written in place of a [`Dictionary`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Form {
-    mesh: MeshId,
+    header: Header,
     version: Version,
     settings: MeshSettings,
     roster: Vec<Member>,
@@ -29,6 +29,20 @@ pub(super) struct Form {
     /// Which ranges have begun with nothing, and in which epoch. Not in the rows, whose length older builds know.
     #[serde(default)]
     begun: Vec<(u16, Epoch)>,
+    /// Present above the base feature level.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    raised: Option<(FeatureLevel, MeshId)>,
+}
+
+/// The first field of a snapshot.
+///
+/// Release 0.1.0 skips fields that it does not know, so it would accept a snapshot of a higher level and misread it. Such
+/// a snapshot has a text where that release expects the mesh id. The release fails there and quotes the text.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Header {
+    Base(MeshId),
+    Raised(String),
 }
 
 /// A chain: epoch, generation, change, holders (life, state), former members (life, until), revived, cause.
@@ -57,8 +71,14 @@ impl From<Dictionary> for Form {
         let ranges = (0u16..).zip(&dictionary.chains);
         let begun = ranges.filter(|(_, chain)| chain.begun > Epoch(0)).map(|(range, chain)| (range, chain.begun));
         let begun = begun.collect();
+        let (level, mesh) = (dictionary.feature_level, dictionary.mesh);
+        let (header, raised) = match level {
+            FeatureLevel::BASE => (Header::Base(mesh), None),
+            _ => (Header::Raised(format!("needs a keyval that supports feature level {level}")), Some((level, mesh))),
+        };
         Self {
-            mesh: dictionary.mesh,
+            header,
+            raised,
             version: dictionary.version,
             settings: dictionary.settings,
             roster: dictionary.roster.into_values().collect(),
@@ -76,6 +96,12 @@ impl TryFrom<Form> for Dictionary {
     type Error = String;
 
     fn try_from(form: Form) -> Result<Self, String> {
+        let (feature_level, mesh) = match (&form.header, form.raised) {
+            (Header::Base(mesh), None) => (FeatureLevel::BASE, *mesh),
+            (Header::Raised(_), Some((level, mesh))) if level > FeatureLevel::BASE => (level, mesh),
+            _ => return Err("the header contradicts the feature level".into()),
+        };
+        check_supported(feature_level, FeatureLevel::HIGHEST)?;
         if form.chains.len() != form.settings.ranges as usize {
             return Err(format!("{} chains for {} ranges", form.chains.len(), form.settings.ranges));
         }
@@ -86,7 +112,9 @@ impl TryFrom<Form> for Dictionary {
             Arc::make_mut(chain).begun = *epoch;
         }
         Ok(Self {
-            mesh: form.mesh,
+            mesh,
+            feature_level,
+            reported: ReportedLevels::default(),
             version: form.version,
             settings: form.settings,
             roster: form.roster.into_iter().map(|member| (member.node.id, member)).collect(),

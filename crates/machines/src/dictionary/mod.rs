@@ -10,12 +10,15 @@
 //! Not here: what should be changed and when (`ownership`), and where things should lie (`placement`).
 
 mod chains;
+mod feature_level;
 mod form;
 mod roster;
 mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use feature_level::FeatureLevelTooLow;
+pub(crate) use feature_level::{ReportedLevels, check_supported};
 pub use roster::{may_assign, part_words};
 
 use std::collections::BTreeMap;
@@ -27,7 +30,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
     Applied, Candidate, Cause, Chain, Command, Holder, HolderState, Member, MeshSettings, Pause, Role, Standing,
 };
-use keyval_types::{Epoch, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
+use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
 /// The agreed state. Every node applies the same commands in the same order and so has the same one at each version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +52,9 @@ pub struct Dictionary {
     pub gone: BTreeMap<NodeId, Gone>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
     counts: Counts,
+    feature_level: FeatureLevel,
+    /// What this node has learnt from handshakes. Neither replicated nor stored.
+    pub(crate) reported: ReportedLevels,
 }
 
 /// How far versions and epochs leap when a node takes over alone: others may have come further than it knows, but not as far as that.
@@ -89,12 +95,20 @@ struct Counts {
 }
 
 impl Dictionary {
-    /// The dictionary of a new mesh: the founder alone, holding everything.
+    /// The dictionary of a new mesh at the highest feature level, in which the founder holds every range.
     ///
     /// # Panics
     /// When the founder is no drone, or the settings' number of ranges is no power of two from 16 to 16,384: settings are
     /// checked before they come here.
     pub fn found(mesh: MeshId, settings: MeshSettings, founder: Candidate) -> Self {
+        Self::found_at(FeatureLevel::HIGHEST, mesh, settings, founder)
+    }
+
+    /// The dictionary of a new mesh as a build with this highest feature level creates it.
+    ///
+    /// # Panics
+    /// As [`Dictionary::found`].
+    pub fn found_at(feature_level: FeatureLevel, mesh: MeshId, settings: MeshSettings, founder: Candidate) -> Self {
         assert!(founder.role == Role::Drone, "a mesh is founded by a drone: {founder:?}");
         assert!(
             settings.ranges.is_power_of_two() && (16..=keyval_types::SLOTS).contains(&settings.ranges),
@@ -125,6 +139,8 @@ impl Dictionary {
             chains,
             paused: None,
             gone: BTreeMap::new(),
+            feature_level,
+            reported: ReportedLevels::default(),
         }
     }
 
@@ -138,7 +154,8 @@ impl Dictionary {
         chains: Vec<Arc<Chain>>,
     ) -> Self {
         let (counts, paused, gone) = (Counts::of(&chains), None, BTreeMap::new());
-        Self { mesh, version, settings, roster, counts, chains, paused, gone }
+        let (feature_level, reported) = (FeatureLevel::HIGHEST, ReportedLevels::default());
+        Self { mesh, version, settings, roster, counts, chains, paused, gone, feature_level, reported }
     }
 
     /// Applies a committed command. Version rises by one with each command that changes anything. The events tell people
@@ -158,6 +175,7 @@ impl Dictionary {
             Command::Drain { node, drains } => self.drain(*node, *drains),
             Command::Enfranchise { node, franchise } => self.enfranchise(*node, *franchise),
             Command::Assign { node, part } => self.assign(*node, part),
+            Command::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

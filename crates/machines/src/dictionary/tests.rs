@@ -6,7 +6,7 @@ use super::*;
 use keyval_messages::ownership::{Addresses, SetChain};
 use keyval_wire::codec;
 
-fn candidate(id: u64, life: u64) -> Candidate {
+pub(super) fn candidate(id: u64, life: u64) -> Candidate {
     Candidate {
         id: NodeId(id),
         incarnation: Incarnation(life),
@@ -35,7 +35,7 @@ fn mesh(nodes: u64, factor: u8) -> Dictionary {
     dictionary
 }
 
-fn changed(dictionary: &mut Dictionary, command: Command) -> Vec<Event> {
+pub(super) fn changed(dictionary: &mut Dictionary, command: Command) -> Vec<Event> {
     let before = dictionary.version;
     let (applied, events) = dictionary.apply(&command);
     assert_eq!(applied, Applied::Changed(before.next()), "{command:?}");
@@ -43,7 +43,7 @@ fn changed(dictionary: &mut Dictionary, command: Command) -> Vec<Event> {
     events
 }
 
-fn refused(dictionary: &mut Dictionary, command: Command) -> String {
+pub(super) fn refused(dictionary: &mut Dictionary, command: Command) -> String {
     let before = dictionary.clone();
     match dictionary.apply(&command) {
         (Applied::Nothing(reason), events) => {
@@ -55,7 +55,7 @@ fn refused(dictionary: &mut Dictionary, command: Command) -> String {
     }
 }
 
-fn stand(id: u64, standing: Standing) -> Command {
+pub(super) fn stand(id: u64, standing: Standing) -> Command {
     Command::Stand { node: NodeId(id), incarnation: Incarnation(1), standing, evidence: "heard".into() }
 }
 

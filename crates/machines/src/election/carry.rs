@@ -254,6 +254,13 @@ impl Election {
                     .end(format!("record {} of the log cannot be read: {error}; upgrade this node", entry.index));
             }
         };
+        if let Command::RaiseFeatureLevel(level) = command {
+            self.end_unless_supported(level);
+        }
+        // The entries after one that this build cannot apply would be misread.
+        if self.ended.is_some() {
+            return;
+        }
         let Some(dictionary) = self.node.mut_store().dictionary_mut() else {
             return self.end(format!("record {} of the log changes a dictionary that is not here", entry.index));
         };

@@ -22,6 +22,7 @@ mod candidacy;
 mod carry;
 mod check;
 mod convert;
+mod feature_level;
 mod quiet;
 mod recovery;
 mod reign;
@@ -38,11 +39,11 @@ use std::sync::Arc;
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
 use crate::Machine;
-use crate::dictionary::Dictionary;
+use crate::dictionary::{Dictionary, ReportedLevels};
 use keyval_messages::election::{ElectionMessage, HardState, MessageKind, Recovered, Save, Seats, Snapshot};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Applied, Command, Role};
-use keyval_types::{Instant, NodeId, Now, Term, Timing, Version};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
 use carry::Desk;
@@ -105,6 +106,15 @@ pub enum Input {
     Hears(BTreeSet<NodeId>),
     /// For stories: this node's election timeout is over now.
     TimeOut,
+    /// A handshake showed the highest feature level that a peer supports.
+    PeerLevel {
+        /// The peer.
+        node: NodeId,
+        /// The incarnation that took part in the handshake.
+        incarnation: Incarnation,
+        /// Its highest level, or this node's if that is lower.
+        level: FeatureLevel,
+    },
 }
 
 /// What the election machine can ask for.
@@ -241,6 +251,8 @@ pub struct Election {
     removed: bool,
     /// Whether the end has been said.
     end_said: bool,
+    supported_level: FeatureLevel,
+    reported_levels: ReportedLevels,
 }
 
 impl Machine for Election {
@@ -306,6 +318,8 @@ impl Election {
             ended,
             removed: false,
             end_said: false,
+            supported_level: FeatureLevel::HIGHEST,
+            reported_levels: ReportedLevels::default(),
         }
     }
 
@@ -387,6 +401,7 @@ impl Election {
             Input::TakeOver(version) => self.take_over(now, version, effects),
             Input::Hears(nodes) => self.patience.set_hears(nodes),
             Input::TimeOut => self.stand(effects),
+Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
         }
     }
 
@@ -466,6 +481,11 @@ impl Election {
 
     /// Says what is agreed, if that has changed. A term is said when it is stable; until then nobody rules.
     fn publish(&mut self, effects: &mut Vec<Effect>) {
+        let level = self.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
+        if level > self.supported_level {
+            return self.end_unless_supported(level);
+        }
+        self.attach_reported_levels();
         let Some((dictionary, seats)) = self.agreed() else { return };
         let stable = self.desk.term_is_stable();
         let term = Term(self.desk.stable_term);

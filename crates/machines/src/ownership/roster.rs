@@ -10,7 +10,7 @@ use crate::dictionary::Dictionary;
 use crate::election::Published;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
-use keyval_types::{Incarnation, Instant, NodeId, RangeId};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId};
 
 use super::Effect;
 use super::drain::{self, Drained};
@@ -40,6 +40,8 @@ pub(super) struct Desk {
     replies: Vec<Reply>,
     /// The latest askings that must be done once only.
     done: Vec<Asker>,
+    /// The committed level at the last review.
+    feature_level: Option<FeatureLevel>,
 }
 
 /// Who gave an order, and its name for it.
@@ -188,6 +190,11 @@ impl Desk {
     ) {
         let patience = dictionary.settings.timing.failure_timeout * 2;
         let mesh = dictionary.mesh;
+        let level = dictionary.feature_level();
+        if self.feature_level.replace(level).is_some_and(|before| before < level) {
+            // Waiting nodes passed the handshake at the lower level. Asking again takes a new one.
+            self.close(&JoinAnswer::Later { mesh }, effects);
+        }
         self.visitors.retain(|_, visitor| {
             let answer = if dictionary.shows(&visitor.candidate) {
                 Some(JoinAnswer::Admitted { mesh, settings: dictionary.settings.clone() })
@@ -254,6 +261,12 @@ impl Desk {
             .or_else(|| stand(dictionary, watch, Standing::Draining))
             .or_else(|| remove_absent(now, dictionary, watch))
             .or_else(|| self.drained.next(now, dictionary))
+            .or_else(|| self.raise_feature_level(dictionary))
+    }
+
+    /// A node that waits for admission may run an older build, so the level waits until it is on the roster.
+    fn raise_feature_level(&self, dictionary: &Dictionary) -> Option<Command> {
+        dictionary.next_feature_level().filter(|_| self.visitors.is_empty()).map(Command::RaiseFeatureLevel)
     }
 
     /// The operator vouches that the process has ended: first its life is over, then it leaves. Should it merely be cut off, it may

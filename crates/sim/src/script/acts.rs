@@ -18,7 +18,7 @@ use keyval_messages::chain::{Change, Value};
 use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
-use keyval_types::{Eviction, NodeId, RangeId, SLOTS, Timing, Version};
+use keyval_types::{Eviction, FeatureLevel, NodeId, RangeId, SLOTS, Timing, Version};
 
 /// No wall clock is further from the truth.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -85,6 +85,7 @@ pub(super) fn start_mesh(
         return Err("a mesh is founded by a drone: nodes= has to be more than witness=".into());
     }
     let workers = workers(arguments)?;
+    let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),
@@ -116,7 +117,8 @@ pub(super) fn start_mesh(
             (_, 0) => (vec![], false),
             _ => (vec![names[0].clone()], false),
         };
-        world.add_place(Spec { role, workers, join, found, limits, ..Spec::default() });
+        let host = world.add_place(Spec { role, workers, join, found, limits, ..Spec::default() });
+        world.places[host.0].feature_level = level;
     }
     match start.as_str() {
         "none" => return Ok(None),
@@ -285,6 +287,7 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
         Some("witness") => Role::Witness,
         Some(other) => return Err(format!("role={other}: drone or witness").into()),
     };
+    let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
     let join = arguments.key("join").unwrap_or("n1".into());
     let limits = bounded(world.places[0].spec.limits, arguments)?;
     let spec = Spec {
@@ -302,6 +305,7 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     }
     for name in names {
         let host = world.add_place(spec.clone());
+        world.places[host.0].feature_level = level;
         if world.places[host.0].name != name {
             return Err(format!("the next node is called {}", world.places[host.0].name).into());
         }
@@ -310,11 +314,23 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     Ok(())
 }
 
+/// `level=`: the highest feature level of the build that a node runs.
+fn feature_level(arguments: &mut Arguments) -> Result<Option<FeatureLevel>, Box<dyn Error>> {
+    let Some(text) = arguments.key("level") else { return Ok(None) };
+    let (lowest, highest) = (FeatureLevel::BASE, FeatureLevel::HIGHEST);
+    let level = text.parse().ok().map(FeatureLevel).filter(|level| (lowest..=highest).contains(level));
+    Ok(Some(level.ok_or_else(|| format!("level={text}: from {lowest} to {highest}"))?))
+}
+
 fn restart(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let lost = arguments.key("disk").is_some_and(|disk| disk == "lost");
+    let level = feature_level(arguments)?;
     let mut named = Vec::new();
     each(world, arguments, |world, host| {
         world.kill(host, false);
+        if let Some(level) = level {
+            world.places[host.0].feature_level = level;
+        }
         if lost {
             world.lose_disk(host);
         }

@@ -6,16 +6,16 @@ use std::fmt::Write as _;
 /// [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
         "a mesh, and waits until it is settled; `start=together` starts all at once, `start=none` none; `wait=no` goes on at once; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `memory=` is how many bytes of keys and values each worker may hold; with `commander=bare` the last node, which has to be one that votes, commands and weighs so little that it holds no range",
     ),
     (
-        "new n4 [join=n2] [role=witness] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
+        "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
         "a place more, and a process there",
     ),
     (
         "start, kill, pause, resume, restart n1... or all",
-        "`kill ... power=off`: its machine goes down, nobody is told; `restart ... disk=lost`",
+        "`kill ... power=off`: its machine goes down, nobody is told; `restart ... disk=lost`; `restart ... level=1`: as a build with that highest feature level",
     ),
     (
         "cut n1 n2 [way=there], isolate n1, partition n1 n2, heal [n1 n2]",
@@ -79,6 +79,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
         "every range has somebody who can answer; all running nodes of the roster know one version and term; shares are even; no range is loading",
     ),
     ("equal", "all who serve a range hold the same of it, and nothing of it is dirty"),
+    ("level 2", "the mesh has committed this feature level"),
     ("changing", "a change of voters is under way"),
     ("settled 3", "so many nodes are on the roster and up, the seats are filled, and all of the line above"),
     ("roster 3, voters 3, voters n1 n2, learners 2", "so many, or just these"),
@@ -106,6 +107,7 @@ pub const SHOWS: &[(&str, &str)] = &[
         "show transfers",
         "how many keys were streamed to new holders, and how many writes sent again to those that had missed them",
     ),
+    ("show level", "the feature level that each node knows, or why the node has exited"),
     ("show votes", "the term and vote on each disk"),
     ("show chain KEY, show holders KEY", "a key's chain; what each node has of its range"),
     ("show events [KIND] [at=n1] [about=TEXT]", "what nodes noted since the last `remember`"),
@@ -147,7 +149,7 @@ mod tests {
         partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
-        show heads\nshow seats\nshow terms\nshow memory\nshow votes\nshow holders color\nshow transfers\nshow chain color\n\
+        show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow transfers\nshow chain color\n\
         show events\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
         weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
 

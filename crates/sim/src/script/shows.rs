@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use super::summary::Summary;
 use super::{Arguments, Story, place};
 use crate::clock::Time;
-use crate::world::World;
+use crate::world::{Place, World};
 use keyval_machines::store::Store;
 use keyval_messages::ownership::{Chain, HolderState};
 use keyval_messages::status::{Compared, Verification};
@@ -34,6 +34,15 @@ pub(super) fn show(story: &mut Story, name: &str, arguments: &mut Arguments) -> 
     Ok(Some(output))
 }
 
+fn feature_level(place: &Place) -> String {
+    let Some(node) = &place.node else { return place.ended.clone().unwrap_or("down".into()) };
+    let Some(published) = &node.published else { return "no dictionary".into() };
+    match published.dictionary.require_feature_level(node.feature_level) {
+        Ok(()) => format!("level {}", published.dictionary.feature_level()),
+        Err(too_low) => format!("level {}, held back by [{}]", too_low.committed, too_low.nodes.join(" ")),
+    }
+}
+
 fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String, Box<dyn Error>> {
     let summary = Summary::of(world);
     let mut output = String::new();
@@ -45,6 +54,11 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
         "roster" => {
             for (name, standing) in &summary.roster {
                 writeln!(output, "{name} {standing}")?;
+            }
+        }
+        "level" => {
+            for place in &world.places {
+                writeln!(output, "{}: {}", place.name, feature_level(place))?;
             }
         }
         "heads" => writeln!(output, "{}", summary.heads())?,

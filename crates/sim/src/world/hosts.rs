@@ -22,7 +22,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::election::{Recovered, Save};
 use keyval_messages::events;
 use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
-use keyval_types::{Incarnation, Instant, MeshId, NodeId, RangeId};
+use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, RangeId};
 use keyval_wire::codec;
 
 /// After so long without the log a node asks whether it still belongs to its mesh, and then again with growing pauses.
@@ -98,6 +98,8 @@ pub struct Place {
     pub(super) linked: Option<Arc<Dictionary>>,
     pub(super) wake: Option<Time>,
     pub(super) syncing: usize,
+    /// The highest feature level of the build that is started here.
+    pub(crate) feature_level: FeatureLevel,
     paused: bool,
     /// Until when its process was last paused, or a part of it stalled.
     pub(super) hindered: Time,
@@ -168,6 +170,7 @@ impl World {
             linked: None,
             wake: None,
             syncing: 0,
+            feature_level: FeatureLevel::HIGHEST,
             paused: false,
             hindered: Time(0),
             stashed: VecDeque::new(),
@@ -205,7 +208,7 @@ impl World {
         let known = known.mesh.map(|(mesh, settings)| (mesh, settings, recovered));
         let place = &mut self.places[host.0];
         let archived: Vec<RangeId> = place.archive.copies().map(|(range, ..)| range).collect();
-        let process = Node::start(setup, known, &archived, now, &mut out);
+        let process = Node::start_at(place.feature_level, setup, known, &archived, now, &mut out);
         place.node = Some(process);
         place.ended = None;
         let process = place.process;
@@ -509,7 +512,7 @@ impl World {
         let mesh = MeshId(self.random.r#gen());
         let Some(node) = &self.places[host.0].node else { return };
         let (settings, candidate) = (node.setup.settings.clone(), node.setup.candidate.clone());
-        let dictionary = Dictionary::found(mesh, settings.clone(), candidate);
+        let dictionary = Dictionary::found_at(node.feature_level, mesh, settings.clone(), candidate);
         let disk = &mut self.places[host.0].disk;
         disk.write(election::founding(&dictionary));
         disk.sync(1);

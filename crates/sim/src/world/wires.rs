@@ -118,7 +118,21 @@ impl World {
                 | News::Unreached { host, .. }
                 | News::NotSent { host, .. } => *host,
             };
+            let linked = if let News::Up { peer, lane: Lane::Control, .. } = news { Some(peer) } else { None };
             self.on_one_news(host, news);
+            if let Some(peer) = linked {
+                self.report_feature_level(host, peer);
+            }
+        }
+    }
+
+    /// Tells a node that could raise the mesh's feature level what its handshake with a peer has shown.
+    fn report_feature_level(&mut self, host: Host, peer: NodeId) {
+        let process = |host: Host| self.places[host.0].node.as_ref();
+        let (Some(local), Some(remote)) = (process(host), self.host_of(host, peer).and_then(process)) else { return };
+        if local.published.as_ref().is_some_and(|it| it.dictionary.feature_level() < local.feature_level) {
+            let ((node, incarnation), level) = (remote.me(), remote.feature_level.min(local.feature_level));
+            self.tell(host, Mail::Election(keyval_machines::election::Input::PeerLevel { node, incarnation, level }));
         }
     }
 
@@ -228,8 +242,9 @@ impl World {
         let recent = process.setup.settings.timing.failure_timeout;
         let is_recent = |heard: &crate::clock::Time| self.now().since(*heard) <= recent;
         let living = place.heard.iter().filter(|(_, (_, heard))| is_recent(heard));
+        let supported = (PROTOCOL.0, process.feature_level.protocol_version());
         Some(Known {
-            versions: PROTOCOL,
+            versions: dictionary.as_ref().map_or(supported, |it| it.allowed_protocol_versions(supported)),
             mesh: process.mesh(),
             node,
             incarnation,
@@ -301,6 +316,7 @@ impl World {
                 Err(PeerRefusal::NotOnRoster { removed: true, .. }) => {
                     Ok(JoinAnswer::Refused("removed from the mesh".into()))
                 }
+                Err(refusal @ PeerRefusal::BadVersion { .. }) => Ok(JoinAnswer::Refused(refusal.to_string())),
                 Err(refusal) => Err(refusal.to_string()),
                 Ok(()) if called.mesh.is_none() => Ok(self.without_mesh(asked)),
                 Ok(()) => return self.ask_owner(host, process, address, asked),

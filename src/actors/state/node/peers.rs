@@ -45,8 +45,9 @@ impl Node {
     pub fn known(&self) -> Known {
         let published = self.published();
         let dictionary = published.as_ref().map(|published| &published.dictionary);
+        let supported = self.environment.versions();
         Known {
-            versions: self.environment.versions(),
+            versions: dictionary.map_or(supported, |dictionary| dictionary.allowed_protocol_versions(supported)),
             mesh: self.mesh(),
             node: self.me.id,
             incarnation: self.me.incarnation,

@@ -1,0 +1,42 @@
+//! Feature levels: which commands and formats a mesh may use.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of commands, messages and stored formats. Each level includes all lower ones.
+///
+/// A mesh uses a level only after the commander has committed it, which it does once every node supports it. Level `n`
+/// is peer protocol version `n + 2`, so the handshake both reports and enforces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct FeatureLevel(pub u16);
+
+/// Peer protocol versions 1 and 2 were never released.
+const PROTOCOL_OFFSET: u16 = 2;
+
+impl FeatureLevel {
+    /// What release 0.1.0 supports.
+    pub const BASE: Self = Self(1);
+
+    /// The highest level that this build supports. Level 2 adds the Raft command and the snapshot field that record the
+    /// level itself.
+    ///
+    /// Raise it with any change that a build of the current level would misread.
+    pub const HIGHEST: Self = Self(2);
+
+    /// The peer protocol version of this level.
+    pub const fn protocol_version(self) -> u16 {
+        self.0.saturating_add(PROTOCOL_OFFSET)
+    }
+
+    /// The level of a peer protocol version.
+    pub const fn of_protocol_version(version: u16) -> Self {
+        Self(version.saturating_sub(PROTOCOL_OFFSET))
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
