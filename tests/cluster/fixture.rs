@@ -1,6 +1,6 @@
-//! Data that release 0.1.0 wrote opens whole: data directories, a backup and both export forms.
+//! Data that earlier builds wrote opens whole: data directories, a backup and both export forms.
 //!
-//! `tests/fixtures/generate.sh` made the fixture and writes the keys that `expected_keys` lists.
+//! `tests/fixtures/generate.sh` made the fixtures and writes the keys that `expected_keys` lists.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -9,10 +9,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use keyval::types::FeatureLevel;
 use serde_json::Value;
 
 use crate::backup::{keyval, verify};
-use crate::mesh::{Mesh, Plan};
+use crate::mesh::{Mesh, Plan, until};
 
 const EXPIRY_MS: i64 = 4_102_444_800_000;
 const NO_EXPIRY: i64 = -1;
@@ -38,8 +39,8 @@ fn expected_keys() -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     keys
 }
 
-fn unpack(folder: &Path) {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0.tar.gz");
+fn unpack(name: &str, folder: &Path) {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"));
     let status = Command::new("tar").arg("-xzf").arg(fixture).arg("-C").arg(folder).status();
     assert!(status.expect("tar is installed").success());
 }
@@ -74,10 +75,9 @@ fn assert_serves_fixture(mesh: &Mesh, fixture: &Path) {
     assert_eq!((&now["digest"], &now["keys"]), (&released["digest"], &keys.len().into()));
 }
 
-#[test]
-fn released_data_directories_serve_every_key() {
+fn assert_data_directories_open(fixture: &str) {
     let mut mesh = Mesh::without_nodes(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
-    unpack(mesh.folder());
+    unpack(fixture, mesh.folder());
     // The recorded addresses are stale, so the nodes find each other through `mesh.join`.
     let join = [0, 1, 2].map(|place| mesh.peer_address(place)).join(",");
     for _ in 0..3 {
@@ -85,12 +85,25 @@ fn released_data_directories_serve_every_key() {
     }
     (0..3).for_each(|node| mesh.until_well(node, 3, TIMEOUT));
     assert_serves_fixture(&mesh, mesh.folder());
+    until("the mesh is at the highest feature level", TIMEOUT, || {
+        mesh.ctl(0, &["status"]).is_some_and(|status| status["feature_level"]["committed"] == FeatureLevel::HIGHEST.0)
+    });
+}
+
+#[test]
+fn released_data_directories_serve_every_key() {
+    assert_data_directories_open("0.1.0");
+}
+
+#[test]
+fn data_directories_of_feature_level_2_serve_every_key() {
+    assert_data_directories_open("feature-level-2");
 }
 
 #[test]
 fn a_released_backup_and_both_export_forms_load_whole() {
     let folder = tempfile::tempdir().expect("a folder");
-    unpack(folder.path());
+    unpack("0.1.0", folder.path());
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "64"));
     let loads: [(&[&str], &str); 3] =
         [(&["restore"], "backup"), (&["ctl", "import"], "export.jsonl"), (&["ctl", "import", "--cbor"], "export.cbor")];

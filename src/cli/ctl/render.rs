@@ -261,6 +261,14 @@ mod tests {
     }
 
     #[test]
+    fn the_status_names_the_nodes_that_hold_the_feature_level_back() {
+        let held_back_by = vec![NodeName { id: "0c".into(), name: "node-3".into() }];
+        let feature_level = Some(FeatureLevelStatus { committed: 1, supported: 2, held_back_by });
+        let text = status(&Status { feature_level, ..with_problem("node-suspect", true) });
+        assert!(text.contains("features   level 1; level 2 waits for node-3 "), "{text}");
+    }
+
+    #[test]
     fn what_is_usual_is_not_in_the_way_of_the_next_restart() {
         let holds_up = |code, grave| !in_the_way(&with_problem(code, grave)).is_empty();
         assert!(!holds_up("few-voters", false) && !holds_up("memory-full", false), "a cache is always full");
