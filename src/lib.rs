@@ -37,7 +37,7 @@ pub mod settings;
 pub mod actors;
 
 #[cfg(test)]
-mod ring;
+mod actor_sim;
 
 #[cfg(not(fuzzing))]
 pub mod cli;

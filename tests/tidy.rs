@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("sim", &["sites", "types", "messages", "keyspace", "commands", "resp", "wire", "machines"]),
     ("actors", &["types", "messages", "keyspace", "commands", "resp", "wire", "machines", "io", "archive", "settings"]),
     (
-        "ring",
+        "actor_sim",
         &[
             "types", "messages", "keyspace", "commands", "resp", "wire", "machines", "archive", "io", "settings",
             "sim", "actors",

@@ -1,7 +1,7 @@
 //! Where bytes come from and go to: a socket, and in tests a pipe, behind one name.
 //!
 //! A build that anybody runs knows sockets alone, so that these types are the sockets under other names. In tests the nodes of a
-//! whole mesh live on one thread (`ring`), where a pipe stands for a connection and whoever made the pipes decides what comes
+//! whole mesh live on one thread (`actor_sim`), where a pipe stands for a connection and whoever made the pipes decides what comes
 //! through them, and when.
 
 use std::io;

@@ -11,7 +11,7 @@ use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 
 use crate::actors::client::session::Session;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
-use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
@@ -23,7 +23,7 @@ use crate::machines::heartbeat;
 use crate::messages::client::{RelayMessage, Reply, Request};
 use crate::messages::heartbeat::Silence;
 use crate::messages::peer::PeerMessage;
-use crate::types::{NodeId, Now, Version};
+use crate::types::{NodeId, Version};
 
 /// A batch of commands from a session.
 #[derive(Debug, Message)]
@@ -170,19 +170,7 @@ impl Handler<Input> for Router {
 }
 
 impl MachineActor for Router {
-    type Machine = door::Door;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(door::Door, timer: Input::Timer);
 
     fn step(&mut self, input: Input, context: &mut Context<Self>) {
         self.step_all([input], context);

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::journal_writer::JournalWriter;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor};
-use crate::actors::runtime::macros::{critical_actor, step_on_input};
+use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
@@ -19,7 +19,6 @@ use crate::machines::election::{self, Effect, Input};
 use crate::machines::{heartbeat, ownership};
 use crate::messages::election::Save;
 use crate::messages::peer::PeerMessage;
-use crate::types::Now;
 
 pub struct Election {
     node: Arc<Node>,
@@ -39,19 +38,7 @@ critical_actor!(Election, "election", Election::arm_timer);
 step_on_input!(Election, Input);
 
 impl MachineActor for Election {
-    type Machine = election::Election;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(election::Election, timer: Input::Timer);
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         let node = &self.node;

@@ -10,14 +10,14 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler};
 
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
-use crate::actors::runtime::macros::{critical_actor, step_on_input};
+use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::machines::heartbeat::{self, Effect, Input};
 use crate::machines::{door, election, ownership, store};
 use crate::messages::peer::PeerMessage;
-use crate::types::{Instant, Now};
+use crate::types::Instant;
 
 pub struct Heartbeat {
     node: Arc<Node>,
@@ -88,19 +88,7 @@ impl Handler<Healthy> for Heartbeat {
 }
 
 impl MachineActor for Heartbeat {
-    type Machine = heartbeat::Heartbeat;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(heartbeat::Heartbeat, timer: Input::Timer);
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         let node = &self.node;

@@ -14,13 +14,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::peer::handshake::{ConnectError, Established, connect_to_address, resolve};
 use crate::actors::runtime::machine_actor::{Driver, MachineActor};
-use crate::actors::runtime::macros::step_on_input;
+use crate::actors::runtime::macros::{machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 use crate::machines::joining::{self, Effect, Input};
 use crate::messages::joining::{JoinAnswer, JoinMessage};
 use crate::messages::peer::{Lane, PeerRefusal};
-use crate::types::{MeshId, Now};
+use crate::types::MeshId;
 use crate::wire::frame::{self, Frames};
 
 /// Long enough for the commander to commit the admission before it replies.
@@ -62,19 +62,7 @@ impl Actor for Joining {
 step_on_input!(Joining, Input);
 
 impl MachineActor for Joining {
-    type Machine = joining::Joining;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(joining::Joining, timer: Input::Timer);
 
     fn perform(&mut self, effect: Effect, context: &mut Context<Self>) {
         match effect {

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
-use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::{JoinRequest, OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
@@ -21,7 +21,7 @@ use crate::machines::{election, heartbeat, store};
 use crate::messages::joining::JoinAnswer;
 use crate::messages::peer::PeerMessage;
 use crate::messages::status::Verification;
-use crate::types::{Now, RangeId};
+use crate::types::RangeId;
 
 pub struct Ownership {
     node: Arc<Node>,
@@ -123,19 +123,7 @@ impl Handler<VerifyRequest> for Ownership {
 }
 
 impl MachineActor for Ownership {
-    type Machine = ownership::Ownership;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(ownership::Ownership, timer: Input::Timer);
 
     fn flush(&mut self, context: &mut Context<Self>) {
         if !self.inputs.is_empty() {

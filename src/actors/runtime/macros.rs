@@ -49,4 +49,23 @@ macro_rules! arm_timer_on_start {
     };
 }
 
-pub(crate) use {arm_timer_on_start, critical_actor, step_on_input};
+/// Defines the items of a `MachineActor` that only name its machine and its `node` and `driver` fields.
+macro_rules! machine_accessors {
+    ($machine:ty, timer: $timer:expr) => {
+        type Machine = $machine;
+
+        fn now(&self) -> $crate::types::Now {
+            self.node.now()
+        }
+
+        fn driver(&mut self) -> &mut $crate::actors::runtime::machine_actor::Driver<$machine> {
+            &mut self.driver
+        }
+
+        fn timer() -> <$machine as $crate::machines::Machine>::Input {
+            $timer
+        }
+    };
+}
+
+pub(crate) use {arm_timer_on_start, critical_actor, machine_accessors, step_on_input};

@@ -78,7 +78,7 @@ pub fn suspend(now: Instant) {
 /// Builds the single-threaded runtime of an actor thread.
 pub fn runtime() -> Runtime {
     let on_park = || {
-        if ACTIVITY.with(|activity| activity.should_sleep(clock::now().instant)) {
+        if ACTIVITY.with(|activity| activity.should_delay_read(clock::now().instant)) {
             thread::sleep(BATCHING_SLEEP); // not a guess: the batching delay
         }
     };
@@ -101,7 +101,7 @@ impl ThreadActivity {
     }
 
     /// Whether to sleep at the end of a turn, before polling for input.
-    fn should_sleep(&self, now: Instant) -> bool {
+    fn should_delay_read(&self, now: Instant) -> bool {
         self.has_many_clients(now) && now >= self.suspended_until.get() && now.since(self.turn_start.get()) < LONG_TURN
     }
 
@@ -146,12 +146,12 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_does_not_sleep_after_a_long_turn() {
+    fn a_long_turn_is_not_followed_by_a_delay() {
         let (activity, now) = (ThreadActivity::default(), Instant(1_000_000_000));
         activity.window_start.set(now);
         activity.many.set(true);
         activity.turn_start.set(now);
-        assert!(activity.should_sleep(now + LONG_TURN / 2));
-        assert!(!activity.should_sleep(now + LONG_TURN));
+        assert!(activity.should_delay_read(now + LONG_TURN / 2));
+        assert!(!activity.should_delay_read(now + LONG_TURN));
     }
 }

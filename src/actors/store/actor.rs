@@ -10,7 +10,7 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler, Message};
 
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};
-use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, step_on_input};
+use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
@@ -21,7 +21,7 @@ use crate::actors::store::worker::{Shared, Worker};
 use crate::machines::store::{self, Effect, Input};
 use crate::messages::chain::ChainFrame;
 use crate::messages::client::Request;
-use crate::types::{Incarnation, NodeId, Now};
+use crate::types::{Incarnation, NodeId};
 
 /// Carry these out.
 #[derive(Debug, Message)]
@@ -130,19 +130,7 @@ impl Handler<Pause> for Store {
 }
 
 impl MachineActor for Store {
-    type Machine = Shared;
-
-    fn now(&self) -> Now {
-        self.node.now()
-    }
-
-    fn driver(&mut self) -> &mut Driver<Self::Machine> {
-        &mut self.driver
-    }
-
-    fn timer() -> Input {
-        Input::Timer
-    }
+    machine_accessors!(Shared, timer: Input::Timer);
 
     fn perform(&mut self, effect: Effect, _context: &mut Context<Self>) {
         self.shared.perform([effect]);

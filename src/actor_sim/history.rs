@@ -1,4 +1,4 @@
-//! What is seen of a ring: what nodes publish, what clients learn, and what the rules say to it.
+//! Records what nodes publish and what clients observe, and runs the simulator's checkers on it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 
-use super::network::{Happens, Network};
+use super::network::{EventKind, Network};
 use crate::actors::state::node::Node;
 use crate::machines::election::Published;
 use crate::sim::checker::{
@@ -19,26 +19,23 @@ use crate::sim::trace::fingerprint;
 use crate::sim::world::Told;
 use crate::types::{Generation, NodeId, RangeId};
 
-/// What is seen, and who judges it.
-pub struct Book {
-    /// Where it happens.
+pub struct History {
     pub network: Arc<Network>,
-    open: Cell<bool>,
+    clients_running: Cell<bool>,
     ranges: usize,
-    /// The newest that any node has published.
+    /// The newest state that any node has published.
     newest: RefCell<Option<Arc<Published>>>,
-    /// What each has last published.
+    /// The last state that each node has published.
     last: RefCell<BTreeMap<NodeId, Arc<Published>>>,
-    /// How far each object of the clients is.
+    /// The progress of each object that the clients use.
     eras: RefCell<Eras>,
     checkers: RefCell<Vec<Box<dyn Checker>>>,
-    broken: RefCell<Option<String>>,
+    violation: RefCell<Option<String>>,
     answered: Cell<u64>,
     unanswered: Cell<u64>,
 }
 
-impl Book {
-    /// An empty one, of a mesh with so many ranges.
+impl History {
     pub fn new(network: Arc<Network>, ranges: usize) -> Self {
         let checkers: Vec<Box<dyn Checker>> = vec![
             Box::<Registers>::default(),
@@ -51,65 +48,68 @@ impl Book {
         ];
         Self {
             network,
-            open: Cell::new(true),
+            clients_running: Cell::new(true),
             ranges,
             newest: RefCell::default(),
             last: RefCell::default(),
             eras: RefCell::default(),
             checkers: RefCell::new(checkers),
-            broken: RefCell::default(),
+            violation: RefCell::default(),
             answered: Cell::default(),
             unanswered: Cell::default(),
         }
     }
 
-    /// The true time.
+    /// The true time, without any node's clock drift.
     pub fn now(&self) -> Time {
         self.network.now()
     }
 
-    /// Whether clients go on.
-    pub fn is_open(&self) -> bool {
-        self.open.get()
+    pub fn are_clients_running(&self) -> bool {
+        self.clients_running.get()
     }
 
-    /// Clients end after what they have begun.
-    pub fn close(&self) {
-        self.open.set(false);
+    /// Makes the clients stop after their current operations.
+    pub fn stop_clients(&self) {
+        self.clients_running.set(false);
     }
 
-    /// How often a range has been begun anew, as far as anybody knows.
+    /// The range's latest known generation, which rises when its data is lost.
     pub fn generation(&self, range: RangeId) -> Generation {
         self.newest.borrow().as_ref().map_or(Generation(0), |newest| newest.dictionary.chain(range).generation)
     }
 
-    /// Operations of clients that had an answer, and that had an error or none.
+    /// The numbers of client operations that succeeded, and that failed or timed out.
     pub fn operations(&self) -> (u64, u64) {
         (self.answered.get(), self.unanswered.get())
     }
 
-    /// Looks whether a node has published anything since.
-    pub fn look(&self, node: &Node) {
+    /// Records the node's published state if it has changed.
+    pub fn observe_node(&self, node: &Node) {
         let Some(published) = node.published() else { return };
         let before = self.last.borrow_mut().insert(node.me.id, published.clone());
         if before.is_some_and(|before| Arc::ptr_eq(&before, &published)) {
             return;
         }
-        self.network.fold(Happens::Published, node.me.id.0, published.dictionary.version.0 ^ published.term.0 << 40);
-        self.show(&Fact::Published { node: node.me.id, life: node.me.incarnation, published: &published });
+        self.network.record_event(
+            EventKind::Published,
+            node.me.id.0,
+            published.dictionary.version.0 ^ published.term.0 << 40,
+        );
+        self.observe(&Fact::Published { node: node.me.id, life: node.me.incarnation, published: &published });
         let mut newest = self.newest.borrow_mut();
         if newest.as_ref().is_none_or(|newest| newest.dictionary.version < published.dictionary.version) {
             *newest = Some(published);
         }
     }
 
-    /// What a client asks for next.
+    /// Picks a client's next commands.
     pub fn choose(&self, client: &mut Client, random: &mut ChaCha8Rng) -> Vec<Vec<Bytes>> {
         client.act(self.now(), self.ranges, |range| self.generation(range), &mut self.eras.borrow_mut(), random)
     }
 
-    /// What a client was told of one of the things it asked for, and what that adds to the history.
-    pub fn enter(&self, client: &mut Client, name: usize, place: usize, told: &Told) {
+    /// Records the result of one command of a client's batch.
+    pub fn record(&self, client: &mut Client, name: usize, place: usize, told: &Told) {
         let Some(range) = client.waits_for(place) else { return };
         let now = (self.now(), self.generation(range));
         let learnt = client.hear(now, place, told, &mut self.eras.borrow_mut());
@@ -119,46 +119,40 @@ impl Book {
         };
         let counter = if answered { &self.answered } else { &self.unanswered };
         counter.set(counter.get() + 1);
-        self.network.fold(Happens::Learnt, name as u64, fingerprint(text.as_bytes()));
+        self.network.record_event(EventKind::Learnt, name as u64, fingerprint(text.as_bytes()));
         match learnt {
-            Some(Learnt::Operation(operation)) => self.show(&Fact::Operation(&operation)),
-            Some(Learnt::Counted(counted)) => self.show(&Fact::Counted(&counted)),
-            Some(Learnt::Called(call)) => self.show(&Fact::Called(&call)),
+            Some(Learnt::Operation(operation)) => self.observe(&Fact::Operation(&operation)),
+            Some(Learnt::Counted(counted)) => self.observe(&Fact::Counted(&counted)),
+            Some(Learnt::Called(call)) => self.observe(&Fact::Called(&call)),
             None => {}
         }
     }
 
-    /// The first rule that was broken, once all have looked back.
-    ///
-    /// # Errors
-    /// If one was.
-    pub fn judge(&self) -> Result<(), String> {
+    /// Runs the final checks and returns the first violation.
+    pub fn check_all(&self) -> Result<(), String> {
         for checker in self.checkers.borrow_mut().iter_mut() {
             let found = checker.finish();
-            self.note(checker.name(), found);
+            self.record_result(checker.name(), found);
         }
-        self.is_good()
+        self.check()
     }
 
-    /// Whether no rule was broken so far.
-    ///
-    /// # Errors
-    /// If one was: which, and how.
-    pub fn is_good(&self) -> Result<(), String> {
-        self.broken.borrow().clone().map_or(Ok(()), Err)
+    /// Returns the first violation so far.
+    pub fn check(&self) -> Result<(), String> {
+        self.violation.borrow().clone().map_or(Ok(()), Err)
     }
 
-    fn show(&self, fact: &Fact<'_>) {
+    fn observe(&self, fact: &Fact<'_>) {
         let now = self.now();
         for checker in self.checkers.borrow_mut().iter_mut() {
             let found = checker.observe(now, fact);
-            self.note(checker.name(), found);
+            self.record_result(checker.name(), found);
         }
     }
 
-    fn note(&self, rule: &str, found: Result<(), String>) {
+    fn record_result(&self, rule: &str, found: Result<(), String>) {
         if let Err(what) = found {
-            self.broken.borrow_mut().get_or_insert(format!("{} {rule}: {what}", self.now()));
+            self.violation.borrow_mut().get_or_insert(format!("{} {rule}: {what}", self.now()));
         }
     }
 }

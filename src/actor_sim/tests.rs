@@ -1,4 +1,4 @@
-//! Seeds, and stories in which one thing happens.
+//! Random seeds, and scenarios with one kind of fault each.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::time::interval;
 
 use super::client::Connection;
-use super::place::Over;
+use super::server::Termination;
 use super::world::{Plan, RANGES, WELL_WITHIN, World, play};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::{Fault, Target};
@@ -20,7 +20,7 @@ use crate::sim::world::Told;
 use crate::types::RangeId;
 
 /// How long a seed does harm.
-const HARM: Duration = Duration::from_secs(20);
+const FAULT_PERIOD: Duration = Duration::from_secs(20);
 
 /// What a run comes to.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,17 +29,17 @@ struct Run {
     events: u64,
     answered: u64,
     unanswered: u64,
-    endings: Vec<(Host, Over)>,
+    endings: Vec<(Host, Termination)>,
 }
 
 fn run(seed: u64) -> Result<Run, String> {
     play(seed, Plan::draw, async |world: &mut World| {
         world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await?;
-        world.employ();
-        world.harm(HARM).await?;
+        world.start_clients();
+        world.inject_faults(FAULT_PERIOD).await?;
         world.recover().await?;
         let (digest, events) = world.network.digest();
-        let (answered, unanswered) = world.book.operations();
+        let (answered, unanswered) = world.history.operations();
         Ok(Run { digest, events, answered, unanswered, endings: std::mem::take(&mut world.endings) })
     })
 }
@@ -53,7 +53,7 @@ fn seeds(seeds: std::ops::Range<u64>) {
             Ok(run) if asked.is_some() => eprintln!("seed {seed}: {run:?}"),
             Ok(run) => assert!(run.answered > 1_000, "seed {seed}: only {} operations were answered", run.answered),
             Err(why) => panic!(
-                "seed {seed}: {why}\nagain: KEYVAL_SEED={seed} cargo test --lib ring::tests::seeds_1_to_10 -- --nocapture"
+                "seed {seed}: {why}\nagain: KEYVAL_SEED={seed} cargo test --lib actor_sim::tests::seeds_1_to_10 -- --nocapture"
             ),
         }
     }
@@ -77,14 +77,14 @@ fn one_seed_is_one_run() {
     assert_ne!(first.digest, run(12).expect("a good run").digest);
 }
 
-/// A mesh of the usual kind that is whole, with clients at work; then a story.
-fn story(plan: Plan, tell: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
+/// A mesh of the usual kind that is whole, with clients at work; then the scenario.
+fn scenario(plan: Plan, tell: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
     let told = play(
         7,
         |_| plan,
         async |world: &mut World| {
             world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await?;
-            world.employ();
+            world.start_clients();
             world.pass(Duration::from_secs(1)).await?;
             tell(world).await?;
             world.recover().await
@@ -95,14 +95,14 @@ fn story(plan: Plan, tell: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
 
 #[test]
 fn an_actor_that_stops_ends_its_node_and_no_other() {
-    story(Plan::USUAL, async |world| {
-        for (index, victim) in Target::ALL.into_iter().enumerate().map(|(count, victim)| (count % 3, victim)) {
-            world.harmed[index] = true;
-            world.places[index].node().expect("it lives").faults.inject(victim, Fault::Stop);
+    scenario(Plan::USUAL, async |world| {
+        for (index, target) in Target::ALL.into_iter().enumerate().map(|(count, target)| (count % 3, target)) {
+            world.may_fail[index] = true;
+            world.servers[index].node().expect("it lives").faults.inject(target, Fault::Stop);
             world.until("its node has ended", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
-            let (host, over) = world.endings.pop().expect("just seen");
-            assert_eq!(host, Host(index), "{victim:?}");
-            assert!(matches!(over, Over::Ended(_, Exit::Error)), "{victim:?}: {over:?}");
+            let (host, termination) = world.endings.pop().expect("just seen");
+            assert_eq!(host, Host(index), "{target:?}");
+            assert!(matches!(termination, Termination::Exited(_, Exit::Error)), "{target:?}: {termination:?}");
             world.until("the mesh is whole again", WELL_WITHIN, World::is_whole).await?;
         }
         assert_eq!(world.endings, []);
@@ -112,13 +112,13 @@ fn an_actor_that_stops_ends_its_node_and_no_other() {
 
 #[test]
 fn a_panic_of_an_actor_ends_its_node_at_once_and_no_other() {
-    story(Plan::USUAL, async |world| {
-        for (index, victim) in Target::ALL.into_iter().enumerate().map(|(count, victim)| (count % 3, victim)) {
-            world.places[index].node().expect("it lives").faults.inject(victim, Fault::Panic);
+    scenario(Plan::USUAL, async |world| {
+        for (index, target) in Target::ALL.into_iter().enumerate().map(|(count, target)| (count % 3, target)) {
+            world.servers[index].node().expect("it lives").faults.inject(target, Fault::Panic);
             world.pass(Duration::from_millis(25)).await?;
-            let (host, over) = world.endings.pop().expect("it has ended");
-            assert_eq!(host, Host(index), "{victim:?}");
-            assert!(matches!(over, Over::Panicked(_)), "{victim:?}: {over:?}");
+            let (host, termination) = world.endings.pop().expect("it has ended");
+            assert_eq!(host, Host(index), "{target:?}");
+            assert!(matches!(termination, Termination::Panicked(_)), "{target:?}: {termination:?}");
             world.until("the mesh is whole again", WELL_WITHIN, World::is_whole).await?;
         }
         assert_eq!(world.endings, []);
@@ -129,14 +129,17 @@ fn a_panic_of_an_actor_ends_its_node_at_once_and_no_other() {
 #[test]
 fn nodes_that_are_told_to_end_hand_over_and_end_in_order() {
     for on_term in [OnTerm::Restart, OnTerm::Leave] {
-        story(Plan { on_term, places: 4, ..Plan::USUAL }, async |world| {
+        scenario(Plan { on_term, servers: 4, ..Plan::USUAL }, async |world| {
             for index in 0..4 {
-                world.places[index].tell_to_end();
+                world.servers[index].terminate();
                 world.until("it has ended", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
-                let (host, over) = world.endings.pop().expect("just seen");
+                let (host, termination) = world.endings.pop().expect("just seen");
                 assert_eq!(host, Host(index));
                 let wanted = if on_term == OnTerm::Leave { Exit::Left } else { Exit::Clean };
-                assert!(matches!(over, Over::Ended(_, ending) if ending == wanted), "{on_term:?}: {over:?}");
+                assert!(
+                    matches!(termination, Termination::Exited(_, ending) if ending == wanted),
+                    "{on_term:?}: {termination:?}"
+                );
                 world.until("the mesh is whole again", WELL_WITHIN, World::is_whole).await?;
             }
             Ok(())
@@ -146,8 +149,8 @@ fn nodes_that_are_told_to_end_hand_over_and_end_in_order() {
 
 /// A node ends in order, and another build takes its place.
 async fn replace(world: &mut World, index: usize, versions: (u16, u16)) -> Result<(), String> {
-    world.places[index].versions = versions;
-    world.places[index].tell_to_end();
+    world.servers[index].versions = versions;
+    world.servers[index].terminate();
     world.until("it has ended", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
     world.endings.clear();
     Ok(())
@@ -155,7 +158,7 @@ async fn replace(world: &mut World, index: usize, versions: (u16, u16)) -> Resul
 
 #[test]
 fn builds_are_replaced_one_after_the_other_while_two_versions_of_the_protocol_are_spoken() {
-    story(Plan { places: 4, ..Plan::USUAL }, async |world| {
+    scenario(Plan { servers: 4, ..Plan::USUAL }, async |world| {
         // All speak one alone; then each learns the next as well; then each forgets the old.
         let (old, new) = (PROTOCOL.1, PROTOCOL.1 + 1);
         for versions in [(old, new), (new, new)] {
@@ -176,14 +179,14 @@ fn builds_are_replaced_one_after_the_other_while_two_versions_of_the_protocol_ar
 
 #[test]
 fn full_mailboxes_lose_nothing() {
-    story(Plan { mailbox: 2, clients: 24, ..Plan::USUAL }, async |world| {
-        for (count, victim) in Target::ALL.into_iter().enumerate() {
-            let node = world.places[count % 3].node().expect("it lives");
-            node.faults.inject(victim, Fault::Stall(Duration::from_millis(1500)));
+    scenario(Plan { mailbox: 2, clients: 24, ..Plan::USUAL }, async |world| {
+        for (count, target) in Target::ALL.into_iter().enumerate() {
+            let node = world.servers[count % 3].node().expect("it lives");
+            node.faults.inject(target, Fault::Stall(Duration::from_millis(1500)));
             world.pass(Duration::from_secs(1)).await?;
             // Peers' beacons and forwards come all the time; what others hear is said less often.
-            let is_busy = matches!(victim, Target::Heartbeat | Target::Store);
-            assert!(!is_busy || node.faults.is_mailbox_full(victim), "{victim:?}");
+            let is_busy = matches!(target, Target::Heartbeat | Target::Store);
+            assert!(!is_busy || node.faults.is_mailbox_full(target), "{target:?}");
             world.pass(Duration::from_secs(2)).await?;
         }
         Ok(())
@@ -207,20 +210,20 @@ async fn key_headed_by(world: &World, name: &str, is_meant: impl Fn(RangeId) -> 
 fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
     // All four together are shorter than a follower may be silent.
     const PATIENCE: Duration = Duration::from_millis(80);
-    story(Plan { places: 2, clients: 0, ..Plan::USUAL }, async |world| {
+    scenario(Plan { servers: 2, clients: 0, ..Plan::USUAL }, async |world| {
         world.pass(Duration::from_secs(5)).await?;
         let mut writes = Vec::new();
         for worker in 0..2 {
             let key = key_headed_by(world, "n1", |range| range.worker(2) == worker).await;
             // Workers take clients in turn: of two one has the key at hand, and the other sends a bundle.
             for name in 0..2 {
-                let door = world.places[0].settings.client.listen;
+                let door = world.servers[0].settings.client.listen;
                 let client = Connection::to(&world.network, name, door).await.ok_or("it does not listen")?;
                 writes.push((client, vec!["SET".into(), Bytes::from(key.clone()), "1".into()]));
             }
         }
         for (is_paused, expected) in [(false, Told::Reply(Reply::ok())), (true, Told::Nothing)] {
-            world.places[1].pause(is_paused);
+            world.servers[1].pause(is_paused);
             for (client, write) in &mut writes {
                 assert_eq!(client.ask(vec![write.clone()], PATIENCE).await[0], expected);
             }
@@ -231,11 +234,11 @@ fn no_worker_acknowledges_a_write_that_its_follower_lacks() {
 
 #[test]
 fn a_write_to_a_head_that_falls_silent_is_answered_though_nobody_else_asks() {
-    story(Plan { clients: 0, ..Plan::USUAL }, async |world| {
+    scenario(Plan { clients: 0, ..Plan::USUAL }, async |world| {
         // Heads change in rounds: until then it may head nothing.
         world.pass(Duration::from_secs(5)).await?;
         let write = ["SET".into(), key_headed_by(world, "n3", |_| true).await, "1".into()];
-        world.places[2].pause(true);
+        world.servers[2].pause(true);
         let told = world.ask(0, &write).await;
         assert!(matches!(&told, Told::Reply(Reply::Error(why)) if why.starts_with("UNCERTAIN")), "{told:?}");
         Ok(())
@@ -250,13 +253,13 @@ fn what_is_deleted_behind_the_clients_backs_is_found() {
             |_| Plan { clients: 12, ..Plan::USUAL },
             async |world: &mut World| {
                 world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await?;
-                world.employ();
+                world.start_clients();
                 world.pass(Duration::from_secs(3)).await?;
                 for number in 0..12 {
                     world.ask(0, &["DEL".into(), format!("{kind}:{number}")]).await;
                 }
                 world.pass(Duration::from_secs(3)).await?;
-                world.book.judge()
+                world.history.check_all()
             },
         );
         assert!(judged.is_err_and(|why| why.contains(rule)), "{kind}");
@@ -272,7 +275,7 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
         world.pass(Duration::from_secs(2)).await.expect("nothing happens");
         let set = world.ask(0, &["SET".into(), "k".into(), "value".into()]).await;
         assert!(matches!(set, Told::Reply(Reply::Simple(_))), "{set:?}");
-        let door = world.places[0].settings.client.listen;
+        let door = world.servers[0].settings.client.listen;
         let mut connection = Connection::to(&world.network, 0, door).await.expect("it listens");
         // All lives are equally long, so the node does as much by itself in each.
         let mut turns = interval(Duration::from_millis(10));
@@ -283,7 +286,7 @@ fn allocations(command: &str, reply: &str, (times, workers): (usize, usize)) -> 
         }
         turns.tick().await;
     };
-    let plan = Plan { places: 1, copies: 1, workers, ..Plan::USUAL };
+    let plan = Plan { servers: 1, copies: 1, workers, ..Plan::USUAL };
     allocation_counter::measure(|| play(7, |_| plan, life)).count_total
 }
 
@@ -325,8 +328,8 @@ fn what_other_workers_are_asked_takes_memory_for_each_of_them_and_not_for_each_c
 fn pipelines(plan: Plan) -> Vec<Told> {
     let mut random = ChaCha8Rng::seed_from_u64(3);
     let (long, mut told) = ("v".repeat(2_000), Vec::new());
-    story(Plan { clients: 0, ..plan }, async |world| {
-        let door = world.places[0].settings.client.listen;
+    scenario(Plan { clients: 0, ..plan }, async |world| {
+        let door = world.servers[0].settings.client.listen;
         let mut connection = Connection::to(&world.network, 0, door).await.ok_or("it does not listen")?;
         for _ in 0..120 {
             // Of a hundred commands so many are of the kinds that go the long way.
@@ -362,23 +365,23 @@ fn pipelines(plan: Plan) -> Vec<Told> {
 
 #[test]
 fn pipelines_are_told_the_same_however_many_workers_and_copies_there_are() {
-    let alone = pipelines(Plan { places: 1, copies: 1, workers: 1, ..Plan::USUAL });
+    let alone = pipelines(Plan { servers: 1, copies: 1, workers: 1, ..Plan::USUAL });
     assert!(alone.iter().all(|told| matches!(told, Told::Reply(_))));
-    for (places, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true)] {
-        let told = pipelines(Plan { places, copies, workers: 3, read_any, ..Plan::USUAL });
+    for (servers, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true)] {
+        let told = pipelines(Plan { servers, copies, workers: 3, read_any, ..Plan::USUAL });
         let other = alone.iter().zip(&told).position(|(alone, told)| alone != told);
-        assert_eq!(other.map(|at| (at, &alone[at], &told[at])), None, "{places} nodes, read_any {read_any}");
+        assert_eq!(other.map(|at| (at, &alone[at], &told[at])), None, "{servers} nodes, read_any {read_any}");
     }
 }
 
 #[test]
 fn a_worker_that_stands_still_is_given_up_and_what_it_says_later_is_told_nobody() {
-    story(Plan { places: 1, copies: 1, clients: 0, ..Plan::USUAL }, async |world| {
+    scenario(Plan { servers: 1, copies: 1, clients: 0, ..Plan::USUAL }, async |world| {
         let keys = (0..).map(|number| format!("k{number}"));
         let mut of_first = keys.filter(|key| RangeId::of_key(key.as_bytes(), usize::from(RANGES)).worker(2) == 0);
         let key = Bytes::from(of_first.next().expect("half of all are"));
         let (add, get) = (vec!["INCR".into(), key.clone()], vec!["GET".into(), key]);
-        let door = world.places[0].settings.client.listen;
+        let door = world.servers[0].settings.client.listen;
         // Workers take clients in turn: one of two is not the first worker's.
         let mut clients = Vec::new();
         for name in 0..2 {
@@ -386,7 +389,7 @@ fn a_worker_that_stands_still_is_given_up_and_what_it_says_later_is_told_nobody(
         }
         let mut given_up = 0;
         for client in &mut clients {
-            world.places[0]
+            world.servers[0]
                 .node()
                 .expect("it lives")
                 .faults

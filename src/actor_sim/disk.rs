@@ -1,4 +1,4 @@
-//! A disk that outlives the processes of its place, for the production journal.
+//! An in-memory disk for the production journal. It outlives the processes of its server.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,30 +6,29 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use redb::StorageBackend;
 
-/// The content of a file. Clones are the same disk.
+/// The contents of one file. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     bytes: Arc<Mutex<Vec<u8>>>,
-    refuses: Arc<AtomicBool>,
+    is_full: Arc<AtomicBool>,
 }
 
 impl Disk {
-    /// From now on it takes writes no more, or takes them again.
-    pub fn refuse(&self, refuses: bool) {
-        self.refuses.store(refuses, Ordering::SeqCst);
+    /// A full disk fails all writes.
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::SeqCst);
     }
 
-    /// Whether it takes no writes.
-    pub fn refuses(&self) -> bool {
-        self.refuses.load(Ordering::SeqCst)
+    pub fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::SeqCst)
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
         self.bytes.lock().expect("nobody panics while holding it")
     }
 
-    fn take(&self) -> io::Result<MutexGuard<'_, Vec<u8>>> {
-        if self.refuses() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(self.lock()) }
+    fn lock_for_write(&self) -> io::Result<MutexGuard<'_, Vec<u8>>> {
+        if self.is_full() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(self.lock()) }
     }
 }
 
@@ -47,16 +46,16 @@ impl StorageBackend for Disk {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.take()?.resize(len as usize, 0);
+        self.lock_for_write()?.resize(len as usize, 0);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.take().map(drop)
+        self.lock_for_write().map(drop)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut bytes = self.take()?;
+        let mut bytes = self.lock_for_write()?;
         let end = offset as usize + data.len();
         if bytes.len() < end {
             bytes.resize(end, 0);

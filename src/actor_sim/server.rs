@@ -1,7 +1,7 @@
-//! A place in a ring: a disk, a clock, addresses, and the process that lives there now, if one does.
+//! A simulated server: a disk, a clock, addresses, and the process that currently runs on it.
 //!
-//! A process is a [`LocalSet`] with all actors of one node in it. To drop it is to kill the node: no actor of it acts again. Not to
-//! poll it is to pause it. What outlives it is the disk, and what it had written to the network.
+//! A process is a [`LocalSet`] with all actors of one node. Only the disk, and bytes already written to the network,
+//! outlive it.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -33,40 +33,36 @@ use crate::sim::clock::Clock;
 use crate::sim::network::{Host, between};
 use crate::types::{NodeId, Now};
 
-/// How long a disk takes to make a write stable.
-const SYNC: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
+const SYNC_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
 
 thread_local! {
-    /// Whether processes of a ring run on this thread; if so, what the last panic said.
+    /// The message of the last panic on this thread.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
-    static IS_RING: Cell<bool> = const { Cell::new(false) };
+    static IS_SIMULATION: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Why a process is over.
+/// How a process ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Over {
-    /// It ended as the supervisor wanted: the reason, and how.
-    Ended(String, Exit),
-    /// An actor of it panicked: the process is gone in that instant.
+pub enum Termination {
+    Exited(String, Exit),
     Panicked(String),
-    /// It was killed.
     Killed,
 }
 
-/// What the surroundings of one life are.
-struct Life {
+/// The environment of one process.
+struct Incarnation {
     host: Host,
     network: Arc<Network>,
     clock: Clock,
     mailbox: usize,
     versions: (u16, u16),
     random: Mutex<ChaCha8Rng>,
-    told: Arc<Notify>,
+    stop_signal: Arc<Notify>,
     node: Mutex<Option<Arc<Node>>>,
-    over: Mutex<Option<Over>>,
+    termination: Mutex<Option<Termination>>,
 }
 
-impl Simulated for Life {
+impl Simulated for Incarnation {
     fn now(&self) -> Now {
         self.clock.read(self.network.now())
     }
@@ -80,7 +76,7 @@ impl Simulated for Life {
     }
 
     fn sync_latency(&self) -> Duration {
-        between(&mut self.random.lock().expect("one thread"), SYNC)
+        between(&mut self.random.lock().expect("one thread"), SYNC_LATENCY)
     }
 
     fn mailbox_capacity(&self) -> usize {
@@ -92,30 +88,29 @@ impl Simulated for Life {
     }
 
     fn stop_signal(&self) -> Arc<Notify> {
-        self.told.clone()
+        self.stop_signal.clone()
     }
 
-    fn exit(&self, reason: &str, ending: Exit) {
-        self.over.lock().expect("one thread").get_or_insert(Over::Ended(reason.into(), ending));
+    fn exit(&self, reason: &str, exit: Exit) {
+        self.termination.lock().expect("one thread").get_or_insert(Termination::Exited(reason.into(), exit));
     }
 }
 
-/// A node at work, with all its actors.
 struct Process {
-    life: Arc<Life>,
+    incarnation: Arc<Incarnation>,
     actors: Option<LocalSet>,
     paused: bool,
     waker: Option<Waker>,
 }
 
-/// Polls the actors of a process until it is over, and has `look` look at the node after each time.
+/// Polls a process until it ends, and calls the observer after each poll.
 struct Running<L>(Rc<RefCell<Process>>, L);
 
 impl<L: FnMut(&Arc<Node>) + Unpin> Future for Running<L> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Self(process, look) = self.get_mut();
+        let Self(process, observe) = self.get_mut();
         let mut state = process.borrow_mut();
         state.waker = Some(context.waker().clone());
         if state.paused {
@@ -123,21 +118,21 @@ impl<L: FnMut(&Arc<Node>) + Unpin> Future for Running<L> {
         }
         let Some(actors) = state.actors.as_mut() else { return Poll::Ready(()) };
         let _ = Pin::new(actors).poll(context);
-        let life = state.life.clone();
+        let incarnation = state.incarnation.clone();
         if let Some(panic) = PANIC.take() {
-            *life.over.lock().expect("one thread") = Some(Over::Panicked(panic));
+            *incarnation.termination.lock().expect("one thread") = Some(Termination::Panicked(panic));
         }
-        let is_over = life.over.lock().expect("one thread").clone();
-        if let Some(node) = life.node.lock().expect("one thread").as_ref().filter(|_| is_over.is_none()) {
-            look(node);
+        let terminated = incarnation.termination.lock().expect("one thread").clone();
+        if let Some(node) = incarnation.node.lock().expect("one thread").as_ref().filter(|_| terminated.is_none()) {
+            observe(node);
         }
         drop(state);
-        match is_over {
+        match terminated {
             None => Poll::Pending,
-            Some(over) => {
-                if matches!(over, Over::Panicked(_)) {
-                    // What other actors wrote after that instant must not leave.
-                    life.network.break_some(life.host, 4);
+            Some(termination) => {
+                if matches!(termination, Termination::Panicked(_)) {
+                    // Discard what other actors wrote after the panic.
+                    incarnation.network.break_some(incarnation.host, 4);
                 }
                 finish(process);
                 Poll::Ready(())
@@ -146,26 +141,21 @@ impl<L: FnMut(&Arc<Node>) + Unpin> Future for Running<L> {
     }
 }
 
-/// Drops all actors of a process.
 fn finish(process: &RefCell<Process>) {
-    let (actors, life) = {
+    let (actors, incarnation) = {
         let mut state = process.borrow_mut();
-        (state.actors.take(), state.life.clone())
+        (state.actors.take(), state.incarnation.clone())
     };
-    life.network.close_doors(life.host);
+    incarnation.network.close_listeners(incarnation.host);
     drop(actors);
-    *life.node.lock().expect("one thread") = None;
+    *incarnation.node.lock().expect("one thread") = None;
 }
 
-/// Where a node lives.
-pub struct Place {
-    /// Where in the network.
+pub struct Server {
     pub host: Host,
-    /// What its operator wants.
     pub settings: Settings,
-    /// What is kept.
     pub disk: Disk,
-    /// Which versions of the peer protocol the next process speaks.
+    /// The peer protocol versions of the next process.
     pub versions: (u16, u16),
     clock: Clock,
     mailbox: usize,
@@ -174,84 +164,78 @@ pub struct Place {
     process: Option<Rc<RefCell<Process>>>,
 }
 
-impl Place {
-    /// One at which no process has been yet.
+impl Server {
     pub fn new(host: Host, settings: Settings, mailbox: usize, network: &Arc<Network>, seed: u64) -> Self {
-        note_panics();
+        capture_panics();
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let shown = crate::types::Instant(random.gen_range(1_000_000_000..900_000_000_000));
-        let clock = Clock::new(network.now(), shown, random.gen_range(-20_000..=20_000));
+        let initial = crate::types::Instant(random.gen_range(1_000_000_000..900_000_000_000));
+        let clock = Clock::new(network.now(), initial, random.gen_range(-20_000..=20_000));
         let (disk, network) = (Disk::default(), network.clone());
         Self { host, settings, disk, versions: PROTOCOL, clock, mailbox, network, random, process: None }
     }
 
-    /// Starts a process, as whatever runs one does after it has ended.
-    ///
-    /// # Errors
-    /// When the journal cannot be believed.
-    pub fn start(&mut self, look: impl FnMut(&Arc<Node>) + Unpin + 'static) -> Result<(), String> {
+    /// Starts a process. Fails if the journal cannot be opened.
+    pub fn start(&mut self, observe: impl FnMut(&Arc<Node>) + Unpin + 'static) -> Result<(), String> {
         let wall_ms = self.clock.read(self.network.now()).wall_ms;
         let new = NodeId(self.random.gen_range(1..u64::MAX));
         let journal = Journal::open_made_up(self.disk.clone(), new, wall_ms).map_err(|error| error.to_string())?;
-        let door = |at| self.network.listen(self.host, at);
+        let listen = |at| self.network.listen(self.host, at);
         let listeners = Listeners {
-            client: door(self.settings.client.listen),
-            cluster: door(self.settings.cluster.listen),
-            peer: door(self.settings.peer.listen),
-            console: door(self.settings.console.listen),
+            client: listen(self.settings.client.listen),
+            cluster: listen(self.settings.cluster.listen),
+            peer: listen(self.settings.peer.listen),
+            console: listen(self.settings.console.listen),
         };
-        let life = Arc::new(Life {
+        let incarnation = Arc::new(Incarnation {
             host: self.host,
             network: self.network.clone(),
             clock: self.clock,
             mailbox: self.mailbox,
             versions: self.versions,
             random: Mutex::new(ChaCha8Rng::seed_from_u64(self.random.r#gen())),
-            told: Arc::default(),
+            stop_signal: Arc::default(),
             node: Mutex::default(),
-            over: Mutex::default(),
+            termination: Mutex::default(),
         });
         let resources = Resources {
             settings: self.settings.clone(),
-            environment: Environment::Simulated(life.clone()),
+            environment: Environment::Simulated(incarnation.clone()),
             journal,
             archive: None,
             listeners,
         };
         let actors = LocalSet::new();
-        let started = life.clone();
+        let started = incarnation.clone();
         actors.spawn_local(async move {
             let node = Supervisor::launch(resources);
             *started.node.lock().expect("one thread") = Some(node);
         });
-        let process = Process { life, actors: Some(actors), paused: false, waker: None };
+        let process = Process { incarnation, actors: Some(actors), paused: false, waker: None };
         let process = Rc::new(RefCell::new(process));
-        tokio::task::spawn_local(Running(process.clone(), look));
+        tokio::task::spawn_local(Running(process.clone(), observe));
         self.process = Some(process);
         Ok(())
     }
 
-    /// The node, while its process lives.
+    /// The node, while its process runs.
     pub fn node(&self) -> Option<Arc<Node>> {
         let process = self.process.as_ref()?.borrow();
-        process.life.node.lock().expect("one thread").clone()
+        process.incarnation.node.lock().expect("one thread").clone()
     }
 
-    /// Why the last process is over, if it is. None while it lives, and before the first one.
-    pub fn over(&self) -> Option<Over> {
+    /// How the last process ended, or `None` if it is running or none was started.
+    pub fn termination(&self) -> Option<Termination> {
         let process = self.process.as_ref()?.borrow();
-        process.life.over.lock().expect("one thread").clone()
+        process.incarnation.termination.lock().expect("one thread").clone()
     }
 
-    /// Kills the process: no actor of it acts again.
     pub fn kill(&mut self) {
         let Some(process) = &self.process else { return };
-        process.borrow().life.over.lock().expect("one thread").get_or_insert(Over::Killed);
+        process.borrow().incarnation.termination.lock().expect("one thread").get_or_insert(Termination::Killed);
         finish(process);
         self.wake();
     }
 
-    /// Lets the process run no further, or run on.
     pub fn pause(&mut self, paused: bool) {
         if let Some(process) = &self.process {
             process.borrow_mut().paused = paused;
@@ -259,14 +243,14 @@ impl Place {
         }
     }
 
-    /// Tells it to end in order.
-    pub fn tell_to_end(&self) {
+    /// Sends the equivalent of SIGTERM.
+    pub fn terminate(&self) {
         if let Some(process) = &self.process {
-            process.borrow().life.told.notify_one();
+            process.borrow().incarnation.stop_signal.notify_one();
         }
     }
 
-    /// Its data directory is lost: the next process is another node.
+    /// Replaces the disk, so that the next process is a new node.
     pub fn lose_disk(&mut self) {
         self.disk = Disk::default();
     }
@@ -277,17 +261,17 @@ impl Place {
     }
 }
 
-/// The runtime swallows what a panicking task says; a process of a ring ends by it.
-fn note_panics() {
+/// Records panics, which the runtime would swallow, so that they can end their process.
+fn capture_panics() {
     static ONCE: Once = Once::new();
-    IS_RING.set(true);
+    IS_SIMULATION.set(true);
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            if IS_RING.get() {
-                PANIC.with_borrow_mut(|said| _ = said.get_or_insert_with(|| panic.to_string()));
+            if IS_SIMULATION.get() {
+                PANIC.with_borrow_mut(|message| _ = message.get_or_insert_with(|| panic.to_string()));
             }
-            if !IS_RING.get() || !panic.to_string().contains(PLANTED) {
+            if !IS_SIMULATION.get() || !panic.to_string().contains(PLANTED) {
                 before(panic);
             }
         }));

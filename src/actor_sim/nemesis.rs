@@ -1,0 +1,111 @@
+//! Injects the faults that a seed picks, one at a time.
+
+use std::time::Duration;
+
+use rand::Rng;
+use rand::seq::SliceRandom;
+
+use super::network::EventKind;
+use super::world::World;
+use crate::actors::runtime::faults::{Fault, Target};
+use crate::sim::network::{Host, between};
+
+const FAULT_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3500));
+
+const QUIET_DURATION: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(2500));
+
+const KINDS: [Kind; 11] = [
+    Kind::Kill,
+    Kind::Panic,
+    Kind::Stop,
+    Kind::Stall,
+    Kind::Terminate,
+    Kind::Pause,
+    Kind::Break,
+    Kind::Cut,
+    Kind::OneWay,
+    Kind::Slow,
+    Kind::Disk,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Kill,
+    Panic,
+    Stop,
+    Stall,
+    /// A process receives SIGTERM.
+    Terminate,
+    Pause,
+    Break,
+    /// A server is partitioned from all others.
+    Cut,
+    /// A server cannot reach one other server.
+    OneWay,
+    /// All traffic to and from a server is slow.
+    Slow,
+    /// A disk is full.
+    Disk,
+}
+
+impl World {
+    /// Injects faults for this long. Fails like [`World::pass`].
+    pub async fn inject_faults(&mut self, span: Duration) -> Result<(), String> {
+        let until = self.history.now() + span;
+        while self.history.now() < until {
+            let kind = *KINDS.choose(&mut self.random).expect("some");
+            let index = self.random.gen_range(0..self.servers.len());
+            self.network.record_event(EventKind::Process, index as u64, 2 + kind as u64);
+            self.inject(kind, index);
+            let span = between(&mut self.random, FAULT_DURATION);
+            self.pass(span).await?;
+            self.clear_faults(index);
+            let rest = between(&mut self.random, QUIET_DURATION);
+            self.pass(rest).await?;
+            // The process has survived the fault, so a later failure is a bug.
+            self.may_fail[index] = false;
+        }
+        Ok(())
+    }
+
+    fn inject(&mut self, kind: Kind, index: usize) {
+        let target = *Target::ALL.choose(&mut self.random).expect("some");
+        let span = between(&mut self.random, FAULT_DURATION);
+        let other = (index + self.random.gen_range(1..self.servers.len())) % self.servers.len();
+        let server = &mut self.servers[index];
+        // A process that is down or still starting has no actor to inject into.
+        let running = server.node().filter(|node| node.election().is_some());
+        match (kind, running) {
+            (Kind::Kill, _) => server.kill(),
+            (Kind::Panic, Some(node)) => node.faults.inject(target, Fault::Panic),
+            (Kind::Stop, Some(node)) => {
+                self.may_fail[index] = true;
+                node.faults.inject(target, Fault::Stop);
+            }
+            (Kind::Stall, Some(node)) => node.faults.inject(target, Fault::Stall(span)),
+            (Kind::Terminate, Some(_)) => server.terminate(),
+            (Kind::Pause, _) => server.pause(true),
+            (Kind::Break, _) => {
+                let quarters = self.random.gen_range(1..=4);
+                self.network.break_some(Host(index), quarters);
+            }
+            (Kind::Cut, _) => (0..self.servers.len()).filter(|it| *it != index).for_each(|it| {
+                self.network.cut(Host(index), Host(it));
+                self.network.cut(Host(it), Host(index));
+            }),
+            (Kind::OneWay, _) => self.network.cut(Host(index), Host(other)),
+            (Kind::Slow, _) => self.network.slow_down(Host(index)),
+            (Kind::Disk, _) => {
+                self.may_fail[index] = true;
+                server.disk.set_full(true);
+            }
+            (Kind::Panic | Kind::Stop | Kind::Stall | Kind::Terminate, None) => {}
+        }
+    }
+
+    fn clear_faults(&mut self, index: usize) {
+        self.network.heal();
+        self.servers[index].pause(false);
+        self.servers[index].disk.set_full(false);
+    }
+}
