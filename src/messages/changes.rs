@@ -280,7 +280,7 @@ pub fn whole_within(text: &[u8], room: usize) -> usize {
 pub fn read_all(text: Bytes) -> Result<Vec<Change>, String> {
     let (mut reader, mut changes) = (Reader::new(text), Vec::new());
     while !reader.is_at_end() {
-        changes.push(reader.change().ok_or_else(|| format!("holds no change at byte {}", reader.place))?);
+        changes.push(reader.change().ok_or_else(|| format!("no valid change at byte {}", reader.place))?);
     }
     Ok(changes)
 }

@@ -122,7 +122,7 @@ impl Progress {
     /// For people: what is done.
     pub fn moved(&self) -> String {
         let all = self.done.saturating_add(self.left);
-        format!("{} of {all} ranges are through, {:.1} MB streamed", self.done, self.bytes as f64 / 1e6)
+        format!("{} of {all} ranges moved, {:.1} MB streamed", self.done, self.bytes as f64 / 1e6)
     }
 
     /// For people: what is done, how fast, and for how long yet.
@@ -134,7 +134,7 @@ impl Progress {
     pub fn end(&self) -> String {
         match self.remaining_s {
             Some(seconds) => format!("about {seconds}s to go"),
-            None => "none is through yet".into(),
+            None => "none has finished yet".into(),
         }
     }
 }
@@ -173,12 +173,12 @@ impl Silence {
     /// In words, for logs and `explain`.
     pub fn words(self) -> &'static str {
         match self {
-            Self::NoBeacon => "no beacon",
+            Self::NoBeacon => "no heartbeat",
             Self::LinkBroken => "link broken",
-            Self::Unreachable => "unreachable for clients' commands",
+            Self::Unreachable => "unreachable for client commands",
             Self::Unanswered => "order unanswered",
-            Self::Deaf => "it says that it hears nobody",
-            Self::Stuck => "it is heard, but does not follow what is agreed; see to its disk",
+            Self::Deaf => "it reports that it receives no messages",
+            Self::Stuck => "it is reachable, but does not apply the Raft log; check its disk",
         }
     }
 }

@@ -165,7 +165,7 @@ impl fmt::Display for PeerRefusal {
         match self {
             Self::BadMagic => write!(
                 f,
-                "{code}: this is the peer port of a keyval node; clients connect to the plain or the cluster door"
+                "{code}: this is the peer port of a keyval node; clients connect to the client port or the cluster port"
             ),
             Self::BadVersion { mine } => {
                 let (lowest, highest) =
@@ -180,7 +180,7 @@ impl fmt::Display for PeerRefusal {
             Self::WrongMesh { mine: None } => write!(f, "{code}: this node belongs to no mesh yet"),
             Self::WrongNode { mine } => write!(f, "{code}: node {mine} answers at this address"),
             Self::NodeIdInUse => {
-                write!(f, "{code}: another living process has this node id; was a data directory copied?")
+                write!(f, "{code}: another running process has this node id; was a data directory copied?")
             }
             Self::NotOnRoster { version, removed: true } => write!(
                 f,
@@ -191,7 +191,7 @@ impl fmt::Display for PeerRefusal {
             }
             Self::BadSecret => write!(f, "{code}: mesh.secret differs between the two nodes"),
             Self::Malformed(what) => write!(f, "{code}: {what}"),
-            Self::Unexpected => write!(f, "{code}: nothing but the handshake is heard before it has succeeded"),
+            Self::Unexpected => write!(f, "{code}: no other message is accepted before the handshake has succeeded"),
         }
     }
 }

@@ -86,7 +86,7 @@ impl TryFrom<Heard> for Writes {
             row.next().ok_or("no writes")?;
         }
         if row.apart.len() > 0 {
-            return Err("a write that stands nowhere");
+            return Err("a write without a valid position");
         }
         Ok(Self { text, apart })
     }

@@ -25,7 +25,7 @@ const MAP: Spec =
 const NOT_OURS: Spec = Spec {
     arity: -2,
     flags: Flags::STALE.and(Flags::ADMIN).and(Flags::NO_ASYNC_LOADING),
-    summary: "Is done by the mesh itself, or by `keyval ctl`: the error says which.",
+    summary: "Not needed in Keyval. The error reply names the alternative.",
     work: Work::Connection(|_, _, words| not_ours(words)),
     ..CLUSTER
 };
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     name: "cluster",
     arity: -2,
     flags: Flags::NONE,
-    summary: "About slots and who heads them.",
+    summary: "A container for cluster commands.",
     complexity: "See the subcommands",
     subcommands: SUBCOMMANDS,
     ..CLUSTER
@@ -44,40 +44,40 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
 const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|slots",
-        summary: "Lists runs of slots with their heads.",
+        summary: "Returns the mapping of slots to their heads.",
         work: Work::Connection(|state, view, _| ran(slots(view, state.readonly))),
         ..MAP
     },
     Spec {
         name: "cluster|shards",
         since: "7.0.0",
-        summary: "Lists heads with their runs of slots.",
+        summary: "Returns each head with its slots.",
         work: Work::Connection(|_, view, _| ran(shards(view))),
         ..MAP
     },
     Spec {
         name: "cluster|nodes",
-        summary: "Lists nodes with their runs of slots, a line each.",
+        summary: "Returns the nodes and their slots, one node per line.",
         work: Work::Connection(|_, view, _| ran(nodes(view))),
         ..MAP
     },
     Spec {
         name: "cluster|info",
-        summary: "Tells whether all slots are served.",
+        summary: "Returns the state of the cluster.",
         work: Work::Connection(|_, view, _| Reply::Verbatim(info(view)).into()),
         ..MAP
     },
     Spec {
         name: "cluster|myid",
         arity: 2,
-        summary: "Tells this node's id, as the other replies name it.",
+        summary: "Returns the ID of this node.",
         work: Work::Connection(|_, view, _| Reply::text(own_hex(view)).into()),
         ..CLUSTER
     },
     Spec {
         name: "cluster|keyslot",
         arity: 3,
-        summary: "Tells the slot of a key.",
+        summary: "Returns the hash slot of a key.",
         complexity: "O(N) in the length of the key",
         work: Work::Connection(|_, _, words| Reply::Integer(Slot::of_key(&words[2]).0.into()).into()),
         ..CLUSTER
@@ -296,12 +296,12 @@ fn info_lines(state: &str, ok: usize, suspect: usize, fail: usize, nodes: usize,
 fn not_ours(words: &[Bytes]) -> Ran {
     let name = String::from_utf8_lossy(&words[1]).to_ascii_uppercase();
     let instead = match name.as_str() {
-        "MEET" => "a node joins by itself (mesh.join); `keyval ctl nodes` lists them",
-        "REPLICATE" => "copies are made as replication.factor says; `keyval ctl map` shows them",
-        "FAILOVER" => "heads change by themselves; `keyval ctl step-down` changes the commander",
-        "FORGET" | "RESET" => "`keyval ctl drop NODE` takes a node off the roster",
-        "SET-CONFIG-EPOCH" => "epochs are the dictionary's; `keyval ctl status` tells its version",
-        _ => "the commander places slots by itself; `keyval ctl map` shows where",
+        "MEET" => "nodes join automatically (mesh.join); `keyval ctl nodes` lists them",
+        "REPLICATE" => "replicas are created according to replication.factor; `keyval ctl map` shows them",
+        "FAILOVER" => "failover is automatic; `keyval ctl step-down` changes the commander",
+        "FORGET" | "RESET" => "`keyval ctl drop NODE` removes a node from the roster",
+        "SET-CONFIG-EPOCH" => "the dictionary manages epochs; `keyval ctl status` shows its version",
+        _ => "the commander assigns slots automatically; `keyval ctl map` shows them",
     };
     Reply::error(format!("ERR CLUSTER {name} is not needed in Keyval: {instead}")).into()
 }

@@ -16,14 +16,14 @@ const CONFIG: Spec = Spec { since: "2.0.0", ..DEFAULTS };
 pub(super) const COMMANDS: &[Spec] = &[Spec {
     name: "config",
     arity: -2,
-    summary: "About settings.",
+    summary: "A container for configuration commands.",
     complexity: "See the subcommands",
     subcommands: &[
         Spec {
             name: "config|get",
             arity: -3,
             flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
-            summary: "Tells the settings whose names fit one of the patterns.",
+            summary: "Returns the settings whose names match one of the patterns.",
             complexity: "O(N) in the number of settings",
             work: Work::Connection(get),
             ..CONFIG

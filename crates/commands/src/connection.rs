@@ -25,7 +25,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: OPEN,
         since: "6.0.0",
-        summary: "Tells who this node is and who commands the mesh; chooses the protocol, says who the client is.",
+        summary: "Selects the protocol, optionally authenticates, and returns details of this node and the commander.",
         work: Work::Connection(hello),
         ..CONNECTION
     },
@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "auth",
         arity: -2,
         flags: OPEN,
-        summary: "Says who the client is.",
+        summary: "Authenticates the connection.",
         work: Work::Connection(auth),
         ..CONNECTION
     },
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: Flags::FAST,
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        summary: "Is anyone there?",
+        summary: "Checks that the node responds.",
         work: Work::Connection(ping),
         ..CONNECTION
     },
@@ -50,7 +50,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "echo",
         arity: 2,
         flags: EASY,
-        summary: "Says it back.",
+        summary: "Returns the given string.",
         work: Work::Connection(|_, _, words| Reply::Bulk(words[1].clone()).into()),
         ..CONNECTION
     },
@@ -58,7 +58,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "quit",
         arity: -1,
         flags: OPEN,
-        summary: "Ends the connection.",
+        summary: "Closes the connection.",
         work: Work::Connection(|_, _, _| Ran { reply: Reply::ok(), close: true }),
         ..CONNECTION
     },
@@ -67,7 +67,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: 1,
         flags: OPEN,
         since: "6.2.0",
-        summary: "Has the connection be as if it were new.",
+        summary: "Resets the connection.",
         work: Work::Connection(reset),
         ..CONNECTION
     },
@@ -75,7 +75,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "select",
         arity: 2,
         flags: EASY,
-        summary: "Chooses a numbered database; there is one, 0.",
+        summary: "Selects a database. Only database 0 exists.",
         work: Work::Connection(select),
         ..CONNECTION
     },
@@ -84,7 +84,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -2,
         categories: &[],
         since: "2.4.0",
-        summary: "About connections.",
+        summary: "A container for client connection commands.",
         complexity: "See the subcommands",
         subcommands: SUBCOMMANDS,
         ..CONNECTION
@@ -95,7 +95,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: EASY,
         group: "cluster",
         since: "3.0.0",
-        summary: "Says that the client would read from any holder (replication.read_any). Reads stay linearizable.",
+        summary: "Allows reads from any replica (replication.read_any). Reads stay linearizable.",
         work: Work::Connection(|state, _, _| reads(state, true)),
         ..CONNECTION
     },
@@ -105,7 +105,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: EASY,
         group: "cluster",
         since: "3.0.0",
-        summary: "Takes READONLY back.",
+        summary: "Reverts READONLY.",
         work: Work::Connection(|state, _, _| reads(state, false)),
         ..CONNECTION
     },
@@ -115,7 +115,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: Flags::FAST,
         group: "cluster",
         since: "3.0.0",
-        summary: "Has no effect here: moves are not seen by clients.",
+        summary: "Has no effect: clients never see a slot migration.",
         work: Work::Connection(|_, _, _| Reply::ok().into()),
         ..CONNECTION
     },
@@ -127,7 +127,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         flags: CLIENT,
         since: "5.0.0",
-        summary: "Tells the connection's number.",
+        summary: "Returns the ID of the connection.",
         work: Work::Connection(|state, _, _| Reply::Integer(state.id as i64).into()),
         ..CONNECTION
     },
@@ -136,7 +136,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 3,
         flags: CLIENT,
         since: "2.6.9",
-        summary: "Names the connection.",
+        summary: "Sets the connection name.",
         work: Work::Connection(|state, _, words| ran(set_name(state, &words[2]))),
         ..CONNECTION
     },
@@ -145,7 +145,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         flags: CLIENT,
         since: "2.6.9",
-        summary: "Tells the connection's name.",
+        summary: "Returns the connection name.",
         work: Work::Connection(get_name),
         ..CONNECTION
     },
@@ -154,7 +154,7 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: 4,
         flags: CLIENT,
         since: "7.2.0",
-        summary: "Tells the client's library (LIB-NAME) or its version (LIB-VER).",
+        summary: "Sets the client's library name (LIB-NAME) or version (LIB-VER).",
         work: Work::Connection(|state, _, words| ran(set_info(state, words))),
         ..CONNECTION
     },
@@ -164,7 +164,7 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: CLIENT,
         tips: &["nondeterministic_output"],
         since: "6.2.0",
-        summary: "Tells about this connection.",
+        summary: "Returns information about the connection.",
         work: Work::Connection(info),
         ..CONNECTION
     },
@@ -174,7 +174,7 @@ const SUBCOMMANDS: &[Spec] = &[
         flags: CLIENT.and(Flags::ADMIN),
         tips: &["nondeterministic_output"],
         since: "2.4.0",
-        summary: "Tells about the connections of this node.",
+        summary: "Lists the client connections of this node.",
         complexity: "O(N) in the number of connections",
         work: Work::Connection(|_, view, words| ran(list(view, words))),
         ..CONNECTION

@@ -19,7 +19,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: FLAGS,
         categories: &["dangerous"],
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-        summary: "Tells how this node is, section by section.",
+        summary: "Returns information and statistics about this node.",
         work: Work::Connection(info),
         ..DEFAULTS
     },
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         flags: FLAGS.and(Flags::FAST),
         tips: &["nondeterministic_output"],
         since: "2.6.0",
-        summary: "Tells the time of this node's clock: seconds since 1970, and microseconds.",
+        summary: "Returns this node's Unix time in seconds and microseconds.",
         work: Work::Connection(time),
         ..DEFAULTS
     },

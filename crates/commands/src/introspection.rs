@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     name: "command",
     arity: -1,
     tips: &["nondeterministic_output_order"],
-    summary: "Tells about all commands.",
+    summary: "Returns details of all commands.",
     complexity: "O(N) in the number of commands",
     subcommands: SUBCOMMANDS,
     work: Work::Connection(|_, _, _| Reply::Array(TABLE.iter().map(|spec| info(spec)).collect()).into()),
@@ -28,7 +28,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "command|count",
         arity: 2,
-        summary: "Tells how many commands there are.",
+        summary: "Returns the number of commands.",
         work: Work::Connection(|_, _, _| Reply::Integer(TABLE.len() as i64).into()),
         ..INFO
     },
@@ -36,8 +36,8 @@ const SUBCOMMANDS: &[Spec] = &[
         name: "command|info",
         arity: -2,
         tips: &["nondeterministic_output_order"],
-        summary: "Tells about some commands: arity, flags, keys.",
-        complexity: "O(N) in the number of commands asked for",
+        summary: "Returns the arity, flags and key positions of the given commands.",
+        complexity: "O(N) in the number of commands requested",
         work: Work::Connection(infos),
         ..INFO
     },
@@ -46,8 +46,8 @@ const SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["nondeterministic_output_order"],
         since: "7.0.0",
-        summary: "Tells what some commands are for.",
-        complexity: "O(N) in the number of commands asked for",
+        summary: "Returns the documentation of the given commands.",
+        complexity: "O(N) in the number of commands requested",
         work: Work::Connection(all_docs),
         ..INFO
     },
@@ -64,8 +64,8 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "command|getkeys",
         arity: -4,
-        summary: "Tells which words of a command are keys.",
-        complexity: "O(N) in the number of words",
+        summary: "Extracts the key names from a command.",
+        complexity: "O(N) in the number of arguments",
         work: Work::Connection(|_, _, words| ran(get_keys(&words[2..]))),
         ..INFO
     },

@@ -216,7 +216,7 @@ impl Merge {
         }
         // The next node may have been asked before the range was its own.
         if writes && replies.iter().any(moved) {
-            return errors::partly("ranges have another head since; ask all nodes again");
+            return errors::partly("some ranges have a new head; query all nodes again");
         }
         let replies: Vec<Reply> = match self.how {
             // Its places go by the place of the request, so that none may be left out.

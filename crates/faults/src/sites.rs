@@ -29,17 +29,17 @@ macro_rules! sites {
 }
 
 sites! {
-    StreamAnew "site: streamed anew" "a joiner is streamed a whole copy though the backlog knows what it lacks",
-    CopyRefused "site: copy refused" "a joiner gives up a copy of which it has the first part, and asks for it anew",
+    StreamAnew "site: streamed anew" "a joiner is sent a full copy although the backlog has the writes that it lacks",
+    CopyRefused "site: copy refused" "a joiner discards a partial copy and requests it again",
     SmallChunk "site: small chunk" "a chunk ends after its first key",
     OneAtATime "site: one write a forward" "a forward carries one write",
-    HelloAgain "site: hello again" "a member that is in step says Hello once more",
+    HelloAgain "site: hello again" "a member that is in sync sends Hello again",
     RecipeRefused "site: recipe refused" "a member asks for values where it was sent a command",
     NoRoom "site: no room" "a store has no room for a command that would have to wait",
-    NoBeacon "site: no beacon" "a beat passes without beacons",
-    GrantUnheard "site: grant unheard" "a grant of a lease is not heard",
+    NoBeacon "site: no beacon" "a round of heartbeats is skipped",
+    GrantUnheard "site: grant unheard" "a lease grant is lost",
     WordForgotten "site: word forgotten" "the commander forgets that a member caught up, parked or vouched",
-    OutcomeUnknown "site: outcome unknown" "the commander is not told what became of its proposal",
+    OutcomeUnknown "site: outcome unknown" "the commander does not learn the outcome of its proposal",
     EarlySnapshot "site: early snapshot" "the log is compacted though it is short",
 }
 

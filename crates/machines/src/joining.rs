@@ -161,8 +161,10 @@ impl Joining {
         if self.may_found(now) {
             self.done = true;
             if !self.join.is_empty() {
-                effects
-                    .push(Effect::Note(format!("nobody of {} knew a mesh for 5s: founding one", self.join.join(", "))));
+                effects.push(Effect::Note(format!(
+                    "none of {} reported a mesh within 5s: founding one",
+                    self.join.join(", ")
+                )));
             }
             return effects.push(Effect::Found);
         }
@@ -294,8 +296,8 @@ impl Joining {
     fn words(&self) -> String {
         let line = |address: &String| match &self.answers[address].0 {
             Situation::Unreachable(reason) => format!("{address}: {reason}"),
-            Situation::NoMesh => format!("{address}: belongs to no mesh itself"),
-            Situation::Busy => format!("{address}: there is a mesh, this node is not admitted yet"),
+            Situation::NoMesh => format!("{address}: not in a mesh either"),
+            Situation::Busy => format!("{address}: there is a mesh, but this node is not admitted yet"),
         };
         let lines: Vec<String> = self.join.iter().map(line).collect();
         format!("asking to join, and asking again until admitted ({})", lines.join("; "))

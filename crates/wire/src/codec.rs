@@ -19,7 +19,7 @@ pub const MAX_DEPTH: usize = 64;
 
 /// What could not be decoded, in words.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not what was expected: {0}")]
+#[error("unexpected data: {0}")]
 pub struct CodecError(String);
 
 /// The bytes of a value.
@@ -79,7 +79,7 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn item(&mut self, depth_left: usize) -> Result<(), &'static str> {
         if depth_left == 0 {
-            return Err("items lie too deep in each other");
+            return Err("items are nested too deeply");
         }
         let first = self.byte()?;
         let (kind, low) = (first >> 5, first & 0x1f);
@@ -94,7 +94,7 @@ impl Walk<'_> {
             5 => self.items(argument.saturating_mul(2), depth_left),
             // Simple values: false, true, null, and floats; `low` says how long those are, and they are behind us already.
             7 if (20..=22).contains(&low) || (25..=27).contains(&low) => Ok(()),
-            _ => Err("a form of item that no node writes"),
+            _ => Err("an unsupported kind of item"),
         }
     }
 
@@ -125,7 +125,7 @@ impl Walk<'_> {
 
     fn skip(&mut self, length: u64) -> Result<(), &'static str> {
         if length > self.left() {
-            return Err("longer than the bytes that are there");
+            return Err("an item longer than the remaining bytes");
         }
         self.place += length as usize;
         Ok(())
@@ -216,7 +216,7 @@ mod tests {
     fn depth_is_bounded_before_the_decoder_sees_it() {
         let nested = |levels: usize| [vec![0x81; levels], vec![0]].concat();
         assert_eq!(check(&nested(MAX_DEPTH - 1), MAX_DEPTH), Ok(()));
-        assert!(check(&nested(MAX_DEPTH), MAX_DEPTH).unwrap_err().to_string().contains("too deep"));
+        assert!(check(&nested(MAX_DEPTH), MAX_DEPTH).unwrap_err().to_string().contains("nested too deeply"));
         // A megabyte of openings must not use up the stack either.
         assert!(decode::<Reply>(&vec![0x81; 1 << 20]).is_err());
     }

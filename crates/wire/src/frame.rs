@@ -34,7 +34,7 @@ const LARGE: usize = 64 << 10;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Longer than this connection carries.
-    #[error("a frame of {length} bytes, where {limit} are allowed")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
         /// As declared, or as it would be.
         length: usize,

@@ -57,7 +57,7 @@ fn drain_without_its_commander(part: f64) -> String {
     });
     for node in (0..NODES).filter(|node| *node != leaver && *node != commander) {
         let ends = events(&mesh, node).into_iter().filter(|text| {
-            text.contains(&name) && text.contains("is off the roster") && text.contains("given away all it held")
+            text.contains(&name) && text.contains("is off the roster") && text.contains("has finished draining")
         });
         assert_eq!(ends.count(), 1, "it ends once: {:#?}", events(&mesh, node));
     }

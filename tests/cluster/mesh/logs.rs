@@ -8,7 +8,7 @@ use super::Mesh;
 impl Mesh {
     /// The newest warnings and changes of command in all logs, for whoever has to find out why something took so long.
     pub fn tell_warnings(&self) {
-        let matters = |line: &&str| line.contains(" WARN ") || line.contains(" commands in term ");
+        let matters = |line: &&str| line.contains(" WARN ") || line.contains(" is the commander in term ");
         self.tell_logs(12, matters);
     }
 

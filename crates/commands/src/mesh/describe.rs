@@ -15,7 +15,7 @@ use keyval_messages::status::{
 use keyval_types::{FeatureLevel, NodeId, RangeId, Slot};
 
 /// Before a node knows a dictionary there is nothing to tell.
-pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS says what it waits for";
+pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
 
 /// The member that serves a range: listed as head in its present life, and heard by the commander.
 pub(super) fn served_by<'a>(dictionary: &'a Dictionary, chain: &Chain) -> Option<&'a Member> {
@@ -297,7 +297,7 @@ pub(super) fn find_node(view: &View<'_>, text: &str) -> Result<NodeId, String> {
     let by_id: Vec<NodeId> = roster.keys().filter(begins).copied().collect();
     match by_id[..] {
         [node] => Ok(node),
-        [] if named.is_empty() => Err(format!("ERR no node on the roster is called {text:?}; MESH NODES lists all")),
-        _ => Err(format!("ERR {text:?} names several nodes; say which by its id")),
+        [] if named.is_empty() => Err(format!("ERR no node on the roster is named {text:?}; MESH NODES lists them")),
+        _ => Err(format!("ERR {text:?} matches several nodes; use the node id")),
     }
 }

@@ -38,7 +38,7 @@ pub(super) fn range(view: &View<'_>, what: &str) -> Result<RangeId, String> {
     let agreed = view.published.ok_or(NO_MESH)?;
     match target(view, &agreed.dictionary, what)? {
         Target::Range(range) => Ok(range),
-        Target::Node(_) => Err(format!("ERR {what:?} is a node; range:N or slot:N is wanted")),
+        Target::Node(_) => Err(format!("ERR {what:?} is a node; expected range:N or slot:N")),
     }
 }
 
@@ -46,7 +46,7 @@ fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target
     let total = dictionary.chains.len();
     let number = |text: &str, below: usize| {
         let number = text.parse().ok().filter(|number: &u16| usize::from(*number) < below);
-        number.ok_or_else(|| format!("ERR {what:?}: a number from 0 to {} is wanted", below - 1))
+        number.ok_or_else(|| format!("ERR {what:?}: expected a number from 0 to {}", below - 1))
     };
     let slots = usize::from(SLOTS);
     match what.split_once(':') {
@@ -65,28 +65,31 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
     let chain = dictionary.chain(range);
     let (first, last) = range.slots(dictionary.chains.len());
     let mut now = vec![format!(
-        "epoch {}, generation {}, changed by version {} of the dictionary, now {}",
+        "epoch {}, generation {}, last changed in dictionary version {} (current version {})",
         chain.epoch, chain.generation, chain.changed, dictionary.version
     )];
     for (place, holder) in chain.holders.iter().enumerate() {
         let part = if place == 0 && holder.state.serves() { "head" } else { "member" };
         let life = match dictionary.roster.get(&holder.node) {
             Some(member) if member.node.incarnation == holder.incarnation => standing(member.standing).to_owned(),
-            Some(member) => format!("listed in life {}, lives in {}", holder.incarnation, member.node.incarnation),
+            Some(member) => format!(
+                "listed as incarnation {}, now running as incarnation {}",
+                holder.incarnation, member.node.incarnation
+            ),
             None => "not on the roster".to_owned(),
         };
         now.push(format!("{part} {}: {}, {life}", dictionary.name_of(holder.node), holder.state));
     }
     for former in &chain.former {
         now.push(format!(
-            "former member {}, until epoch {}: may still have its copy, unread",
+            "former member {}, until epoch {}: may still have its copy, which is not read",
             dictionary.name_of(former.node),
             former.until
         ));
     }
     now.push(match served_by(dictionary, chain) {
         Some(member) => format!("served by {} ({})", member.node.name, member.node.addresses.client),
-        None => "served by nobody; MESH STATUS says what is done about it".to_owned(),
+        None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });
     now.push(format!("last change: {}", dictionary.words(&chain.cause)));
     // Beside its own story: while nobody commands nobody repairs it, and who was missed may have been a member.
@@ -109,19 +112,22 @@ fn explain_node(view: &View<'_>, agreed: &Published, node: NodeId) -> Explanatio
     if let (Some(status), Some(member)) = (status, agreed.dictionary.roster.get(&node)) {
         what = format!("{} {} ({node})", role(member.node.role), status.name);
         let commands =
-            if status.commander { format!("commands in term {}", agreed.term) } else { "does not command".into() };
-        now.push(format!("{}, {commands}, seat in elections: {}", status.state, status.seat));
+            if status.commander { format!("commander in term {}", agreed.term) } else { "not the commander".into() };
+        now.push(format!("{}, {commands}, voting role: {}", status.state, status.seat));
         now.push(format!(
             "heads {} ranges, holds {}, of which {} are loading",
             status.heads, status.holds, status.loading
         ));
-        now.push(format!("in life {}, peer door {}, plain door {}", status.incarnation, status.peer, status.client));
+        now.push(format!(
+            "incarnation {}, peer port {}, client port {}",
+            status.incarnation, status.peer, status.client
+        ));
         if let Some(dead) = member.dead {
-            now.push(format!("lives up to {dead} are known to have ended"));
+            now.push(format!("incarnations up to {dead} are known to have exited"));
         }
     }
     if let Some(ails) = view.ailing.get(&node).filter(|ails| !ails.is_empty()) {
-        now.push(format!("it says that this does not work: {}", ails.join("; ")));
+        now.push(format!("reports that it is unhealthy: {}", ails.join("; ")));
     }
     let events = newest(view.chronicle.about_node(node).map(|recorded| describe::event(view, recorded)).collect());
     Explanation { what, now, events }

@@ -46,8 +46,8 @@ fn problem(grave: bool, code: &str, what: String, doing: impl Into<String>) -> P
 
 fn no_mesh(view: &View<'_>) -> Problem {
     let doing = match view.asking {
-        [] => "it founds one".to_owned(),
-        asking => format!("it asks at {} until it is admitted", asking.join(", ")),
+        [] => "it is founding one".to_owned(),
+        asking => format!("it keeps asking {} to admit it", asking.join(", ")),
     };
     problem(true, "no-mesh", "this node belongs to no mesh yet".into(), doing)
 }
@@ -55,8 +55,8 @@ fn no_mesh(view: &View<'_>) -> Problem {
 fn started_again(view: &View<'_>, agreed: &Published) -> Option<Problem> {
     let member = agreed.dictionary.roster.get(&view.me.id)?;
     is_of_before(view, member).then(|| {
-        let what = "this node was started again, and tells what was before".to_owned();
-        problem(true, "started-again", what, "the commander admits it when it hears it")
+        let what = "this node has restarted and reports the state from before the restart".to_owned();
+        problem(true, "started-again", what, "the commander admits it as soon as they are in contact")
     })
 }
 
@@ -72,7 +72,7 @@ fn no_commander(agreed: &Published) -> Option<Problem> {
         "no-commander",
         format!("no commander is known in term {}", agreed.term),
         format!(
-            "the voters elect one, each trying after at most {}; {} of {voters} must reach each other",
+            "the voters are electing one, each starting an election within {}; {} of {voters} must reach each other",
             span(longest),
             voters / 2 + 1
         ),
@@ -85,8 +85,8 @@ fn silenced(view: &View<'_>, agreed: &Published) -> Option<Problem> {
         problem(
             true,
             "silenced",
-            "this node has heard no commander for so long that others may have been given its ranges".into(),
-            "it answers nothing until it hears one again",
+            "this node has had no contact with a commander for so long that its ranges may have been reassigned".into(),
+            "it serves nothing until it reaches a commander again",
         )
     })
 }
@@ -95,8 +95,8 @@ fn paused(dictionary: &Dictionary) -> Option<Problem> {
     let pause = dictionary.paused?;
     let since = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_millis(pause.since_ms));
     let what =
-        format!("clients' writes are paused since {since}, by an order given at {}", dictionary.name_of(pause.by));
-    Some(problem(true, "writes-paused", what, "reads go on; `keyval ctl resume` lets writes go on"))
+        format!("client writes have been paused since {since}, by a request at {}", dictionary.name_of(pause.by));
+    Some(problem(true, "writes-paused", what, "reads continue; `keyval ctl resume` resumes writes"))
 }
 
 fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
@@ -113,17 +113,17 @@ fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
             Standing::Joining => found.push(problem(
                 false,
                 "node-joining",
-                format!("{name} is admitted and has not been heard yet"),
-                "the commander waits for its first beacon",
+                format!("{name} is admitted but has not sent a heartbeat yet"),
+                "the commander is waiting for its first heartbeat",
             )),
             Standing::Draining => found.push(problem(
                 false,
                 "node-draining",
                 format!(
-                    "{name} gives away what it holds, then leaves: {} ranges are left",
+                    "{name} is draining and will then leave: {} ranges are left",
                     dictionary.tally(member.node.id).held
                 ),
-                "its ranges move to others; `keyval ctl abort` lets it stay",
+                "its ranges are moving to other drones; `keyval ctl abort` cancels the drain",
             )),
             Standing::Up => {}
         }
@@ -134,9 +134,12 @@ fn suspect_doing(agreed: &Published, member: &Member) -> String {
     let settings = &agreed.dictionary.settings;
     let mut doing = Vec::new();
     if agreed.seats.votes(member.node.id) {
-        doing.push(format!("its vote goes to a learner after {}", span(settings.timing.seat_timeout())));
+        doing.push(format!("a learner replaces it as a voter after {}", span(settings.timing.seat_timeout())));
     }
-    doing.push(format!("it leaves the roster after {}, or at once by `keyval ctl drop`", span(settings.node_expiry)));
+    doing.push(format!(
+        "it is removed from the roster after {}, or immediately by `keyval ctl drop`",
+        span(settings.node_expiry)
+    ));
     doing.join("; ")
 }
 
@@ -160,21 +163,23 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
     let dictionary = &agreed.dictionary;
     let settings = &dictionary.settings;
     if agreed.commander.is_none() {
-        return "nothing before a commander rules".into();
+        return "nothing until a commander is elected".into();
     }
     let member = head.and_then(|node| dictionary.roster.get(&node));
     let silent = member.is_some_and(|member| member.standing == Standing::Suspect);
     match (silent, settings.give_up_after(), settings.on_total_loss) {
         (true, Some(after), _) => {
-            format!("they are given to others when it has been silent for {}; commands are held meanwhile", span(after))
+            format!("they are reassigned once it has been silent for {}; commands are held meanwhile", span(after))
         }
         (true, None, _) => {
-            "they wait for it, since it may still have writes that nobody else has; `keyval ctl drop` says that its process has \
-             ended"
+            "they wait for it, because it may have writes that no other node has; if its process has exited, run \
+             `keyval ctl drop`"
                 .into()
         }
-        (false, _, OnTotalLoss::Wait) => "they wait for an operator, whose word is `keyval ctl config set replication.on_total_loss recover`".into(),
-        (false, _, OnTotalLoss::Recover) => "the commander is giving them to others".into(),
+        (false, _, OnTotalLoss::Wait) => {
+            "they wait for an operator to run `keyval ctl config set replication.on_total_loss recover`".into()
+        }
+        (false, _, OnTotalLoss::Recover) => "the commander is reassigning them".into(),
     }
 }
 
@@ -198,11 +203,16 @@ fn few_copies(agreed: &Published, found: &mut Vec<Problem>) {
         }
     }
     if !waiting.is_empty() {
-        let what = format!("{}: fewer copies than a write must have, so writes wait", count(&waiting));
-        found.push(problem(true, "too-few-copies", what, "copies are being made on other drones, if there are any"));
+        let what = format!("{}: fewer replicas than a write requires, so writes wait", count(&waiting));
+        found.push(problem(
+            true,
+            "too-few-copies",
+            what,
+            "new replicas are being created on other drones, if there are any",
+        ));
     }
     if !few.is_empty() {
-        let what = format!("{}: fewer than {wanted} copies", count(&few));
+        let what = format!("{}: fewer than {wanted} replicas", count(&few));
         found.push(problem(true, "few-copies", what, repair_of_few(dictionary)));
     }
 }
@@ -212,10 +222,10 @@ fn repair_of_few(dictionary: &Dictionary) -> String {
     let silent = |member: &&Member| member.node.role == Role::Drone && member.standing == Standing::Suspect;
     let silent: Vec<&str> = dictionary.roster.values().filter(silent).map(|member| &*member.node.name).collect();
     match silent.is_empty() {
-        true => "copies are being made on other drones".into(),
+        true => "new replicas are being created on other drones".into(),
         false => format!(
-            "copies are made on other drones, at once if the process of {} has ended, else after {} of silence \
-             (replication.repair_after)",
+            "new replicas are created on other drones: immediately if the process of {} has exited, otherwise after \
+             {} of silence (replication.repair_after)",
             silent.join(", "),
             span(dictionary.settings.repair_after)
         ),
@@ -240,12 +250,12 @@ fn under_way(dictionary: &Dictionary, found: &mut Vec<Problem>) {
         let to: BTreeSet<NodeId> = dictionary.ranges().filter_map(joiners).collect();
         let to: Vec<String> = to.iter().map(|node| dictionary.name_of(*node)).collect();
         let what = format!("{}: being copied to {}", count(&loading), to.join(", "));
-        found.push(problem(false, "ranges-loading", what, "whoever has them serves them meanwhile"));
+        found.push(problem(false, "ranges-loading", what, "the current replicas serve them meanwhile"));
     }
     let leaving = with(HolderState::Leaving);
     if !leaving.is_empty() {
-        let what = format!("{}: about to leave a holder", count(&leaving));
-        found.push(problem(false, "ranges-leaving", what, "another holder takes over first"));
+        let what = format!("{}: a replica is about to be removed", count(&leaving));
+        found.push(problem(false, "ranges-leaving", what, "another replica takes over first"));
     }
 }
 
@@ -257,12 +267,17 @@ fn seats(agreed: &Published, found: &mut Vec<Problem>) {
             false,
             "few-voters",
             format!("{voters} of the nodes vote, so the loss of one may stop elections"),
-            "three or more nodes, or two drones and a witness, bear the loss of one",
+            "three or more nodes, or two drones and a witness, tolerate the loss of one",
         ));
     }
     if !agreed.seats.outgoing.is_empty() {
-        let what = "a change of who votes is under way".to_owned();
-        found.push(problem(false, "seats-changing", what, "it ends once a majority of both sets has it"));
+        let what = "a change of voters is in progress".to_owned();
+        found.push(problem(
+            false,
+            "seats-changing",
+            what,
+            "it completes once a majority of both the old and the new voters has it",
+        ));
     }
     let up = |node: &NodeId| dictionary.roster.get(node).is_some_and(|member| member.standing != Standing::Suspect);
     let reachable = agreed.seats.voters.iter().filter(|node| up(node)).count();
@@ -271,7 +286,7 @@ fn seats(agreed: &Published, found: &mut Vec<Problem>) {
             true,
             "majority-at-risk",
             format!("only {reachable} of {voters} voters are up"),
-            "nothing more can be decided without a majority; bring the others back",
+            "no change can be committed without a majority; bring the other voters back",
         ));
     }
 }
@@ -280,15 +295,21 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
     if let Some(member) = dictionary.roster.get(&view.me.id)
         && member.node.addresses != view.me.addresses
     {
-        let what = format!("the roster has other addresses for this node than its own ({})", view.me.addresses.peer);
-        found.push(problem(false, "address-differs", what, "it presents itself until the roster shows them"));
+        let what =
+            format!("the roster lists addresses for this node that differ from its own ({})", view.me.addresses.peer);
+        found.push(problem(
+            false,
+            "address-differs",
+            what,
+            "it keeps announcing its addresses until the roster has them",
+        ));
     }
     let mut by_address: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in dictionary.roster.values() {
         by_address.entry(&member.node.addresses.peer).or_default().push(&member.node.name);
     }
     for (address, names) in by_address.into_iter().filter(|(_, names)| names.len() > 1) {
-        let what = format!("{} announce one peer address, {address}", names.join(" and "));
+        let what = format!("{} announce the same peer address, {address}", names.join(" and "));
         found.push(problem(false, "address-shared", what, "drop the one that is gone, or correct peer.announce"));
     }
 }
@@ -300,12 +321,14 @@ fn full(view: &View<'_>, found: &mut Vec<Problem>) {
     for (node, levels) in view.full.iter().filter(|(node, _)| is_heard(**node)) {
         let (name, percent) = (agreed.dictionary.name_of(*node), levels.most() / 10);
         let what = match levels.0.len() {
-            1 => format!("{name} holds {percent}% of its memory.max"),
-            workers => format!("one of {workers} workers of {name} holds {percent}% of its equal part of memory.max"),
+            1 => format!("{name} uses {percent}% of its memory.max"),
+            workers => format!("one of {workers} workers of {name} uses {percent}% of its equal share of memory.max"),
         };
         let doing = match view.evicts {
-            true => "keys give way for new ones (memory.policy); more memory or another drone keeps more of them",
-            false => "writes of its ranges that need more are refused; delete keys, raise memory.max, or add a drone",
+            true => "keys are evicted to make room (memory.policy); add memory or a drone to keep more of them",
+            false => {
+                "writes to its ranges that need more memory are refused; delete keys, raise memory.max, or add a drone"
+            }
         };
         found.push(problem(!view.evicts, "memory-full", what, doing));
     }
@@ -317,7 +340,7 @@ fn ailing(view: &View<'_>, found: &mut Vec<Problem>) {
             Some(agreed) => agreed.dictionary.name_of(*node),
             None => node.to_string(),
         };
-        found.push(problem(true, "node-ailing", format!("{name}: {}", ails.join("; ")), "its log says more"));
+        found.push(problem(true, "node-ailing", format!("{name}: {}", ails.join("; ")), "see its log for details"));
     }
 }
 

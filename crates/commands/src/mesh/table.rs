@@ -20,53 +20,58 @@ const ORDER: Spec = Spec { flags: TELL.flags.and(Flags::ADMIN), complexity: "O(1
 pub(crate) const COMMANDS: &[Spec] = &[Spec {
     name: "mesh",
     flags: Flags::NONE,
-    summary: "About the mesh, for operators.",
+    summary: "A container for mesh administration commands.",
     complexity: "See the subcommands",
     work: Work::Subcommands,
     subcommands: &[
-        Spec { name: "mesh|status", summary: "Tells whether all is well, and what is done about what is not.", ..TELL },
+        Spec {
+            name: "mesh|status",
+            summary: "Returns the health of the mesh, its problems and what it is doing about them.",
+            ..TELL
+        },
         Spec { name: "mesh|nodes", summary: "Lists the roster.", ..TELL },
-        Spec { name: "mesh|map", summary: "Tells which drones hold which ranges.", ..TELL },
-        Spec { name: "mesh|locate", arity: -3, summary: "Tells who holds a key.", complexity: "O(1)", ..TELL },
-        Spec { name: "mesh|explain", arity: -3, summary: "Tells why a range, slot or node is as it is.", ..TELL },
+        Spec { name: "mesh|map", summary: "Returns the replicas of each range.", ..TELL },
+        Spec { name: "mesh|locate", arity: -3, summary: "Returns the replicas of a key.", complexity: "O(1)", ..TELL },
+        Spec { name: "mesh|explain", arity: -3, summary: "Explains the state of a range, slot or node.", ..TELL },
         Spec {
             name: "mesh|verify",
-            summary: "Tells whether all holders hold the same.",
+            summary: "Checks that all replicas have the same data.",
             complexity: "O(N) in the number of keys",
             ..TELL
         },
         Spec {
             name: "mesh|check",
             arity: 2,
-            summary: "Tells whether the archive of this node is as it was written.",
+            summary: "Checks the integrity of this node's archive.",
             complexity: "O(N) in the number of keys of the node",
             ..TELL
         },
-        Spec { name: "mesh|watch", summary: "Tells what happens from now on.", ..TELL },
-        Spec { name: "mesh|stepdown", summary: "Has the commander hand over, to a named node if wished.", ..ORDER },
+        Spec { name: "mesh|watch", summary: "Returns new events.", ..TELL },
+        Spec { name: "mesh|stepdown", summary: "Transfers leadership, optionally to a given node.", ..ORDER },
         Spec {
             name: "mesh|takeover",
             arity: 3,
-            summary: "Has the asked node go on alone when most voters are lost for good.",
+            summary: "Makes this node the only voter after a permanent loss of most voters.",
             ..ORDER
         },
-        Spec { name: "mesh|drop", arity: -3, summary: "Takes a node whose process has ended off the roster.", ..ORDER },
-        Spec { name: "mesh|drain", arity: -3, summary: "Has a node give away what it holds, and leave.", ..ORDER },
-        Spec { name: "mesh|abort", arity: 3, summary: "Has a node that drains stay after all.", ..ORDER },
         Spec {
-            name: "mesh|rebalance",
-            summary: "Lists the moves under way, and tries those put off at once.",
+            name: "mesh|drop",
+            arity: -3,
+            summary: "Removes a node whose process has exited from the roster.",
             ..ORDER
         },
-        Spec { name: "mesh|promote", arity: 3, summary: "Has a node vote.", ..ORDER },
-        Spec { name: "mesh|demote", arity: 3, summary: "Has a node not vote.", ..ORDER },
-        Spec { name: "mesh|weight", arity: 4, summary: "Has a node take another share of the data.", ..ORDER },
-        Spec { name: "mesh|zone", arity: 4, summary: "Has a node count as in another zone.", ..ORDER },
-        Spec { name: "mesh|configure", arity: 4, summary: "Changes a setting of the whole mesh.", ..ORDER },
+        Spec { name: "mesh|drain", arity: -3, summary: "Moves all ranges off a node, then removes it.", ..ORDER },
+        Spec { name: "mesh|abort", arity: 3, summary: "Cancels the drain of a node.", ..ORDER },
+        Spec { name: "mesh|rebalance", summary: "Lists the moves in progress and retries postponed ones.", ..ORDER },
+        Spec { name: "mesh|promote", arity: 3, summary: "Makes a node a voter.", ..ORDER },
+        Spec { name: "mesh|demote", arity: 3, summary: "Makes a node a non-voter.", ..ORDER },
+        Spec { name: "mesh|weight", arity: 4, summary: "Overrides the weight of a node.", ..ORDER },
+        Spec { name: "mesh|zone", arity: 4, summary: "Overrides the zone of a node.", ..ORDER },
+        Spec { name: "mesh|configure", arity: 4, summary: "Changes a mesh-wide setting.", ..ORDER },
         Spec {
             name: "mesh|follow",
             arity: -3,
-            summary: "Tells the range of a slot to who copies it, a piece at a time, and what was written since.",
+            summary: "Returns the next piece of a slot's range and the writes since a position.",
             complexity: "O(1) for a piece, O(N) in the number of keys for all",
             work: Work::Head(Route::Slot),
             ..COPY
@@ -74,13 +79,13 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "mesh|stamps",
             arity: 2,
-            summary: "Tells the last write of each range, and whether writes are paused there.",
+            summary: "Returns the last write of each range, and whether its writes are paused.",
             complexity: "O(N) in the number of ranges",
             work: Work::Head(Route::Every(Join::Each)),
             ..COPY
         },
-        Spec { name: "mesh|pause", arity: -2, summary: "Has clients' writes wait; reads go on.", ..ORDER },
-        Spec { name: "mesh|resume", arity: -2, summary: "Lets clients' writes go on.", ..ORDER },
+        Spec { name: "mesh|pause", arity: -2, summary: "Pauses client writes. Reads continue.", ..ORDER },
+        Spec { name: "mesh|resume", arity: -2, summary: "Resumes client writes.", ..ORDER },
         Spec { name: "mesh|help", arity: 2, summary: "Lists the subcommands.", ..TELL },
     ],
     ..TELL

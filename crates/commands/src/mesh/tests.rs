@@ -192,14 +192,14 @@ fn a_lost_drone_is_named_with_its_ranges_and_what_becomes_of_them() {
     world.stand(3, Standing::Suspect);
     assert_eq!(world.codes(), "node-suspect ranges-unserved | ");
     assert!(world.doing("ranges-unserved").contains("silent for 2s"), "{}", world.doing("ranges-unserved"));
-    assert!(world.doing("node-suspect").contains("its vote goes to a learner after 5s"));
+    assert!(world.doing("node-suspect").contains("a learner replaces it as a voter after 5s"));
     // With more copies nobody is given up for silence.
     world.dictionary().settings.give_up = GiveUp::Never;
     assert!(world.doing("ranges-unserved").contains("keyval ctl drop"));
     // No promise is made while nobody commands.
     world.agreed().commander = None;
     assert_eq!(world.codes(), "no-commander node-suspect ranges-unserved | ");
-    assert_eq!(world.doing("ranges-unserved"), "nothing before a commander rules");
+    assert_eq!(world.doing("ranges-unserved"), "nothing until a commander is elected");
     assert!(world.doing("no-commander").contains("2 of 3 must reach each other"));
 }
 
@@ -247,7 +247,7 @@ fn moves_are_told_with_their_bytes_and_their_end() {
     world.progress = Some(Progress { done: 3, left: 9, bytes: 12_300_000, rate: 4_000_000, remaining_s: Some(31) });
     let status: Status = world.json("MESH STATUS");
     assert_eq!(status.progress, world.progress);
-    assert_eq!(status.problems[0].what, "ranges are being moved: 3 of 12 ranges are through, 12.3 MB streamed");
+    assert_eq!(status.problems[0].what, "ranges are being moved: 3 of 12 ranges moved, 12.3 MB streamed");
     assert_eq!(world.doing("ranges-moving"), "4.0 MB/s, about 31s to go");
 }
 
@@ -407,10 +407,10 @@ fn a_full_node_is_named_and_grave_where_nothing_gives_way() {
     world.full = BTreeMap::from([(id(2), 1_013.into()), (NodeId(9), 1_200.into())]);
     assert_eq!(world.codes(), "memory-full | ");
     let found = &status(&world.view()).problems[0];
-    assert_eq!(found.what, "node-2 holds 101% of its memory.max");
+    assert_eq!(found.what, "node-2 uses 101% of its memory.max");
     assert!(found.doing.contains("refused"), "{}", found.doing);
     let status = status(&View { evicts: true, ..world.view() });
-    assert!(status.well && status.problems[0].doing.contains("give way"));
+    assert!(status.well && status.problems[0].doing.contains("are evicted"));
     world.stand(2, Standing::Suspect);
     assert!(!world.codes().contains("memory-full"), "{}", world.codes());
 }

@@ -84,7 +84,7 @@ impl Dictionary {
     fn join(&self, old: &[Holder], kept: &[Holder], joiner: Holder) -> Result<Step, String> {
         let node = joiner.node;
         if !same_roles(old, kept) {
-            return Err("who joins changes nothing else".into());
+            return Err("adding a member must not change anything else".into());
         }
         if joiner.state != HolderState::Loading {
             return Err(format!("node {node} has nothing of the range, so it joins as Loading"));
@@ -99,11 +99,11 @@ impl Dictionary {
     fn drop(&self, kept: &[Holder], old: &[Holder], lost: Holder) -> Result<Step, String> {
         let before: Vec<Holder> = old.iter().filter(|holder| **holder != lost).copied().collect();
         if !same_roles(&before, kept) {
-            return Err("those who stay keep their order and their states".into());
+            return Err("the remaining members must keep their order and their states".into());
         }
         let survivor = kept.iter().any(|h| h.state.serves() && !self.is_dead(h.node, h.incarnation));
         if !survivor {
-            return Err(format!("without node {} nobody alive would serve the range", lost.node));
+            return Err(format!("without node {} no live node would serve the range", lost.node));
         }
         Ok(Step::Drop(lost))
     }
@@ -118,11 +118,11 @@ impl Dictionary {
             return match (old.last(), new.last()) {
                 (Some(was), Some(is)) if !was.state.serves() && is.state.serves() => {
                     if self.is_dead(is.node, is.incarnation) {
-                        return Err(format!("node {} has ended in this life", is.node));
+                        return Err(format!("this incarnation of node {} has exited", is.node));
                     }
                     Ok(Step::Promote)
                 }
-                _ => Err("who serves does not go back to loading".into()),
+                _ => Err("a serving member cannot go back to loading".into()),
             };
         }
         let head = new[0];
@@ -131,7 +131,7 @@ impl Dictionary {
             return Err("a hand-over moves one serving member to the front and changes nothing else".into());
         }
         if self.is_dead(head.node, head.incarnation) {
-            return Err(format!("node {} has ended in this life", head.node));
+            return Err(format!("this incarnation of node {} has exited", head.node));
         }
         Ok(Step::HandOver)
     }
@@ -139,19 +139,21 @@ impl Dictionary {
     fn anew(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
         let alive = chain.serving().find(|h| !self.is_dead(h.node, h.incarnation));
         if let Some(alive) = alive.filter(|_| !planted::is(Bug::SilentDeath)) {
-            return Err(format!("node {} is not known to have ended, and silence is no death", alive.node));
+            return Err(format!("node {} is silent but not known to have exited", alive.node));
         }
-        let [holder] = change.holders.as_slice() else { return Err("a range is begun anew by one holder".into()) };
+        let [holder] = change.holders.as_slice() else {
+            return Err("a new generation must start with one replica".into());
+        };
         if holder.state != HolderState::Serving {
-            return Err("who begins a range anew serves it".into());
+            return Err("the first replica of a new generation must be serving".into());
         }
         self.can_hold(holder)?;
         let from = match &change.cause {
             Cause::BegunAnew { from, .. } => from,
             // Whose archive is the newest, the commander has asked.
             Cause::Recalled { from, .. } if *from == holder.node => return Ok(Step::Anew),
-            Cause::Recalled { .. } => return Err("the archive is another node's".into()),
-            _ => return Err("a range begun anew says so in its cause".into()),
+            Cause::Recalled { .. } => return Err("the archive belongs to another node".into()),
+            _ => return Err("a new generation must be recorded in the cause of the change".into()),
         };
         let newest = self.newest_copy(chain).map(|former| former.node);
         if *from != newest {
@@ -161,7 +163,7 @@ impl Dictionary {
             });
         }
         if from.is_some_and(|node| node != holder.node) {
-            return Err("the newest copy is another node's".into());
+            return Err("another node has the newest copy".into());
         }
         Ok(Step::Anew)
     }
@@ -180,7 +182,7 @@ impl Dictionary {
             return Err(format!("node {node} is a {:?}, and only drones hold data", member.node.role));
         }
         if member.node.incarnation != holder.incarnation || member.is_over() {
-            return Err(format!("node {node} does not live in incarnation {}", holder.incarnation));
+            return Err(format!("node {node} is not running as incarnation {}", holder.incarnation));
         }
         Ok(())
     }
@@ -254,24 +256,24 @@ impl Dictionary {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
             Cause::Founded => "the mesh was founded".into(),
-            Cause::Placement => "placed, so that each drone has its share".into(),
+            Cause::Placement => "rebalanced to give each drone its share".into(),
             Cause::Lost { node, evidence } => format!("{} was lost: {evidence}", name(node)),
-            Cause::Restarted(node) => format!("{} started anew and holds nothing", name(node)),
-            Cause::Expired(node) => format!("{} was silent so long that it was given up", name(node)),
+            Cause::Restarted(node) => format!("{} restarted and holds no data", name(node)),
+            Cause::Expired(node) => format!("{} was silent for too long and was given up", name(node)),
             Cause::Dropped(node) => format!("{} was dropped by the operator", name(node)),
-            Cause::Drained(node) => format!("{} has given away all it held", name(node)),
-            Cause::CaughtUp(node) => format!("{} has all and serves now", name(node)),
+            Cause::Drained(node) => format!("{} has finished draining", name(node)),
+            Cause::CaughtUp(node) => format!("{} has caught up and is serving", name(node)),
             Cause::HandedOver { from, to } => format!("{} handed over to {}", name(from), name(to)),
-            Cause::CalledOff => "a hand-over was called off".into(),
-            Cause::Left(node) => format!("{} has left, others hold it", name(node)),
+            Cause::CalledOff => "a hand-over was cancelled".into(),
+            Cause::Left(node) => format!("{} has left the chain; other replicas remain", name(node)),
             Cause::Recalled { from, lost } => {
                 let names = lost.iter().map(name).collect::<Vec<_>>().join(", ");
                 if lost.contains(from) {
-                    format!("all holders were started anew ({names}); goes on from the archive of {}", name(from))
+                    format!("all replicas restarted ({names}); recovered from the archive of {}", name(from))
                 } else if self.member(*from).is_some_and(|member| member.node.shares) {
-                    format!("all holders were lost ({names}); {} goes on from the archive that all share", name(from))
+                    format!("all replicas were lost ({names}); recovered by {} from the shared archive", name(from))
                 } else {
-                    format!("all holders were lost ({names}); goes on from an older copy that {} has", name(from))
+                    format!("all replicas were lost ({names}); recovered from an older copy on {}", name(from))
                 }
             }
             Cause::BegunAnew { from, lost } => {
@@ -279,9 +281,9 @@ impl Dictionary {
                 let lost = lost.join(", ");
                 match from {
                     Some(node) => {
-                        format!("all holders were lost ({lost}); begun anew from the copy that {} kept", name(node))
+                        format!("all replicas were lost ({lost}); recreated from the copy that {} kept", name(node))
                     }
-                    None => format!("all holders were lost ({lost}); begun anew, empty"),
+                    None => format!("all replicas were lost ({lost}); recreated empty"),
                 }
             }
         }
@@ -307,15 +309,15 @@ fn concerned(cause: &Cause) -> Option<NodeId> {
 
 /// What is true of every chain: somebody serves, no node twice, at most one is loading and stands last (G18).
 pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
-    let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain has a member".into()) };
+    let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
     if holders.len() > MAX_HOLDERS {
         return Err(format!("a chain has at most {MAX_HOLDERS} members"));
     }
     if !holders[0].state.serves() {
-        return Err("the first of a chain serves".into());
+        return Err("the first member of a chain must be serving".into());
     }
     if holders[..before_last].iter().any(|holder| !holder.state.serves()) {
-        return Err("at most one member is loading, behind the others".into());
+        return Err("only the last member may be loading".into());
     }
     let twice = holders.iter().enumerate().any(|(place, h)| holders[..place].iter().any(|o| o.node == h.node));
     if twice { Err("a node is named twice".into()) } else { Ok(()) }

@@ -108,7 +108,9 @@ impl TryFrom<Form> for Dictionary {
         let mut chains: Vec<Arc<Chain>> =
             form.chains.iter().map(|row| form.chain(row).map(Arc::new)).collect::<Result<_, _>>()?;
         for (range, epoch) in &form.begun {
-            let chain = chains.get_mut(usize::from(*range)).ok_or("a range that is none began with nothing")?;
+            let chain = chains
+                .get_mut(usize::from(*range))
+                .ok_or("a range that does not exist is marked as recreated empty")?;
             Arc::make_mut(chain).begun = *epoch;
         }
         Ok(Self {
@@ -129,7 +131,8 @@ impl TryFrom<Form> for Dictionary {
 impl Form {
     fn chain(&self, row: &Row) -> Result<Chain, String> {
         let Row(epoch, generation, changed, holders, former, revived, cause) = row;
-        let life = |place: &u16| self.lives.get(*place as usize).copied().ok_or("a chain names an unknown life");
+        let life =
+            |place: &u16| self.lives.get(*place as usize).copied().ok_or("a chain refers to an unknown incarnation");
         let holder = |(place, state): &(u16, HolderState)| {
             life(place).map(|(node, incarnation)| Holder { node, incarnation, state: *state })
         };
@@ -146,7 +149,7 @@ impl Form {
             former: former.iter().map(copy).collect::<Result<_, _>>()?,
             begun: Epoch(0),
             revived: *revived,
-            cause: self.causes.get(*cause as usize).cloned().ok_or("a chain names an unknown cause")?,
+            cause: self.causes.get(*cause as usize).cloned().ok_or("a chain refers to an unknown cause")?,
         })
     }
 }

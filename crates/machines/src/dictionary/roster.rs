@@ -49,10 +49,7 @@ impl Dictionary {
             ));
         }
         if member.dead.is_some_and(|dead| candidate.incarnation <= dead) {
-            return Err(format!(
-                "node {id} was given up in this life (incarnation {}); it must start again",
-                candidate.incarnation
-            ));
+            return Err(format!("node {id} was given up (incarnation {}); it must restart", candidate.incarnation));
         }
         Ok(())
     }
@@ -67,14 +64,14 @@ impl Dictionary {
         let node = self.named(candidate);
         let known = self.roster.get(&node.id);
         if known.is_some_and(|member| member.node == node) {
-            return Err(format!("{} is on the roster just so", node.name));
+            return Err(format!("{} is already on the roster with these details", node.name));
         }
         let text = match known {
             None => format!("{} admitted as {}; peers reach it at {}", node.name, word(node.role), node.addresses.peer),
             Some(member) if member.node.incarnation == node.incarnation => {
-                format!("{} changed what it says of itself; peers reach it at {}", node.name, node.addresses.peer)
+                format!("{} changed its announced details; peers reach it at {}", node.name, node.addresses.peer)
             }
-            Some(_) => format!("{} is back with a new start; what it held before in memory is gone", node.name),
+            Some(_) => format!("{} has restarted; the data that it had in memory is gone", node.name),
         };
         let event = self.event(EventKind::NodeAdmitted, Some(node.id), Vec::new(), text);
         let free = self.free_index();
@@ -98,10 +95,10 @@ impl Dictionary {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.node.incarnation != life {
-            return Err(format!("{name} lives in incarnation {} now, not {life}", member.node.incarnation));
+            return Err(format!("{name} is running as incarnation {} now, not {life}", member.node.incarnation));
         }
         if member.is_over() && standing == Standing::Up {
-            return Err(format!("{name} was given up in this life"));
+            return Err(format!("this incarnation of {name} was given up"));
         }
         if member.standing == standing {
             return Err(format!("{name} is {standing} already"));
@@ -123,12 +120,16 @@ impl Dictionary {
             return Err(format!("{name} has no incarnation {life}, only {}", member.node.incarnation));
         }
         if member.dead >= Some(life) {
-            return Err(format!("{name} in incarnation {life} is known to be over already"));
+            return Err(format!("{name} in incarnation {life} is already known to have exited"));
         }
         let text = match cause {
-            Cause::Expired(_) => format!("{name} was silent so long that it is given up; its memory no longer counts"),
-            Cause::Dropped(_) => format!("{name} has ended, the operator says; its memory no longer counts"),
-            _ => format!("{name} has ended; its memory no longer counts"),
+            Cause::Expired(_) => {
+                format!("{name} was silent for too long and is given up; its in-memory data is considered lost")
+            }
+            Cause::Dropped(_) => {
+                format!("{name} has exited, according to the operator; its in-memory data is considered lost")
+            }
+            _ => format!("{name} has exited; its in-memory data is lost"),
         };
         let event = self.event(EventKind::NodeLost, Some(id), Vec::new(), text);
         let member = self.roster.get_mut(&id).expect("looked up above");
@@ -147,7 +148,7 @@ impl Dictionary {
         if !member.is_over() && self.lists(id, life) {
             let tally = self.tally(id);
             return Err(format!(
-                "{name} still holds {} ranges and is not known to have ended",
+                "{name} still holds {} ranges and is not known to have exited",
                 tally.held + tally.loading
             ));
         }
@@ -156,7 +157,7 @@ impl Dictionary {
         }
         let text = match cause {
             Cause::Dropped(_) => format!("{name} is off the roster: dropped by the operator"),
-            Cause::Drained(_) => format!("{name} is off the roster: it has given away all it held"),
+            Cause::Drained(_) => format!("{name} is off the roster: it has finished draining"),
             _ => format!("{name} is off the roster: absent for longer than node_expiry"),
         };
         let event = self.event(EventKind::NodeRemoved, Some(id), Vec::new(), text);
@@ -173,15 +174,18 @@ impl Dictionary {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.drains == drains {
-            return Err(format!("{name} is to {} already", if drains { "leave" } else { "stay" }));
+            return Err(format!("{name} is already set to {}", if drains { "leave" } else { "stay" }));
         }
         member.drains = drains;
         let tally = self.tally(id);
         let text = match drains {
             true => {
-                format!("{name} drains: it gives away the {} ranges it holds, then leaves", tally.held + tally.loading)
+                format!(
+                    "{name} is draining: its {} ranges move to other drones, then it leaves",
+                    tally.held + tally.loading
+                )
             }
-            false => format!("{name} stays: it gives away nothing more"),
+            false => format!("{name} stays: its drain is cancelled"),
         };
         Ok(vec![self.event(EventKind::NodeDraining, Some(id), Vec::new(), text)])
     }
@@ -190,7 +194,7 @@ impl Dictionary {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.part == *part {
-            return Err(format!("{name} has this part in placement already"));
+            return Err(format!("{name} already has this weight and zone"));
         }
         may_assign(member, part)?;
         member.part.clone_from(part);
@@ -202,13 +206,13 @@ impl Dictionary {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.franchise == franchise {
-            return Err(format!("{name} has it so already"));
+            return Err(format!("{name} already has this voting preference"));
         }
         member.franchise = franchise;
         let text = match franchise {
-            Franchise::Any => format!("{name} votes where there is a seat for it"),
-            Franchise::Votes => format!("{name} is to vote"),
-            Franchise::Learns => format!("{name} is not to vote"),
+            Franchise::Any => format!("{name} votes if the mesh needs another voter"),
+            Franchise::Votes => format!("{name} is promoted to voter"),
+            Franchise::Learns => format!("{name} is demoted to non-voter"),
         };
         Ok(vec![self.event(EventKind::SeatsChanged, Some(id), Vec::new(), text)])
     }
@@ -274,7 +278,7 @@ fn check_texts(candidate: &Candidate) -> Result<(), String> {
 
 fn check_text(what: &str, text: &str) -> Result<(), String> {
     if text.len() > MAX_TEXT || text.chars().any(|letter| letter.is_control() || letter.is_whitespace()) {
-        return Err(format!("the node's {what} is longer than {MAX_TEXT} bytes, or has a blank in it"));
+        return Err(format!("the node's {what} is longer than {MAX_TEXT} bytes, or contains whitespace"));
     }
     Ok(())
 }
@@ -283,7 +287,7 @@ fn check_weight(weight: u32) -> Result<(), String> {
     if (1..=MAX_WEIGHT).contains(&weight) {
         return Ok(());
     }
-    Err(format!("node.weight is {weight}, not from 1 to {MAX_WEIGHT}"))
+    Err(format!("node.weight is {weight}, but must be from 1 to {MAX_WEIGHT}"))
 }
 
 /// Whether operators may give a node this part in placement.
@@ -292,7 +296,7 @@ fn check_weight(weight: u32) -> Result<(), String> {
 /// Why not, in words.
 pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
     if member.node.role == Role::Witness {
-        return Err(format!("{} is a witness: it holds nothing, wherever it is", member.node.name));
+        return Err(format!("{} is a witness and holds no data, so weight and zone do not apply", member.node.name));
     }
     check_weight(part.weight.unwrap_or(member.node.weight))?;
     check_text("zone", part.zone.as_deref().unwrap_or_default())
@@ -300,7 +304,7 @@ pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
 
 /// What part a node has in placement, for people.
 pub fn part_words(member: &Member) -> String {
-    let whose = |said: bool| if said { "an operator's word" } else { "by its own settings" };
+    let whose = |said: bool| if said { "set by an operator" } else { "from its own settings" };
     let zone = if member.zone().is_empty() { "no zone".to_owned() } else { format!("zone {}", member.zone()) };
     format!(
         "has weight {} ({}) and is in {zone} ({}); ranges move accordingly",

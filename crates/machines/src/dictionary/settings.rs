@@ -62,7 +62,7 @@ impl Dictionary {
 
     /// Whether clients' writes are paused, in words.
     pub fn pause_words(&self) -> &'static str {
-        if self.paused.is_some() { "clients' writes are paused" } else { "clients' writes go on" }
+        if self.paused.is_some() { "client writes are paused" } else { "client writes are resumed" }
     }
 }
 
@@ -76,20 +76,20 @@ fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Re
             new.mode = match value {
                 "value" => ReplicationMode::Value,
                 "command" => ReplicationMode::Command,
-                _ => return Err(format!("{key} is value or command, not {value}")),
+                _ => return Err(format!("{key} must be value or command, not {value}")),
             }
         }
         "replication.read_any" => match value {
             "true" => new.read_any = new.read_any.or(Some(version)),
             "false" if new.read_any.is_none() => {}
             "false" => (new.read_any, new.read_any_until) = (None, Some(version)),
-            _ => return Err(format!("{key} is true or false, not {value}")),
+            _ => return Err(format!("{key} must be true or false, not {value}")),
         },
         "replication.on_total_loss" => {
             new.on_total_loss = match value {
                 "recover" => OnTotalLoss::Recover,
                 "wait" => OnTotalLoss::Wait,
-                _ => return Err(format!("{key} is recover or wait, not {value}")),
+                _ => return Err(format!("{key} must be recover or wait, not {value}")),
             }
         }
         "replication.give_up" => {
@@ -106,7 +106,7 @@ fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Re
         "failure_timeout" | "clock_drift" | "ranges" => {
             return Err(format!("{key} is fixed when the mesh is founded"));
         }
-        _ => return Err(format!("{key} is no mesh-wide setting")),
+        _ => return Err(format!("{key} is not a mesh-wide setting")),
     }
     consistent(&new)?;
     Ok(new)
@@ -136,10 +136,10 @@ fn consistent(settings: &MeshSettings) -> Result<(), String> {
 
 fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Result<u8, String> {
     let number = value.parse().ok().filter(|number| allowed.contains(number));
-    number.ok_or_else(|| format!("{key} is a number from {} to {}, not {value}", allowed.start(), allowed.end()))
+    number.ok_or_else(|| format!("{key} must be a number from {} to {}, not {value}", allowed.start(), allowed.end()))
 }
 
 fn span(key: &str, value: &str) -> Result<Duration, String> {
     let span = humantime::parse_duration(value).ok().filter(|span| *span <= LONGEST);
-    span.ok_or_else(|| format!("{key} is a span of time like 90s or 15m, ten years at most, not {value}"))
+    span.ok_or_else(|| format!("{key} must be a duration like 90s or 15m, ten years at most, not {value}"))
 }

@@ -153,7 +153,7 @@ fn who_was_removed_or_given_up_does_not_come_back_as_it_was() {
     changed(&mut dictionary, remove(3));
     assert!(refused(&mut dictionary, Command::Admit(candidate(3, 9))).contains("empty data directory"));
     changed(&mut dictionary, bury(2, 1));
-    assert!(refused(&mut dictionary, Command::Admit(candidate(2, 1))).contains("start again"));
+    assert!(refused(&mut dictionary, Command::Admit(candidate(2, 1))).contains("must restart"));
     assert!(refused(&mut dictionary, stand(2, Standing::Up)).contains("given up"));
     assert_eq!(dictionary.member(NodeId(2)).map(|member| member.standing), Some(Standing::Suspect));
     changed(&mut dictionary, Command::Admit(candidate(2, 2)));
@@ -242,7 +242,7 @@ fn the_last_living_member_is_never_dropped() {
     chain(&mut dictionary, "1 2l");
     chain(&mut dictionary, "1 2");
     changed(&mut dictionary, bury(2, 1));
-    assert!(no_chain(&mut dictionary, "2").contains("nobody alive"));
+    assert!(no_chain(&mut dictionary, "2").contains("no live node"));
     chain(&mut dictionary, "1");
 }
 
@@ -260,7 +260,7 @@ fn silence_is_no_death() {
     changed(&mut dictionary, stand(1, Standing::Suspect));
     assert_eq!(dictionary.unserved(), 16);
     let command = anew(&dictionary, "2", None);
-    assert!(refused(&mut dictionary, command.clone()).contains("silence"));
+    assert!(refused(&mut dictionary, command.clone()).contains("is silent"));
     changed(&mut dictionary, bury(1, 1));
     let events = changed(&mut dictionary, command);
     assert_eq!(events[0].kind, EventKind::RangesLost);

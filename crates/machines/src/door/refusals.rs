@@ -28,37 +28,33 @@ pub(super) fn bytes_of(request: &Request) -> usize {
 }
 
 pub(super) fn overfull() -> Reply {
-    Reply::error("TRYAGAIN too many commands are held at this node; nothing of this one was carried out")
+    Reply::error("TRYAGAIN too many commands are held at this node; nothing was applied")
 }
 
 pub(super) fn overtaken() -> Reply {
     Reply::error(
-        "TRYAGAIN its range changed hands and a later command of this connection was carried out first; nothing of this one was",
+        "TRYAGAIN the range moved and a later command of this connection was executed first; nothing was applied",
     )
 }
 
 pub(super) fn link_broke(name: &str) -> Reply {
     Reply::error(format!(
-        "UNCERTAIN the link to {name} broke before it answered; this command may or may not have been carried out"
+        "UNCERTAIN the link to {name} broke before it replied; the command may or may not have been applied"
     ))
 }
 
 pub(super) fn unanswered(name: &str) -> Reply {
-    Reply::error(format!(
-        "UNCERTAIN {name} has not answered in time; this command may or may not have been carried out"
-    ))
+    Reply::error(format!("UNCERTAIN {name} did not reply in time; the command may or may not have been applied"))
 }
 
 pub(super) fn unconfirmed() -> Reply {
     Reply::error(
-        "UNCERTAIN not all who hold its range were known to have it in time (keyval ctl status); this command may or may not have been carried out",
+        "UNCERTAIN not all replicas confirmed in time (see keyval ctl status); the command may or may not have been applied",
     )
 }
 
 pub(super) fn life_ended(name: &str) -> Reply {
-    Reply::error(format!(
-        "UNCERTAIN {name} was lost before it answered; this command may or may not have been carried out"
-    ))
+    Reply::error(format!("UNCERTAIN {name} was lost before it replied; the command may or may not have been applied"))
 }
 
 impl Door {
@@ -73,36 +69,32 @@ impl Door {
             return self.moved(node, which);
         }
         let Some(adoption) = &self.adoption else {
-            return Reply::error(
-                "CLUSTERDOWN this node knows no dictionary yet; nothing of this command was carried out",
-            );
+            return Reply::error("CLUSTERDOWN this node has no dictionary yet; nothing was applied");
         };
         let slots = self.slots(range);
         if self.route(range) == Route::Nobody {
             let commander = if adoption.published.commander.is_none() { ", and no commander is known" } else { "" };
-            return Reply::error(format!(
-                "CLUSTERDOWN nobody serves {slots} now{commander}; nothing of this command was carried out"
-            ));
+            return Reply::error(format!("CLUSTERDOWN no node serves {slots} now{commander}; nothing was applied"));
         }
         if adoption.published.commander.is_none() {
             return Reply::error(format!(
-                "CLUSTERDOWN no commander is known who could settle who serves {slots}; nothing of this command was carried out"
+                "CLUSTERDOWN no commander is known that could assign {slots}; nothing was applied"
             ));
         }
         let write = entry.request.as_ref().is_some_and(|request| request.write);
         if write && entry.why == Why::Held && adoption.published.dictionary.paused.is_some() {
             return Reply::error(
-                "TRYAGAIN writes are paused by an operator (keyval ctl resume, or MESH RESUME, lets them go on); nothing of this command was carried out",
+                "TRYAGAIN writes are paused by an operator (keyval ctl resume or MESH RESUME resumes them); nothing was applied",
             );
         }
         let cause = match entry.why {
-            Why::Moving => "change hands",
-            Why::Order => "have not answered an earlier command of this connection in time",
-            Why::Held => "could not be answered by their head in time",
+            Why::Moving => "are moving to another head",
+            Why::Order => "timed out on an earlier command of this connection",
+            Why::Held => "could not be served by their head in time",
             Why::Busy => "are headed by a node whose queues are full",
             Why::Unreachable => "are headed by a node that cannot be reached",
         };
-        Reply::error(format!("TRYAGAIN {slots} {cause}; nothing of this command was carried out"))
+        Reply::error(format!("TRYAGAIN {slots} {cause}; nothing was applied"))
     }
 
     /// Tells a client of the cluster door who heads the range now.
@@ -119,7 +111,7 @@ impl Door {
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
         match roster.and_then(|roster| roster.get(&node)) {
             Some(member) => Reply::error(format!("MOVED {slot} {}", member.node.addresses.cluster)),
-            None => Reply::error("TRYAGAIN the head of its slot is unknown; nothing of this command was carried out"),
+            None => Reply::error("TRYAGAIN the head of the slot is unknown; nothing was applied"),
         }
     }
 

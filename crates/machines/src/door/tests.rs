@@ -220,7 +220,7 @@ fn an_earlier_life_of_this_node_heads_nothing() {
     case.door.config.incarnation = Incarnation(2);
     let effects = case.submit(1, &[request("a", true)]);
     assert_eq!(effects, []);
-    assert!(said(&case.until(ms(2_500))).starts_with("CLUSTERDOWN nobody serves slots "));
+    assert!(said(&case.until(ms(2_500))).starts_with("CLUSTERDOWN no node serves slots "));
 }
 
 // Holding
@@ -244,10 +244,7 @@ fn what_is_parked_for_too_long_is_refused_with_a_word_that_says_it_did_not_happe
     case.submit(1, &[request("a", true)]);
     assert_eq!(case.until(ms(2_499)), []);
     let refused = said(&case.until(ms(2_500)));
-    assert!(
-        refused.starts_with("CLUSTERDOWN") && refused.ends_with("nothing of this command was carried out"),
-        "{refused}"
-    );
+    assert!(refused.starts_with("CLUSTERDOWN") && refused.ends_with("nothing was applied"), "{refused}");
 
     let mut case = Case::new(Some(TWO));
     let [(_, id, _)] = sent(&case.submit(1, &[request("a", true)]))[..] else { panic!() };
@@ -258,7 +255,7 @@ fn what_is_parked_for_too_long_is_refused_with_a_word_that_says_it_did_not_happe
     let [(_, id, _)] = sent(&case.until(ms(2_455)))[..] else { panic!("tried again after a pause") };
     case.now = ms(2_501);
     let refused = said(&case.carried(TWO, id, vec![Outcome::NotApplied(NotApplied::Held)]));
-    assert!(refused.starts_with("TRYAGAIN slots ") && refused.contains("could not be answered"), "{refused}");
+    assert!(refused.starts_with("TRYAGAIN slots ") && refused.contains("could not be served"), "{refused}");
 }
 
 #[test]

@@ -34,7 +34,8 @@ impl Election {
             self.clock = now;
             if overslept && passed >= timing.failure_timeout && !self.is_sole_voter() {
                 // Others have elected by now. Whoever listens to this node from here on would listen to a ghost.
-                let slept = format!("this process slept for {} ms while it commanded", passed.as_millis());
+                let slept =
+                    format!("this process was suspended for {} ms while it was the commander", passed.as_millis());
                 self.abdicate(slept, effects);
             }
             return;
@@ -60,14 +61,14 @@ impl Election {
             return;
         }
         if let Some(lost) = self.leader() {
-            let text = format!("{} has not been heard for too long; standing for election", self.name(lost));
+            let text = format!("no contact with {} for too long; starting an election", self.name(lost));
             self.note(EventKind::CommanderLost, Some(lost), text, effects);
         }
         self.patience.stand(self.roster_size());
         self.prefer();
         self.node.raft.election_elapsed = 0;
         if let Err(error) = self.node.campaign() {
-            tracing::debug!(%error, "the library refused to stand");
+            tracing::debug!(%error, "the Raft library refused to start an election");
         }
     }
 
@@ -85,7 +86,7 @@ impl Election {
     /// Nobody is elected here: others would be told of a commander that is long gone.
     pub(super) fn forget_commander(&mut self, effects: &mut Vec<Effect>) {
         let Some(lost) = self.leader() else { return };
-        let text = format!("{} has not been heard for too long", self.name(lost));
+        let text = format!("no contact with {} for too long", self.name(lost));
         self.note(EventKind::CommanderLost, Some(lost), text, effects);
         self.node.raft.leader_id = raft::INVALID_ID;
     }
@@ -178,7 +179,7 @@ impl Election {
                     self.followed = Some(leader);
                     self.led_term = self.node.raft.term;
                     self.first_words.clear();
-                    let text = format!("{} commands in term {}", self.name(leader), self.node.raft.term);
+                    let text = format!("{} is the commander in term {}", self.name(leader), self.node.raft.term);
                     self.note(EventKind::CommanderElected, Some(leader), text, effects);
                 }
             }

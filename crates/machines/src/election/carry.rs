@@ -262,7 +262,8 @@ impl Election {
             return;
         }
         let Some(dictionary) = self.node.mut_store().dictionary_mut() else {
-            return self.end(format!("record {} of the log changes a dictionary that is not here", entry.index));
+            return self
+                .end(format!("record {} of the log changes a dictionary that this node does not have", entry.index));
         };
         let (applied, events) = dictionary.apply(&command);
         effects.extend(events.into_iter().map(|mut event| {
@@ -293,7 +294,7 @@ impl Election {
                 self.note(EventKind::SeatsChanged, None, text, effects);
             }
             // The same on every node that applies it: nobody's seats change.
-            Err(error) => tracing::warn!(index = entry.index, %error, "a change of seats has no effect"),
+            Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),
         }
         if self.leads() && !self.mirror().seats().votes(self.me()) {
             // The library would go on leading a group to which this node does not belong.

@@ -41,14 +41,14 @@ use Fault::{Fatal, Refused};
 /// Whether the library may hear this.
 pub(super) fn check(from: NodeId, message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
     if from == known.me || from.0 == 0 {
-        return Err(Refused("from nobody else"));
+        return Err(Refused("not sent by another node"));
     }
     numbers(message)?;
     if message.snapshot.is_some() != (message.kind == MessageKind::Snapshot) {
-        return Err(Refused("a snapshot where none belongs"));
+        return Err(Refused("an unexpected snapshot"));
     }
     if !message.entries.is_empty() && message.kind != MessageKind::Append {
-        return Err(Refused("records where none belong"));
+        return Err(Refused("unexpected records"));
     }
     match message.kind {
         MessageKind::Append => append(message, known),
@@ -58,7 +58,7 @@ pub(super) fn check(from: NodeId, message: &ElectionMessage, known: &Known<'_>) 
             Err(Refused("acknowledges what was not sent"))
         }
         MessageKind::TimeoutNow if message.term.0 != known.term || from.0 != known.commander => {
-            Err(Refused("asked to stand by one that does not command"))
+            Err(Refused("an election requested by a node that is not the commander"))
         }
         _ => Ok(()),
     }
@@ -68,13 +68,13 @@ fn numbers(message: &ElectionMessage) -> Result<(), Fault> {
     let numbers =
         [message.term.0, message.log_term, message.index, message.commit, message.commit_term, message.reject_hint];
     if numbers.iter().any(|number| *number > HIGHEST) {
-        return Err(Refused("a number out of all reason"));
+        return Err(Refused("a number out of range"));
     }
     if message.term.0 == 0 {
         return Err(Refused("no term"));
     }
     if message.context.len() > LONGEST_CONTEXT {
-        return Err(Refused("a name too long"));
+        return Err(Refused("a name that is too long"));
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ fn append(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
     }
     // The library takes a place outside of its log for one of term zero.
     if (message.index == 0) != (message.log_term == 0) {
-        return Err(Refused("a place without a term"));
+        return Err(Refused("a log position without a term"));
     }
     let (mut index, mut term) = (message.index, message.log_term);
     for Entry { index: next, term: of, .. } in &message.entries {
@@ -132,18 +132,18 @@ fn snapshot(taken: &Snapshot, message: &ElectionMessage, known: &Known<'_>) -> R
         return Err(Refused("another commander in this term"));
     }
     if taken.index == 0 || taken.index > HIGHEST || taken.term > message.term || taken.term.0 == 0 {
-        return Err(Refused("a snapshot of nowhere"));
+        return Err(Refused("a snapshot without a valid log position"));
     }
     if !sound(&taken.seats) {
-        return Err(Refused("seats that contradict themselves"));
+        return Err(Refused("an inconsistent set of voters"));
     }
     let dictionary = storage::read_dictionary(&taken.data).map_err(|error| {
         Fatal(format!("{error}; the commander runs another version? Upgrade this node; nothing here was changed"))
     })?;
     if taken.index > known.committed && dictionary.version < known.version {
         return Err(Fatal(format!(
-            "by order of an operator the mesh goes on with version {} of its dictionary, and this node knows version {}: start it \
-             with an empty data directory to join as a new one",
+            "an operator recovered the mesh at dictionary version {}, but this node has version {}: start it with \
+             an empty data directory to join as a new one",
             dictionary.version, known.version
         )));
     }

@@ -392,8 +392,8 @@ impl Election {
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::Persisted(number) => self.on_persisted(now, number, effects),
             Input::DiskFailed(reason) => self.end(format!(
-                "the journal refused a write, and nothing that depends on it has left this node: {reason}. See to the disk under the \
-                 data directory, then start again"
+                "a write to the journal failed, and nothing that depends on it has left this node: {reason}. Check \
+                 the disk of the data directory, then restart"
             )),
             Input::Propose { request, command } => self.on_propose(now, request, command, effects),
             Input::Confirm { ask } => self.on_confirm(ask, effects),
@@ -401,7 +401,7 @@ impl Election {
             Input::TakeOver(version) => self.take_over(now, version, effects),
             Input::Hears(nodes) => self.patience.set_hears(nodes),
             Input::TimeOut => self.stand(effects),
-Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
+            Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
         }
     }
 
@@ -422,7 +422,7 @@ Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarn
         let judged = self.insist(from, &message);
         let message = convert::message_in(from, self.me(), message);
         if let Err(error) = self.node.raft.step(message) {
-            tracing::debug!(?from, %error, "the library refused a message");
+            tracing::debug!(?from, %error, "the Raft library refused a message");
         }
         if judged {
             self.prefer();
@@ -525,8 +525,8 @@ Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarn
         if !self.mirror().seats().votes(me) || silent {
             self.removed = true;
             self.end(
-                "this node was removed from the roster: it serves nothing more. Start it with an empty data directory to join \
-                 as a new one"
+                "this node was removed from the roster and has stopped serving. Start it with an empty data \
+                 directory to join as a new one"
                     .into(),
             );
         }

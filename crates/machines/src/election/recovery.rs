@@ -18,7 +18,7 @@ impl Election {
     /// This node alone counts from now on, if it knows just this version of the dictionary.
     pub(super) fn take_over(&mut self, now: Instant, version: Version, effects: &mut Vec<Effect>) {
         if let Some(why) = self.need_not_take_over(now, version) {
-            return self.note(EventKind::Noticed, None, format!("this node does not take over: {why}"), effects);
+            return self.note(EventKind::Noticed, None, format!("this node cannot take over: {why}"), effects);
         }
         let (last, term) = (self.mirror().last(), Term(self.node.raft.term + 1));
         let Some(mut snapshot) = self.mirror().take_snapshot() else { return };
@@ -33,7 +33,7 @@ impl Election {
         let mut save = self.desk.begin_anew(now, self.node.raft.hard_state());
         save.snapshot = Some(snapshot);
         effects.push(Effect::Persist(save));
-        let text = format!("by order of an operator this node alone votes now, and goes on from version {version}");
+        let text = format!("an operator made this node the only voter; it continues from version {version}");
         self.note(EventKind::Noticed, Some(self.me()), text, effects);
     }
 
@@ -47,13 +47,15 @@ impl Election {
         };
         let is_enough = |voters: &[NodeId]| voters.is_empty() || heard(voters) > voters.len() / 2;
         match () {
-            () if self.config.role == Role::Witness => Some("it is a witness, which never commands".into()),
-            () if self.version() != version => Some(format!("it knows version {}, not {version}", self.version())),
-            () if self.desk.is_deaf() || !is_abandoned => Some("somebody commands, or did a moment ago".into()),
+            () if self.config.role == Role::Witness => Some("it is a witness, which cannot be the commander".into()),
+            () if self.version() != version => Some(format!("it has version {}, not {version}", self.version())),
+            () if self.desk.is_deaf() || !is_abandoned => {
+                Some("there is a commander, or there was one a moment ago".into())
+            }
             // While voters change both sets have to agree.
             () if is_enough(&seats.voters) && is_enough(&seats.outgoing) => {
                 let (heard, all) = (heard(&seats.voters), seats.voters.len());
-                Some(format!("{heard} of {all} voters are heard, enough to elect one of them"))
+                Some(format!("{heard} of {all} voters are reachable, enough to elect a commander"))
             }
             () => None,
         }

@@ -92,7 +92,7 @@ impl Election {
             Some((to, _)) => format!("handed over to {}", self.name(to)),
             None => "another election has begun".into(),
         });
-        let text = format!("this node commands no more (term {}): {why}", reign.term);
+        let text = format!("this node is no longer the commander (term {}): {why}", reign.term);
         self.note(EventKind::CommanderLost, Some(self.me()), text, effects);
     }
 
@@ -139,7 +139,7 @@ impl Election {
     fn on_beat(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         self.know_all_seats(now);
         if !self.hears_majority(now, timing) {
-            return self.abdicate("no majority has been heard for a failure_timeout".into(), effects);
+            return self.abdicate("no contact with a majority for a failure_timeout".into(), effects);
         }
         self.note_silence(now, timing);
         self.on_slow_disk(now, timing, effects);
@@ -206,8 +206,10 @@ impl Election {
             return;
         }
         if let Ok(to) = self.successor(now, timing, None) {
-            let text =
-                format!("a witness stood in, for nobody else had the newest log; handing over to {}", self.name(to));
+            let text = format!(
+                "a witness was elected because no other voter had the newest log; handing over to {}",
+                self.name(to)
+            );
             self.note(EventKind::Noticed, Some(self.me()), text, effects);
             self.hand_over(now, to);
         }
@@ -227,8 +229,11 @@ impl Election {
     }
 
     pub(super) fn on_step_down(&mut self, now: Instant, to: Option<NodeId>, effects: &mut Vec<Effect>) {
-        let outcome =
-            if self.leads() { self.successor(now, &self.timing(), to) } else { Err("it does not command".into()) };
+        let outcome = if self.leads() {
+            self.successor(now, &self.timing(), to)
+        } else {
+            Err("this node is not the commander".into())
+        };
         match outcome {
             Ok(to) => self.hand_over(now, to),
             Err(why) => self.note(EventKind::Noticed, Some(self.me()), format!("cannot hand over: {why}"), effects),
@@ -237,16 +242,16 @@ impl Election {
 
     /// Who could rule next: this one if asked for, else the voter that has most of the log.
     fn successor(&self, now: Instant, timing: &Timing, wanted: Option<NodeId>) -> Result<NodeId, String> {
-        let Some(reign) = &self.reign else { return Err("it does not command".into()) };
+        let Some(reign) = &self.reign else { return Err("this node is not the commander".into()) };
         let fault = |node: NodeId| {
             let seat = self.look_at(node, reign, now, timing);
             let votes = self.mirror().seats().voters.contains(&node);
             let faults = [
                 (node == self.me(), "is this node"),
                 (!votes, "does not vote"),
-                (seat.witness, "is a witness and never stands"),
-                (!reign.hears(node, now, timing), "has not been heard lately"),
-                (!seat.caught_up, "lacks a part of the log"),
+                (seat.witness, "is a witness and cannot be the commander"),
+                (!reign.hears(node, now, timing), "has not responded recently"),
+                (!seat.caught_up, "lacks part of the log"),
             ];
             faults.into_iter().find(|(is_so, _)| *is_so).map(|(_, what)| what)
         };
@@ -263,7 +268,7 @@ impl Election {
                 std::cmp::Reverse(*node),
             )
         };
-        fit.max_by_key(rank).ok_or_else(|| "no other voter is heard, has caught up and may stand".into())
+        fit.max_by_key(rank).ok_or_else(|| "no other voter is reachable, caught up and eligible".into())
     }
 
     fn hand_over(&mut self, now: Instant, to: NodeId) {
@@ -279,7 +284,7 @@ impl Election {
         if let Some((to, _)) = reign.handing_over.filter(|(_, until)| now >= *until) {
             reign.handing_over = None;
             self.node.raft.abort_leader_transfer();
-            let text = format!("{} did not take over in time; this node goes on", self.name(to));
+            let text = format!("{} did not take over in time; this node remains the commander", self.name(to));
             self.note(EventKind::Noticed, Some(to), text, effects);
         }
     }
@@ -330,7 +335,7 @@ impl Election {
             Some(Step::Change(change)) => self.propose_seats(&change),
             Some(Step::HandOver) => {
                 if let Ok(to) = self.successor(now, timing, None) {
-                    let text = format!("this node is not to vote any more; handing over to {}", self.name(to));
+                    let text = format!("this node is being removed from the voters; handing over to {}", self.name(to));
                     self.note(EventKind::Noticed, Some(self.me()), text, effects);
                     self.hand_over(now, to);
                 }
@@ -341,7 +346,7 @@ impl Election {
     pub(super) fn propose_seats(&mut self, change: &SeatsChange) {
         let proposed = self.node.propose_conf_change(convert::change_bytes(change), convert::change_in(change));
         if let Err(error) = proposed {
-            tracing::debug!(%error, "a change of seats has to wait");
+            tracing::debug!(%error, "a change of voters has to wait");
         }
     }
 

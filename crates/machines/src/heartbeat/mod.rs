@@ -562,10 +562,10 @@ impl Heartbeat {
         let text = if silent {
             let span = now.since(heard).as_secs_f64();
             format!(
-                "no commander confirmed by a majority was heard for {span:.3}s: this node answers and grants nothing"
+                "no contact with a majority-confirmed commander for {span:.3}s: this node stops serving and granting leases"
             )
         } else {
-            "a commander confirmed by a majority is heard again: this node answers".to_owned()
+            "contact with a majority-confirmed commander is restored: this node is serving again".to_owned()
         };
         effects.push(Effect::Note(self.event(EventKind::Noticed, Some(self.me), text)));
     }

@@ -81,7 +81,7 @@ impl Heartbeat {
         self.moves = None;
         if told {
             let took = now.since(began).as_secs_f64();
-            let text = format!("no range moves any more: {}, in {took:.1}s", progress.moved());
+            let text = format!("all moves have finished: {}, in {took:.1}s", progress.moved());
             effects.push(Effect::Note(self.event(EventKind::Noticed, None, text)));
         }
         self.show_progress(None, effects);

@@ -390,9 +390,9 @@ impl Heartbeat {
     fn evidence(&self, now: Instant, node: NodeId) -> String {
         let peer = &self.peers[&node];
         let silent = match peer.heard.filter(|heard| *heard >= peer.since) {
-            Some(heard) => format!("last heard {:.3}s ago", now.since(heard).as_secs_f64()),
+            Some(heard) => format!("last seen {:.3}s ago", now.since(heard).as_secs_f64()),
             None => format!(
-                "not heard in the {:.3}s since this commander waits for it",
+                "not seen in the {:.3}s that this commander has waited for it",
                 now.since(peer.since).as_secs_f64()
             ),
         };

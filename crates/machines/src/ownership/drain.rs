@@ -27,7 +27,7 @@ pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch)
         return Ok(());
     }
     Err(format!(
-        "{} cannot leave: what it holds must go to others, {least} at least, and {others} are up and stay; start another node first",
+        "{} cannot leave: its ranges need at least {least} other drones, and {others} are up and not draining; start another node first",
         member.node.name
     ))
 }
@@ -75,11 +75,11 @@ pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
         (false, _) => format!("{name} stays"),
         (true, 0) if !is_drained(member, dictionary) => {
             format!(
-                "{name} drains: ranges wait for what its archive, or a copy that it was left with, has; start their other holders"
+                "{name} is draining: some ranges wait for data in its archive or in a copy that it kept; start their other replicas"
             )
         }
-        (true, 0) => format!("{name} drains: it holds nothing any more, and leaves"),
-        (true, left) => format!("{name} drains: {left} ranges are left, {} of them headed by it", tally.headed),
+        (true, 0) => format!("{name} is draining: it holds no more ranges and is leaving"),
+        (true, left) => format!("{name} is draining: {left} ranges are left, {} of them headed by it", tally.headed),
     }
 }
 

@@ -56,7 +56,7 @@ impl Errands {
     /// An operator gives an order here.
     pub fn begin(&mut self, now: Instant, id: u64, number: u64, order: Order, effects: &mut Vec<Effect>) {
         if self.list.len() >= MOST {
-            let result = Err(format!("{MOST} orders are on their way already; try again"));
+            let result = Err(format!("{MOST} requests are already in progress; try again"));
             return effects.push(Effect::Ordered { id, result });
         }
         self.list.push(Errand { id, number, order, since: now, sent: None, ran: None });
@@ -107,7 +107,7 @@ impl Errands {
             matches!(errand.order, Order::StepDown { .. }) && before
         };
         for errand in self.list.extract_if(.., |errand| passed(errand)) {
-            let line = format!("node {commander} commands now, in term {term}");
+            let line = format!("node {commander} is now the commander, in term {term}");
             effects.push(Effect::Ordered { id: errand.id, result: Ok(vec![line]) });
         }
     }
@@ -115,9 +115,9 @@ impl Errands {
     fn end_late(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         for errand in self.list.extract_if(.., |errand| now.since(errand.since) >= PATIENCE) {
             let reason = match errand.sent {
-                None => format!("no commander is known to this node since {PATIENCE:?}; nothing was done"),
+                None => format!("this node has known no commander for {PATIENCE:?}; nothing was done"),
                 Some((to, ..)) => format!(
-                    "commander {to} has not answered for {PATIENCE:?}; the order may still be carried out, and giving it again does no harm"
+                    "commander {to} has not answered for {PATIENCE:?}; the request may still be executed, and it is safe to repeat"
                 ),
             };
             effects.push(Effect::Ordered { id: errand.id, result: Err(reason) });

@@ -166,13 +166,13 @@ impl Ownership {
         self.said = true;
         if member.node.incarnation > self.me.incarnation {
             let text = format!(
-                "NodeIdInUse: another process lives as node {} now (incarnation {}, this one is {}); this one is no member of anything",
+                "NodeIdInUse: another process is running as node {} (incarnation {}, this one is {}); this process is not a member",
                 self.me.id, member.node.incarnation, self.me.incarnation
             );
             return effects.push(Effect::Note(self.event(published, self.me.id, text)));
         }
         effects.push(Effect::BeginAgain(format!(
-            "{} was silent so long that the mesh gave up incarnation {}; what it held is served by others",
+            "{} was silent for so long that the mesh gave up incarnation {}; other drones serve its ranges",
             member.node.name, self.me.incarnation
         )));
     }
@@ -180,7 +180,8 @@ impl Ownership {
     /// A node that is heard says of itself that something in it does not work.
     fn tell_ailing(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
         if let (Some(published), Some(_), false) = (&self.published, &self.reign, ailing.is_empty()) {
-            let text = format!("{} is heard, but ails: {}", published.dictionary.name_of(node), ailing.join("; "));
+            let text =
+                format!("{} is reachable but unhealthy: {}", published.dictionary.name_of(node), ailing.join("; "));
             effects.push(Effect::Note(self.event(published, node, text)));
         }
     }

@@ -8,7 +8,7 @@ use keyval_messages::ownership::{Franchise, Order, Pause, Role};
 use keyval_types::{Instant, NodeId, Version};
 
 /// Why nobody has to take over.
-const COMMANDED: &str = "somebody commands: nothing has to be recovered";
+const COMMANDED: &str = "the mesh has a commander, so there is nothing to recover";
 
 impl Ownership {
     /// Whether this node may go on alone, as far as it can be seen here.
@@ -19,7 +19,7 @@ impl Ownership {
         }
         let known = published.dictionary.version;
         if known != version {
-            return Err(format!("this node knows version {known}, not {version}"));
+            return Err(format!("this node has version {known}, not {version}"));
         }
         Ok(vec![format!("{} takes over, with version {version}", published.dictionary.name_of(self.me.id))])
     }
@@ -89,15 +89,15 @@ fn may_step_down(published: &Published, me: NodeId, to: Option<NodeId>) -> Resul
         drone && published.seats.votes(node) && node != me
     };
     match to {
-        Some(node) if node == me => Ok(vec![format!("{name} commands already")]),
+        Some(node) if node == me => Ok(vec![format!("{name} is already the commander")]),
         Some(node) if dictionary.member(node).is_none() => Err(format!("no node {node} is on the roster")),
         Some(node) if !can_follow(node) => {
-            Err(format!("{} does not vote, or is a witness, so it cannot command", dictionary.name_of(node)))
+            Err(format!("{} does not vote, or is a witness, so it cannot be the commander", dictionary.name_of(node)))
         }
-        Some(node) => Ok(vec![format!("{name} hands the command to {}", dictionary.name_of(node))]),
+        Some(node) => Ok(vec![format!("{name} is transferring leadership to {}", dictionary.name_of(node))]),
         None if dictionary.roster.keys().any(|node| can_follow(*node)) => {
-            Ok(vec![format!("{name} hands the command to the best of the other voters")])
+            Ok(vec![format!("{name} is transferring leadership to the most suitable voter")])
         }
-        None => Err(format!("nobody but {name} can command: no other drone votes")),
+        None => Err(format!("only {name} can be the commander: no other drone votes")),
     }
 }

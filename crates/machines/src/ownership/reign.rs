@@ -508,7 +508,7 @@ impl Reign {
         let mut lines: Vec<String> = Vec::new();
         for (why, ranges) in &self.waiting {
             let text = words(dictionary, *why).unwrap_or_else(|| match why {
-                Why::Busy => "the head was too busy to hand over, and is asked again soon".into(),
+                Why::Busy => "the head was too busy to hand over; retrying soon".into(),
                 _ => "a joiner is receiving its copy".into(),
             });
             lines.push(format!("{ranges} ranges: {text}"));
@@ -559,7 +559,7 @@ fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
     Some(match why {
         Why::Loading | Why::Busy => return None,
         Why::Apart(one, other) => format!(
-            "{} and {} do not reach each other; look at the network between them",
+            "{} and {} cannot reach each other; check the network between them",
             dictionary.name_of(one),
             dictionary.name_of(other)
         ),
@@ -567,29 +567,29 @@ fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
             Some(span) => {
                 let span = dictionary.settings.timing.giver(span);
                 format!(
-                    "{} alone has them and does not answer; once it is silent for {span:?} it is given up",
+                    "{} has the only replica and does not answer; it is given up after {span:?} of silence",
                     dictionary.name_of(node)
                 )
             }
             None => format!(
-                "{} is the last that has them and is silent; if its process has ended, start it again or drop it",
+                "{} has the last replica and is silent; if its process has exited, restart it or drop it",
                 dictionary.name_of(node)
             ),
         },
         Why::Absent(node) => format!(
-            "{} is silent and may soon be back with all but what it misses; after {:?} another drone receives a copy",
+            "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
             dictionary.name_of(node),
             dictionary.settings.repair_after
         ),
         Why::Copy(node) => format!(
-            "all holders are lost, and {} may have the newest copy; start it again or drop it",
+            "all replicas are lost, and {} may have the newest copy; restart it or drop it",
             dictionary.name_of(node)
         ),
         Why::Archive(node) => format!(
-            "all holders were started anew, and the archive of {} may have the newest copy; start it again or drop it",
+            "all replicas restarted, and the archive of {} may have the newest copy; restart it or drop it",
             dictionary.name_of(node)
         ),
-        Why::Operator => "all holders are lost, and replication.on_total_loss is wait".into(),
-        Why::Drones => "all holders are lost, and no drone is up to take them".into(),
+        Why::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
+        Why::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
     })
 }

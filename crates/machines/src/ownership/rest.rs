@@ -34,7 +34,10 @@ impl Resting {
     pub fn begin(&mut self, now: Instant, asker: Asker, who: Life, dictionary: &Dictionary) -> Option<Reply> {
         let Life { node, incarnation: life } = who;
         if dictionary.settings.min_copies >= dictionary.settings.factor.max(2) {
-            return Some((asker, Ok(vec!["writes need all copies: others take over when it has ended".into()])));
+            return Some((
+                asker,
+                Ok(vec!["writes need all replicas: other nodes take over after it has exited".into()]),
+            ));
         }
         if dictionary.member(node).is_none_or(|member| member.node.incarnation != life) {
             return Some((asker, Ok(vec!["no range waits for this node".into()])));
@@ -84,7 +87,7 @@ impl Resting {
             if held == alone && (alone == 0 || !is_relieved) {
                 let line = match alone {
                     0 => "no range waits for this node".to_owned(),
-                    _ => format!("no range waits for this node but {alone}, which nobody else holds"),
+                    _ => format!("no range waits for this node except {alone}, which have no other replica"),
                 };
                 answers.extend(rest.askers.drain(..).map(|asker| (asker, Ok(vec![line.clone()]))));
             }
@@ -96,7 +99,7 @@ impl Resting {
             !is_same || now.since(rest.since) >= span
         };
         let over: Vec<Asker> = self.list.extract_if(.., is_over).flat_map(|(_, rest)| rest.askers).collect();
-        let line = "it is not waited for any longer";
+        let line = "the mesh has stopped waiting for this node";
         answers.extend(over.into_iter().map(|asker| (asker, Ok(vec![line.to_owned()]))));
         answers
     }

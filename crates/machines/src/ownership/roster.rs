@@ -232,7 +232,7 @@ impl Desk {
             if !alone.is_empty() {
                 let ranges = in_words(&alone);
                 lines.push(format!(
-                    "it alone served {ranges}; they go on with what an archive or a former holder has of them"
+                    "it was the only replica of {ranges}; they are recovered from an archive or a former replica, if there is one"
                 ));
             }
             self.replies.extend(askers.into_iter().map(|asker| (asker, Ok(lines.clone()))));
@@ -394,7 +394,7 @@ fn may_drop(
     };
     let name = &member.node.name;
     if node == me {
-        return Err(format!("{name} commands; let it step down and stop its process, then drop it"));
+        return Err(format!("{name} is the commander; make it step down and stop its process, then drop it"));
     }
     if dictionary.roster.len() == 1 {
         return Err(format!("{name} is the last node of the mesh"));
@@ -407,7 +407,7 @@ fn may_drop(
         return Ok(true);
     }
     let ranges = in_words(&alone);
-    Err(format!("{name} is alive and the only holder of {ranges}; stop its process first, then drop it"))
+    Err(format!("{name} is alive and the only replica of {ranges}; stop its process first, then drop it"))
 }
 
 /// How many ranges these are, and the first of them.

@@ -27,7 +27,7 @@ impl Change {
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
         if !CHANGEABLE.contains(&key.as_str()) {
-            return Some(Err(format!("{key} cannot be changed while a mesh runs; {} can", CHANGEABLE.join(", "))));
+            return Some(Err(format!("{key} cannot be changed at runtime; only {} can", CHANGEABLE.join(", "))));
         }
         let changes = dictionary.would_configure(key, value);
         changes.map(|changes| (!changes).then(|| vec![format!("{key} is {value}")])).transpose()

@@ -91,7 +91,7 @@ impl Verifications {
     /// An operator asks for these ranges.
     pub fn begin(&mut self, id: u64, ranges: impl Iterator<Item = RangeId>, effects: &mut Vec<Effect>) {
         if self.list.len() >= MOST {
-            let why = format!("{MOST} comparisons are under way at this node already; try again");
+            let why = format!("{MOST} comparisons are already in progress at this node; try again");
             return effects.push(Effect::Verified { id, result: Err(why) });
         }
         let (under_way, done) = (BTreeMap::new(), BTreeMap::new());

@@ -56,7 +56,7 @@ impl Want {
                 drain::may_leave(member, &published.dictionary, watch).and_then(|()| may_learn(member, published))
             }
             Self::Leave(false) if drain::is_drained(member, &published.dictionary) => {
-                Err(format!("{} holds nothing any more, and leaves; start another node instead", member.node.name))
+                Err(format!("{} holds no more ranges and is leaving; start another node instead", member.node.name))
             }
             Self::Vote(Franchise::Learns) => may_learn(member, published),
             Self::Leave(false) | Self::Vote(_) | Self::Weigh(_) | Self::Zone(_) => self.can_be_agreed(member),
@@ -80,9 +80,9 @@ impl Want {
             (_, None) => format!("node {node} is off the roster"),
             (Self::Weigh(_) | Self::Zone(_), Some(member)) => format!("{name} {}", part_words(member)),
             (Self::Vote(_), Some(member)) => match member.franchise {
-                Franchise::Votes => format!("{name} votes, as soon as it has the whole log and is heard"),
-                Franchise::Learns => format!("{name} does not vote; it goes on learning what is agreed"),
-                Franchise::Any => format!("{name} votes where there is a seat for it"),
+                Franchise::Votes => format!("{name} becomes a voter as soon as it is reachable and has the whole log"),
+                Franchise::Learns => format!("{name} does not vote; it keeps receiving the log as a learner"),
+                Franchise::Any => format!("{name} votes if the mesh needs another voter"),
             },
         }
     }
@@ -98,7 +98,7 @@ fn may_learn(member: &Member, published: &Published) -> Result<(), String> {
     if !published.seats.votes(node) || published.seats.voters.iter().any(can_rule) {
         return Ok(());
     }
-    Err(format!("{name} is the only voter that can command; promote another drone first"))
+    Err(format!("{name} is the only voter that can be the commander; promote another drone first"))
 }
 
 /// What is wanted and not agreed yet.

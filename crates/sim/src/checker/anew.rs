@@ -52,8 +52,8 @@ impl Anew {
             return Ok(());
         }
         Err(format!(
-            "range {range}: generation {generation} was begun with nothing after epoch {before}, but {:?} in its life {} has a \
-             copy of it that ends with write {}",
+            "range {range}: generation {generation} was begun with nothing after epoch {before}, but {:?} in \
+             incarnation {} has a copy of it that ends with write {}",
             copied.node, copied.life, copy.applied
         ))
     }

@@ -62,7 +62,9 @@ impl Checker for LawfulAnswers {
             Some(_) if only_reads => Ok(()),
             Some(_) if chain.head().is_some_and(|head| head.node == *node) => Ok(()),
             Some(_) => Err(format!("{node:?} answered for range {range}, whose head is another: {chain:?}")),
-            None => Err(format!("{node:?} answered for range {range} and is not listed in its life {life}: {chain:?}")),
+            None => {
+                Err(format!("{node:?} answered for range {range} and is not listed with incarnation {life}: {chain:?}"))
+            }
         }
     }
 }

@@ -46,7 +46,7 @@ impl Losses {
         let mut served = old.holders.iter().filter(|holder| lost.contains(&holder.node));
         match served.find(|holder| self.alive.contains(&(holder.node, holder.incarnation))) {
             Some(alive) => Err(format!(
-                "range {range} was begun anew while {:?} lives in its life {}: {old:?} was followed by {chain:?}",
+                "range {range} got a new generation while {:?} still runs as incarnation {}: {old:?} was followed by {chain:?}",
                 alive.node, alive.incarnation
             )),
             None => Ok(()),
@@ -81,7 +81,7 @@ mod tests {
             checker.observe(Time(3), &Fact::Agreed { range, dictionary: &agreed, copies: &[] })
         };
         assert_eq!(play(true, GiveUp::Never), Ok(()));
-        assert!(play(false, GiveUp::Never).unwrap_err().contains("begun anew while"));
+        assert!(play(false, GiveUp::Never).unwrap_err().contains("got a new generation while"));
         assert_eq!(play(false, GiveUp::After(std::time::Duration::from_secs(9))), Ok(()));
     }
 }

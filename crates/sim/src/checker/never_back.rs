@@ -26,7 +26,7 @@ impl Checker for NeverBack {
         match fact {
             Fact::Started { node, term, .. } => match self.commanded.get(node) {
                 Some(commanded) if term < commanded => {
-                    Err(format!("{node:?} starts in term {term}, but commanded in {commanded}"))
+                    Err(format!("{node:?} starts in term {term}, but was the commander in {commanded}"))
                 }
                 _ => Ok(()),
             },
@@ -43,7 +43,7 @@ impl NeverBack {
         }
         let Some((last_life, old)) = self.last.insert(node, (life, new.clone())) else { return Ok(()) };
         if life < last_life {
-            return Err(format!("{node:?} lives its life {life} after its life {last_life}"));
+            return Err(format!("{node:?} runs as incarnation {life} after incarnation {last_life}"));
         }
         // A new life begins with what its disk knows, which may be less than was known to be committed.
         if life > last_life {

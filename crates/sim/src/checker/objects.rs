@@ -131,7 +131,7 @@ pub enum Fault {
     #[error("no order of what was done explains {0}")]
     Wrong(Box<Call>),
     /// Perhaps: it would take too long to tell.
-    #[error("too much is possible")]
+    #[error("too many possible orders to check")]
     Unfinished,
 }
 

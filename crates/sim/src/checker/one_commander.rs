@@ -23,7 +23,7 @@ impl Checker for OneCommander {
         let Some(commander) = believed else { return Ok(()) };
         match *self.commanders.entry(published.term).or_insert(commander) {
             known if known == commander => Ok(()),
-            known => Err(format!("{known:?} and {commander:?} both command in term {}", published.term)),
+            known => Err(format!("{known:?} and {commander:?} are both the commander in term {}", published.term)),
         }
     }
 }

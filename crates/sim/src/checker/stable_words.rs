@@ -22,7 +22,7 @@ impl Checker for StableWords {
         lacking(message, stable, *reached, *alone).map_or(Ok(()), |lack| {
             let ElectionMessage { kind, term, index, commit, .. } = message;
             Err(format!(
-                "{node:?} says {kind:?} in term {term} of record {index}, commit {commit}, but its disk knows {lack}"
+                "{node:?} sends {kind:?} in term {term} of record {index}, commit {commit}, but its disk has {lack}"
             ))
         })
     }

@@ -41,12 +41,12 @@ pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
         mode: match arguments.key("mode").as_deref() {
             None | Some("value") => ReplicationMode::Value,
             Some("command") => ReplicationMode::Command,
-            Some(other) => return Err(format!("mode={other}: value or command").into()),
+            Some(other) => return Err(format!("mode={other}: expected value or command").into()),
         },
         read_any: match arguments.key("reads").as_deref() {
             None | Some("head") => None,
             Some("anywhere") => Some(Version(0)),
-            Some(other) => return Err(format!("reads={other}: head or anywhere").into()),
+            Some(other) => return Err(format!("reads={other}: expected head or anywhere").into()),
         },
         voters: arguments.number("voters", 5)?,
         node_expiry: arguments.key_span("expiry")?.unwrap_or(Duration::from_secs(900)),
@@ -62,7 +62,7 @@ fn lawful(settings: MeshSettings) -> Result<MeshSettings, Box<dyn Error>> {
     let rules = [
         (ranges.is_power_of_two() && (16..=SLOTS).contains(ranges), "ranges= takes a power of two from 16 to 16384"),
         ((1..=9).contains(factor), "copies= takes 1 to 9"),
-        ((1..=*factor).contains(min_copies), "min_copies= takes 1 to what copies= says"),
+        ((1..=*factor).contains(min_copies), "min_copies= takes 1 to the value of copies="),
         ((1..=15).contains(voters), "voters= takes 1 to 15"),
         (timeouts.contains(&timing.failure_timeout), "timeout= takes 100ms to 60s"),
     ];
@@ -92,18 +92,18 @@ pub(super) fn start_mesh(
         // Each byte of a copy travels by itself, and the next when it has arrived. One recent write is kept, so that who
         // has missed more, or comes anew, is streamed.
         Some("small") => Limits { chunk_bytes: 1, parts_a_range: 1, backlog_writes: 1, ..Limits::default() },
-        Some(other) => return Err(format!("parts={other}: small").into()),
+        Some(other) => return Err(format!("parts={other}: expected small").into()),
     };
     let archiving = match arguments.key("archive").as_deref() {
         None => Archiving::Off,
         Some("behind") => Archiving::within(Duration::from_millis(200)),
         Some("through") => Archiving::Through,
-        Some(other) => return Err(format!("archive={other}: behind or through").into()),
+        Some(other) => return Err(format!("archive={other}: expected behind or through").into()),
     };
     let shared = match arguments.key("shared").as_deref() {
         None => false,
         Some("yes") if archiving != Archiving::Off => true,
-        Some(other) => return Err(format!("shared={other}: yes, with archive=").into()),
+        Some(other) => return Err(format!("shared={other}: expected yes, together with archive=").into()),
     };
     let limits = bounded(Limits { archiving, shared, ..limits }, arguments)?;
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
@@ -128,7 +128,7 @@ pub(super) fn start_mesh(
             (1..nodes).for_each(|index| world.start(Host(index)));
         }
         "together" => (0..nodes).for_each(|index| world.start(Host(index))),
-        other => return Err(format!("start={other}: founder, together or none").into()),
+        other => return Err(format!("start={other}: expected founder, together or none").into()),
     }
     Ok(arguments.key("wait").is_none_or(|wait| wait != "no").then_some(nodes))
 }
@@ -166,7 +166,7 @@ pub(super) fn add_bare(world: &mut World) -> Host {
 /// Has the commander hand over to a node, and waits until that commands.
 pub(super) fn instate(world: &mut World, host: Host) -> Result<(), Box<dyn Error>> {
     let to = node(world, &world.places[host.0].name)?;
-    let commander = world.commander().ok_or("nobody commands")?.host;
+    let commander = world.commander().ok_or("there is no commander")?.host;
     let ask = world.order(commander, Order::StepDown { to: Some(to) }, PATIENCE);
     let answer = told(world, ask);
     match world.until(PATIENCE, |world| world.commander().is_some_and(|it| it.host == host)) {
@@ -186,7 +186,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
                 Some(_) => running.push(world.places[host.0].name.clone()),
             })?;
             if !running.is_empty() {
-                return Err(format!("{} runs already", running.join(", ")).into());
+                return Err(format!("{} is already running", running.join(", ")).into());
             }
         }
         "kill" => {
@@ -222,7 +222,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
         }
         "takeover" => {
             let host = place(world, &arguments.word().ok_or("who?")?)?;
-            let version = world.dictionary(host).ok_or("it knows no dictionary")?.version;
+            let version = world.dictionary(host).ok_or("it has no dictionary")?.version;
             let ask = world.order(host, Order::TakeOver { version }, PATIENCE);
             return Ok(told(world, ask));
         }
@@ -244,7 +244,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
             return order_about(world, arguments, |node| Order::Zone { node, zone });
         }
         "config" => {
-            let (key, value) = arguments.word().zip(arguments.word()).ok_or("which setting, and its value?")?;
+            let (key, value) = arguments.word().zip(arguments.word()).ok_or("expected a setting and its value")?;
             return order(world, Order::Configure { key, value }, arguments);
         }
         "rebalance" => return order(world, Order::Rebalance, arguments),
@@ -257,7 +257,7 @@ pub(super) fn act(world: &mut World, name: &str, arguments: &mut Arguments) -> A
         "resumewrites" => return order(world, Order::Resume, arguments),
         "verify" => return verify(world, arguments),
         "tamper" => tamper(world, arguments)?,
-        _ => return Err(format!("{name} is no command of stories").into()),
+        _ => return Err(format!("{name} is not a scenario command").into()),
     }
     Ok(String::new())
 }
@@ -285,7 +285,7 @@ fn new(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error
     let role = match arguments.key("role").as_deref() {
         None | Some("drone") => Role::Drone,
         Some("witness") => Role::Witness,
-        Some(other) => return Err(format!("role={other}: drone or witness").into()),
+        Some(other) => return Err(format!("role={other}: expected drone or witness").into()),
     };
     let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
     let join = arguments.key("join").unwrap_or("n1".into());
@@ -365,7 +365,7 @@ fn network(world: &mut World, name: &str, arguments: &mut Arguments) -> Result<(
                 }
             }
         }
-        _ => return Err(format!("{name} between whom?").into()),
+        _ => return Err(format!("{name} needs two nodes").into()),
     }
     Ok(())
 }
@@ -375,9 +375,10 @@ fn between_two(world: &mut World, name: &str, arguments: &mut Arguments) -> Resu
         Some("control") => Lane::Control,
         None | Some("data") => Lane::Data,
         Some("bulk") => Lane::Bulk,
-        Some(other) => return Err(format!("lane={other}: control, data or bulk").into()),
+        Some(other) => return Err(format!("lane={other}: expected control, data or bulk").into()),
     };
-    let (from, to) = (arguments.word().ok_or("from whom?")?, arguments.word().ok_or("to whom?")?);
+    let (from, to) =
+        (arguments.word().ok_or("expected the sending node")?, arguments.word().ok_or("expected the receiving node")?);
     let (from, to) = (one_or_all(world, &from)?, one_or_all(world, &to)?);
     for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))).filter(|(from, to)| from != to)
     {
@@ -406,7 +407,7 @@ fn weather(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
 }
 
 fn disk(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("whose disk?")?)?;
+    let host = place(world, &arguments.word().ok_or("disk needs a node")?)?;
     let health = match (arguments.word().as_deref(), arguments.key_span("slow")?) {
         (None, Some(span)) => Health::Slow(span),
         (Some("ok"), None) => Health::Well,
@@ -419,11 +420,11 @@ fn disk(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Erro
 }
 
 fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("whose clock?")?)?;
+    let host = place(world, &arguments.word().ok_or("clock needs a node")?)?;
     let now = world.now();
     if let Some(text) = arguments.key("drift") {
         let percent = text.trim_end_matches('%').parse().ok().filter(|percent: &f64| percent.abs() < 50.0);
-        let percent = percent.ok_or("drift= takes so many percent, less than 50 either way")?;
+        let percent = percent.ok_or("drift= takes a percentage between -50 and 50, exclusive")?;
         world.places[host.0].clock.set_drift(now, (percent * 10_000.0) as i64);
     }
     if let Some(text) = arguments.key("wall") {
@@ -438,14 +439,14 @@ fn clock(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
 }
 
 fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("who stalls?")?)?;
+    let host = place(world, &arguments.word().ok_or("stall needs a node")?)?;
     let room = match arguments.word().as_deref() {
         Some("election") => Room::Election,
         Some("heartbeat") => Room::Heartbeat,
         Some("ownership") => Room::Ownership,
         Some("door") => Room::Door,
         Some("store") => Room::Store(0),
-        _ => return Err("election, heartbeat, ownership, store or door?".into()),
+        _ => return Err("expected election, heartbeat, ownership, store or door".into()),
     };
     let span = arguments.span()?;
     world.stall(host, room, span);
@@ -454,9 +455,9 @@ fn stall(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Err
 
 /// One node tells the commander that it does not hear another, true or not.
 fn rumour(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let from = place(world, &arguments.word().ok_or("who says so?")?)?;
-    let about = place(world, &arguments.word().ok_or("about whom?")?)?;
-    let commander = world.commander().ok_or("nobody commands")?.host;
+    let from = place(world, &arguments.word().ok_or("expected the reporting node")?)?;
+    let about = place(world, &arguments.word().ok_or("expected the node that is reported")?)?;
+    let commander = world.commander().ok_or("there is no commander")?.host;
     let life = |host: Host| world.places[host.0].disk.identity().map(|it| (it.node, it.incarnation));
     let ((from, incarnation), (about, its)) = (life(from).ok_or("no node")?, life(about).ok_or("no node")?);
     for _ in 0..arguments.number("times", 1)? {
@@ -467,7 +468,11 @@ fn rumour(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Er
 }
 
 fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let count: usize = arguments.word().ok_or("how many clients?")?.parse().map_err(|_| "how many clients?")?;
+    let count: usize = arguments
+        .word()
+        .ok_or("expected the number of clients")?
+        .parse()
+        .map_err(|_| "expected the number of clients")?;
     let keys = arguments.number("keys", Habits::default().keys)?;
     let others = arguments.number("others", 0)?;
     let places = world.places.len();
@@ -479,7 +484,7 @@ fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
 
 /// Writes so many keys of 100 bytes at a node, one after the other, and counts the answers by their first words.
 fn fill(world: &mut World, arguments: &mut Arguments) -> Answer {
-    let host = place(world, &arguments.word().ok_or("at which node?")?)?;
+    let host = place(world, &arguments.word().ok_or("expected a node")?)?;
     let (count, from): (usize, usize) = (arguments.number("keys", 100)?, arguments.number("from", 0)?);
     let mut answers: BTreeMap<String, usize> = BTreeMap::new();
     for number in (from..).take(count) {
@@ -503,7 +508,7 @@ fn node(world: &World, name: &str) -> Result<NodeId, Box<dyn Error>> {
 fn order(world: &mut World, order: Order, arguments: &mut Arguments) -> Answer {
     let at = match arguments.key("at") {
         Some(name) => place(world, &name)?,
-        None => world.commander().ok_or("nobody commands: say at=")?.host,
+        None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
     let ask = world.order(at, order, PATIENCE);
     Ok(told(world, ask))
@@ -519,7 +524,7 @@ fn order_about(world: &mut World, arguments: &mut Arguments, wanted: impl FnOnce
 fn verify(world: &mut World, arguments: &mut Arguments) -> Answer {
     let at = match arguments.key("at") {
         Some(name) => place(world, &name)?,
-        None => world.commander().ok_or("nobody commands: say at=")?.host,
+        None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
     let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
     let range = arguments.word().map(|key| RangeId::of_key(key.as_bytes(), ranges));
@@ -538,8 +543,8 @@ fn told(world: &mut World, ask: u64) -> String {
 }
 
 fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
-    let host = place(world, &arguments.word().ok_or("whose copy?")?)?;
-    let key = Bytes::from(arguments.word().ok_or("of which key?")?);
+    let host = place(world, &arguments.word().ok_or("tamper needs a node")?)?;
+    let key = Bytes::from(arguments.word().ok_or("expected a key")?);
     let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
     let range = RangeId::of_key(&key, ranges);
     let change = match arguments.word() {

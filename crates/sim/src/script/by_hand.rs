@@ -135,7 +135,7 @@ mod tests {
         let mut say = |line: &str| story.say(line).output;
         assert!(say("cast paint").is_err_and(|why| why.contains("begins with `mesh`")));
         assert!(say("mesh nodes=5 copies=2 commander=bare").is_ok_and(|text| text.contains("served: 16 of 16 ranges")));
-        assert!(say("kill A").is_err_and(|why| why.contains("nobody plays that part")));
+        assert!(say("kill A").is_err_and(|why| why.contains("no node has that letter")));
         let cast = say("cast paint").unwrap();
         let names: Vec<&str> = cast.split(", ").map(|part| part.split_once(": ").unwrap().1).collect();
         assert_eq!(names.len(), 5, "{cast}");
@@ -161,6 +161,6 @@ mod tests {
             4,
             "who does not run and holds nothing plays no part"
         );
-        assert!(say("expect E silent").is_err_and(|why| why.contains("nobody plays that part")));
+        assert!(say("expect E silent").is_err_and(|why| why.contains("no node has that letter")));
     }
 }

@@ -47,7 +47,8 @@ impl Cast {
         let mut words: Vec<Cow<str>> = text.split(' ').map(Cow::from).collect();
         for word in &mut words {
             let Some((letter, later)) = part(word) else { continue };
-            let name = self.0.get(&letter).ok_or_else(|| format!("{word}: nobody plays that part, see `help cast`"))?;
+            let name =
+                self.0.get(&letter).ok_or_else(|| format!("{word}: no node has that letter, see `help cast`"))?;
             *word = format!("{name}{later}").into();
         }
         Ok(words.join(" ").into())

@@ -7,110 +7,116 @@ use std::fmt::Write as _;
 pub const COMMANDS: &[(&str, &str)] = &[
     (
         "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
-        "a mesh, and waits until it is settled; `start=together` starts all at once, `start=none` none; `wait=no` goes on at once; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `memory=` is how many bytes of keys and values each worker may hold; with `commander=bare` the last node, which has to be one that votes, commands and weighs so little that it holds no range",
+        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
         "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
-        "a place more, and a process there",
+        "adds a host and starts a node on it",
     ),
     (
         "start, kill, pause, resume, restart n1... or all",
-        "`kill ... power=off`: its machine goes down, nobody is told; `restart ... disk=lost`; `restart ... level=1`: as a build with that highest feature level",
+        "`kill ... power=off`: the host goes down without closing its connections; `restart ... disk=lost`; `restart ... level=1`: as a build with that highest feature level",
     ),
     (
         "cut n1 n2 [way=there], isolate n1, partition n1 n2, heal [n1 n2]",
-        "a partition parts those named from the others",
+        "a partition separates the named nodes from the others",
     ),
     (
         "hold n1 n2 [lane=data], release n1 n2, reset n1 n2; all for any of them",
-        "what n1 says to n2 (data: clients' commands, writes, acknowledgements; bulk; control) waits and nothing breaks; goes on (`heal` too); all their connections break now",
+        "delays messages from n1 to n2 without breaking the link (data: client commands, writes, acknowledgements; bulk; control); delivers them (as does `heal`); breaks all their connections now",
     ),
     (
         "weather [delay=1ms] [late=100] [late_by=50ms] [breaks=10]",
-        "delays at most so long, so many of 10,000 late, so many of a million break",
+        "the maximum delay, late messages per 10,000, and broken connections per million",
     ),
-    ("disk n1 ok, full, fails or slow=2s", "how a disk behaves"),
-    ("clock n1 [drift=\"-4%\"] [wall=\"-1h\"]", "another rate, a jump of the wall clock"),
-    ("timeout n1", "its election timeout is over now"),
-    ("stall n1 store 2s", "an actor's thread is busy"),
+    ("disk n1 ok, full, fails or slow=2s", "sets the behaviour of a disk"),
+    ("clock n1 [drift=\"-4%\"] [wall=\"-1h\"]", "changes the clock rate, or makes the wall clock jump"),
+    ("timeout n1", "fires the node's election timeout now"),
+    ("stall n1 store 2s", "blocks an actor's thread"),
     (
         "stepdown [n2], drop n3, drain n3 [only=preview], abort n3, promote n4, demote n1, weight n2 [to=300], zone n2 [to=east], rebalance; all with [at=n1]",
-        "an operator's orders, at the commander or at another node",
+        "operator commands, sent to the commander or to another node",
     ),
-    ("config node_expiry 1h [at=n1]", "an operator changes a setting of the mesh"),
-    ("takeover n4", "an operator vouches that most voters are lost for good: n4 goes on alone"),
+    ("config node_expiry 1h [at=n1]", "changes a mesh-wide setting"),
+    ("takeover n4", "declares most voters permanently lost: n4 becomes the only voter"),
     (
         "pausewrites [for=MS] [at=n1], resumewrites [at=n1]",
-        "clients' writes wait in the whole mesh, for so long at most, or go on",
+        "pauses client writes in the whole mesh, optionally with a timeout, or resumes them",
     ),
     (
         "verify [KEY] [at=n1]",
-        "whether all holders hold the same, of all ranges or of a key's: who differs, who is silent",
+        "compares the replicas of all ranges, or of a key's range, and lists those that differ or are silent",
     ),
-    ("tamper n2 KEY [VALUE]", "a copy of a key is not what was written; without a value it is gone"),
+    ("tamper n2 KEY [VALUE]", "corrupts one replica of a key; without a value, deletes it"),
     ("advance 5s, until CONDITION [within=10s], expect CONDITION", "see `conditions`"),
-    ("remember", "what later conditions compare with"),
+    ("remember", "records the state that later conditions compare with"),
     (
         "n1: set color blue",
-        "a client's command at a node; with the tag `[later]` it is not waited for, and `answers` tells",
+        "sends a client command to a node; with the tag `[later]` it does not wait, and `answers` shows the reply",
     ),
     (
         "clients 4 [keys=24] [others=25], rest",
-        "clients that work by themselves, under the checkers, so many of 100 operations not on registers; `rest` waits until they have ended",
+        "starts background clients whose histories are checked; `others=` is the percentage of operations not on registers; `rest` waits until they have finished",
     ),
-    ("fill n1 [keys=100] [from=0]", "writes so many keys of 100 bytes, one after the other, and counts the answers"),
-    ("hello n1 n2", "what HELLO says there"),
-    ("rumour n3 n2 [times=1]", "n3 tells the commander that it does not hear n2"),
-    ("lines", "everything that happened since the last `lines`; for the one who writes a story, too long to keep"),
+    ("fill n1 [keys=100] [from=0]", "writes keys of 100 bytes sequentially and counts the replies"),
+    ("hello n1 n2", "shows the node's reply to HELLO"),
+    ("rumour n3 n2 [times=1]", "n3 reports to the commander that it receives nothing from n2"),
+    ("lines", "shows everything since the last `lines`; for debugging a scenario, too long to record"),
     (
         "cast KEY",
-        "names nodes by the part they play: A is the head of the key's chain, B the next holder, and so on; the letters behind them are the others that run, in the order of their numbers. From then on they stand wherever a node is named, as in `kill A`, `until chain KEY \"B - C\"`, `B: get KEY` (but not in clients' commands themselves), until the next `cast`; `Ab` is to A as n2b to n2",
+        "names nodes by their role: A is the head of the key's chain, B the next replica, and so on; the remaining letters are the other running nodes, in numerical order. Until the next `cast`, a letter can be used wherever a node is named, as in `kill A`, `until chain KEY \"B - C\"`, `B: get KEY` (but not inside client commands); `Ab` is to A as n2b is to n2",
     ),
     ("head KEY, show ...", "see `shows`"),
-    ("help [WORD]", "all of this, or what there is about a word"),
+    ("help [WORD]", "shows all help, or the entries for one word"),
 ];
 
 /// What a story can wait for or expect, and when it holds.
 pub const CONDITIONS: &[(&str, &str)] = &[
-    ("commander, commander n2, commander not n1, commander none", "somebody, this one, another, nobody commands"),
+    (
+        "commander, commander n2, commander not n1, commander none",
+        "the commander is any node, this node, another node, or none",
+    ),
     ("term same, term higher, version same, version higher", "compared with what was remembered"),
     (
         "served, agreed, balanced, whole",
-        "every range has somebody who can answer; all running nodes of the roster know one version and term; shares are even; no range is loading",
+        "every range can be served; all running nodes of the roster have the same version and term; shares are even; no range is loading",
     ),
-    ("equal", "all who serve a range hold the same of it, and nothing of it is dirty"),
+    ("equal", "all serving replicas of a range have the same data, and none of it is dirty"),
     ("level 2", "the mesh has committed this feature level"),
-    ("changing", "a change of voters is under way"),
-    ("settled 3", "so many nodes are on the roster and up, the seats are filled, and all of the line above"),
-    ("roster 3, voters 3, voters n1 n2, learners 2", "so many, or just these"),
-    ("n4 up, suspect, joining, draining, listed, gone", "how it stands on the roster"),
-    ("n4 voter, learner, heads, empty", "in the newest agreed state"),
+    ("changing", "a change of voters is in progress"),
+    (
+        "settled 3",
+        "this many nodes are on the roster and up, the set of voters is complete, and all of the line above holds",
+    ),
+    ("roster 3, voters 3, voters n1 n2, learners 2", "this many, or exactly these"),
+    ("n4 up, suspect, joining, draining, listed, gone", "the node's state on the roster"),
+    ("n4 voter, learner, heads, empty", "in the newest committed state"),
     ("n4 answers, n4 silent", "whether it can answer for any range at this instant"),
-    ("n4 follows n2, n4 ended, n4 runs", "what it believes; whether its process lives"),
+    ("n4 follows n2, n4 ended, n4 runs", "which commander it follows; whether its process is running"),
     (
         "n1 says WORD [to n2] [of KEY], n1 hears WORD [from n2] [of KEY], n1 proposes WORD [of KEY]",
-        "for `until` alone: all stands still at the very event. Words are the names of messages (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry) and of changes (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
+        "only for `until`: the simulation stops at that event. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
     ),
     (
         "chain KEY \"n1 - n2 loading\", n3 knows KEY \"n1 - n2\"",
-        "these are a key's holders, in the newest that anybody knows, and in what n3 knows; `until` stands still at the very event",
+        "a key's replicas, in the newest dictionary of any node, or in that of n3; `until` stops at that event",
     ),
     ("moved n1", "since what was remembered, only ranges whose head was n1 have another"),
 ];
 
 /// What a story can show of a mesh.
 pub const SHOWS: &[(&str, &str)] = &[
-    ("head KEY", "who heads a key's range"),
-    ("show commander, roster, heads, seats, terms", "of the newest agreed state; the terms that nodes know"),
+    ("head KEY", "the head of a key's range"),
+    ("show commander, roster, heads, seats, terms", "from the newest committed state; the term of each node"),
     ("show memory", "how full each node is"),
     (
         "show transfers",
-        "how many keys were streamed to new holders, and how many writes sent again to those that had missed them",
+        "how many keys were streamed to new replicas, and how many writes were resent to replicas that had missed them",
     ),
     ("show level", "the feature level that each node knows, or why the node has exited"),
     ("show votes", "the term and vote on each disk"),
     ("show chain KEY, show holders KEY", "a key's chain; what each node has of its range"),
-    ("show events [KIND] [at=n1] [about=TEXT]", "what nodes noted since the last `remember`"),
+    ("show events [KIND] [at=n1] [about=TEXT]", "the events that nodes recorded since the last `remember`"),
     ("show state", "all of it, on one line"),
 ];
 
@@ -129,7 +135,7 @@ pub(super) fn help(about: Option<&str>) -> String {
             let _ = writeln!(output, "  {name}\n      {meaning}");
         }
     }
-    if output.is_empty() { "nothing is known by that name; `help` lists all\n".into() } else { output }
+    if output.is_empty() { "no help for that word; `help` lists everything\n".into() } else { output }
 }
 
 /// Whether a word is among those that an entry explains.
@@ -193,7 +199,7 @@ mod tests {
             assert_eq!(*understood, options(&format!("{name} {meaning}")), "{name}");
         }
         let mut in_source = arms(include_str!("mod.rs"), "match command.name.as_str() {", "name => match");
-        in_source.extend(arms(include_str!("acts.rs"), "match name {", "is no command of stories"));
+        in_source.extend(arms(include_str!("acts.rs"), "match name {", "is not a scenario command"));
         in_source.extend(arms(include_str!("shows.rs"), "match what {", "cannot be shown"));
         in_source.extend(["head", "events"].map(str::to_owned));
         assert_eq!(words, in_source, "each has an example");

@@ -35,7 +35,7 @@ use summary::Summary;
 /// How long a story waits for what it does not say how long to wait for.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-const NO_MESH: &str = "no mesh yet: a story begins with `mesh`";
+const NO_MESH: &str = "no mesh yet: a scenario begins with `mesh`";
 
 pub use by_hand::ByHand;
 
@@ -158,14 +158,14 @@ impl Story {
         let bare = match arguments.key("commander").as_deref() {
             None => false,
             Some("bare") => true,
-            Some(other) => return Err(format!("commander={other}: bare").into()),
+            Some(other) => return Err(format!("commander={other}: expected bare").into()),
         };
         let mut world = acts::mesh(arguments)?;
         world.trace.keep(self.keep);
         let waits = acts::start_mesh(&mut world, arguments, usize::from(bare))?;
         match (waits, bare) {
             (None, false) => {}
-            (None, true) => return Err("commander=bare: such a mesh is waited for".into()),
+            (None, true) => return Err("commander=bare requires waiting for the mesh".into()),
             (Some(nodes), false) => settle(&mut world, nodes)?,
             (Some(nodes), true) => {
                 settle(&mut world, nodes)?;
@@ -309,7 +309,7 @@ fn place(world: &World, name: &str) -> Result<Host, Box<dyn Error>> {
 }
 
 fn span(text: &str) -> Result<Duration, Box<dyn Error>> {
-    humantime::parse_duration(text).map_err(|error| format!("{text} is no span of time: {error}").into())
+    humantime::parse_duration(text).map_err(|error| format!("{text} is not a duration: {error}").into())
 }
 
 /// What stands behind a command's name.
@@ -346,12 +346,12 @@ impl Arguments {
     fn number<N: std::str::FromStr>(&mut self, key: &str, otherwise: N) -> Result<N, Box<dyn Error>> {
         match self.key(key) {
             None => Ok(otherwise),
-            Some(text) => text.parse().map_err(|_| format!("{key}={text}: a number is wanted").into()),
+            Some(text) => text.parse().map_err(|_| format!("{key}={text}: expected a number").into()),
         }
     }
 
     fn span(&mut self) -> Result<Duration, Box<dyn Error>> {
-        span(&self.word().ok_or("how long?")?)
+        span(&self.word().ok_or("expected a duration")?)
     }
 
     fn key_span(&mut self, key: &str) -> Result<Option<Duration>, Box<dyn Error>> {

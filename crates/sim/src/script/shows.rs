@@ -23,7 +23,7 @@ pub(super) fn show(story: &mut Story, name: &str, arguments: &mut Arguments) -> 
             format!("{head} heads range {range}\n")
         }
         "show" => {
-            let what = arguments.word().ok_or("show what?")?;
+            let what = arguments.word().ok_or("show needs an argument, see `help show`")?;
             match what.as_str() {
                 "events" => events(world, since, arguments)?,
                 what => shown(world, what, arguments)?,
@@ -146,7 +146,7 @@ pub(super) fn chain_of<'a>(
     world: &'a World,
     arguments: &mut Arguments,
 ) -> Result<(RangeId, &'a Chain), Box<dyn Error>> {
-    let key = arguments.word().ok_or("of which key?")?;
+    let key = arguments.word().ok_or("expected a key")?;
     let dictionary = world.newest_dictionary().ok_or("nothing is agreed yet")?;
     let range = RangeId::of_key(key.as_bytes(), dictionary.chains.len());
     Ok((range, dictionary.chain(range)))

@@ -177,7 +177,7 @@ impl FromStr for Harm {
     fn from_str(text: &str) -> Result<Self, String> {
         ALL.into_iter().chain([Self::Peace]).find(|harm| harm.to_string() == text).ok_or_else(|| {
             let known: Vec<String> = ALL.iter().map(ToString::to_string).collect();
-            format!("{text:?} is no fault; these are: {}", known.join(", "))
+            format!("{text:?} is not a fault; the faults are: {}", known.join(", "))
         })
     }
 }
@@ -375,7 +375,7 @@ impl Nemesis {
                     true => (Health::Full, Undo::Disk(one)),
                     false => (Health::Fails, Undo::Start(one)),
                 };
-                world.tell_of(one, || format!("has a disk that is not well: {health:?}"));
+                world.tell_of(one, || format!("has an unhealthy disk: {health:?}"));
                 world.places[one.0].disk.health = health;
                 self.later(world, undo, Duration::from_secs(20));
             }

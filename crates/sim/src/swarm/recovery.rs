@@ -159,7 +159,7 @@ fn thin(dictionary: &Dictionary) -> Option<String> {
         chain.holders.len() == wanted && chain.holders.iter().all(|holder| holder.state == HolderState::Serving)
     };
     let (range, chain) = dictionary.ranges().find(|(_, chain)| !is_full(chain))?;
-    Some(format!("range {range} should have {wanted} holders: {chain:?}"))
+    Some(format!("range {range} should have {wanted} replicas: {chain:?}"))
 }
 
 /// How many drones hold ranges, or may.
@@ -191,7 +191,7 @@ fn lacks(world: &World) -> Option<String> {
         match dictionary.roster.get(&id) {
             None => return Some(format!("{} is not on the roster", place.name)),
             Some(member) if member.node.incarnation != life => {
-                return Some(format!("{} is on the roster in a former life", place.name));
+                return Some(format!("{} is on the roster with an earlier incarnation", place.name));
             }
             // Who leaves takes its time: what it holds moves to nodes that reach each other, and who did not is avoided for a while.
             Some(member) if !matches!(member.standing, Standing::Up | Standing::Draining) => {

@@ -129,7 +129,7 @@ fn a_cut_off_commander_steps_down_in_time() {
     world.partition(&[commander]);
     let took = world.wait("it steps down", |world| !world.published(commander).commanding);
     assert!(took <= world.t() * 3 / 2, "{took} ms");
-    assert!(world.noted(commander, EventKind::CommanderLost, "no majority has been heard"));
+    assert!(world.noted(commander, EventKind::CommanderLost, "no contact with a majority"));
 }
 
 #[test]
@@ -389,7 +389,7 @@ fn a_witness_votes_and_never_stands() {
         world.run(500);
         let commander = world.commander().unwrap();
         world.step(id(commander), Input::StepDown { to: Some(id(3)) });
-        assert!(world.noted(commander, EventKind::Noticed, "is a witness and never stands"));
+        assert!(world.noted(commander, EventKind::Noticed, "is a witness and cannot be the commander"));
         // Even if somebody told it to.
         world.step(id(3), Input::TimeOut);
         world.run(1_000);
@@ -460,7 +460,7 @@ fn a_step_down_to_one_that_is_gone_is_called_off() {
     assert!(world.noted(commander, EventKind::Noticed, "did not take over in time"));
     world.change();
     world.step(id(commander), Input::StepDown { to: Some(id(heir)) });
-    assert!(world.noted(commander, EventKind::Noticed, "has not been heard lately"));
+    assert!(world.noted(commander, EventKind::Noticed, "has not responded recently"));
     world.step(id(commander), Input::StepDown { to: Some(id(77)) });
     assert!(world.noted(commander, EventKind::Noticed, "does not vote"));
 }

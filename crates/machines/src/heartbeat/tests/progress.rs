@@ -65,13 +65,10 @@ fn long_moves_are_told_of_now_and_then_and_at_their_end() {
     node.step(Input::Moves { done: 50, left: 50 });
     let told = notes(&stream_until(&mut node, began + Duration::from_secs(11), 5_000_000, 1_000_000));
     assert_eq!(told.len(), 1, "{told:?}");
-    assert!(
-        told[0].starts_with("50 of 100 ranges are through, 9.") && told[0].ends_with("about 10s to go"),
-        "{told:?}"
-    );
+    assert!(told[0].starts_with("50 of 100 ranges moved, 9.") && told[0].ends_with("about 10s to go"), "{told:?}");
     let end = node.step(Input::Moves { done: 100, left: 0 });
     assert_eq!(shown(&end), [None]);
-    assert!(notes(&end)[0].starts_with("no range moves any more: 100 of 100 ranges are through"), "{end:?}");
+    assert!(notes(&end)[0].starts_with("all moves have finished: 100 of 100 ranges moved"), "{end:?}");
 }
 
 #[test]

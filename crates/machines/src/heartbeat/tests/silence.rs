@@ -114,7 +114,7 @@ fn silence_is_probed_after_t_and_judged_a_fifth_later() {
         Effect::Suspect { node: TWO, evidence, .. } => Some(evidence.clone()),
         _ => None,
     });
-    assert_eq!(evidence.expect("words"), "last heard 0.600s ago; no beacon; probe 2 unanswered for 0.100s");
+    assert_eq!(evidence.expect("words"), "last seen 0.600s ago; no heartbeat; probe 2 unanswered for 0.100s");
 
     let effects = node.hear(TWO, beacon(2));
     assert!(effects.contains(&Effect::Alive { node: TWO, incarnation: LIFE, ailing: Vec::new() }));

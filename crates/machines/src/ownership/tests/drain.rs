@@ -36,11 +36,11 @@ fn a_drained_node_gives_away_all_it_holds_and_leaves() {
         let mut world = World::grown(5, factor);
         let order = world.order(2, drain(4));
         world.run(Duration::from_millis(50));
-        assert!(lines(&world, order)[0].starts_with("n4 drains: "), "{:?}", world.ordered);
+        assert!(lines(&world, order)[0].starts_with("n4 is draining: "), "{:?}", world.ordered);
         // Once more does no harm, while it goes on and when it is over.
         let again = world.order(3, drain(4));
         world.run(Duration::from_millis(50));
-        assert!(lines(&world, again)[0].starts_with("n4 drains: "));
+        assert!(lines(&world, again)[0].starts_with("n4 is draining: "));
         until_gone(&mut world, 4);
         world.assert_balanced(&[1, 2, 3, 5]);
         assert_eq!(world.lost(), 0);
@@ -124,7 +124,7 @@ fn a_node_cannot_leave_where_nobody_could_take_what_it_holds() {
     let mut world = World::grown(2, 2);
     let order = world.order(2, drain(2));
     world.run(Duration::from_millis(50));
-    assert!(lines(&world, order)[0].starts_with("n2 drains"));
+    assert!(lines(&world, order)[0].starts_with("n2 is draining"));
     let last = world.order(2, drain(1));
     assert!(
         matches!(&world.ordered[&last], Err(why) if why.contains("start another node first")),
@@ -224,6 +224,6 @@ fn who_has_what_nobody_else_has_is_waited_for() {
     let mut alone = World::grown(3, 1);
     let order = alone.order(3, rest(&alone, 3));
     alone.run(Duration::from_millis(200));
-    assert!(lines(&alone, order)[0].contains("which nobody else holds"), "{:?}", alone.ordered);
+    assert!(lines(&alone, order)[0].contains("which have no other replica"), "{:?}", alone.ordered);
     assert!(alone.held(3) > 0);
 }

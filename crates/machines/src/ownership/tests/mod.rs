@@ -140,7 +140,7 @@ fn a_silent_holder_keeps_its_place_for_a_while() {
                 None => assert_eq!(nodes(chain), nodes(&before[usize::from(range.0)]), "nothing is moved for balance"),
             }
         }
-        assert!(world.notes.iter().any(|note| note.contains("may soon be back")), "{:?}", world.notes);
+        assert!(world.notes.iter().any(|note| note.contains("may return soon")), "{:?}", world.notes);
         world.resume(2);
         let first_seen = world.events.len();
         world.settle();
@@ -425,7 +425,7 @@ fn a_head_that_does_not_park_is_let_go() {
     world.join(3);
     world.run(Duration::from_secs(4));
     assert_eq!(world.headed(3), 0);
-    assert!(world.events.iter().any(|event| event.text.contains("called off")));
+    assert!(world.events.iter().any(|event| event.text.contains("was cancelled")));
     world.never_park = false;
     world.run(Duration::from_secs(10));
     world.settle();
@@ -508,7 +508,7 @@ fn a_living_only_holder_is_not_dropped() {
     let unknown = world.order(2, Order::Drop { node: NodeId(44) });
     assert!(matches!(&world.ordered[&unknown], Err(why) if why.contains("no node")));
     let myself = world.order(2, Order::Drop { node: NodeId(1) });
-    assert!(matches!(&world.ordered[&myself], Err(why) if why.contains("commands")));
+    assert!(matches!(&world.ordered[&myself], Err(why) if why.contains("is the commander")));
     world.kill(3);
     world.run(Duration::from_secs(1));
     let dropped = world.order(2, Order::Drop { node: NodeId(3) });
