@@ -1,7 +1,7 @@
 //! The shared words: what a node, a range, a term and an instant are called everywhere.
 //!
 //! Newtypes rather than aliases, so that a term is never compared with an epoch. Nothing here knows a socket, a clock or a
-//! thread. Words are those of ARCHITECTURE.md, section "Words".
+//! thread. docs/concepts.md has the glossary.
 
 mod eviction;
 mod feature_level;
