@@ -98,7 +98,7 @@ pub(super) fn health(status: &Status) -> String {
 
 /// `keyval ctl nodes`.
 pub(super) fn nodes(nodes: &Nodes) -> String {
-    let head = ["name", "id", "role", "state", "seat", "heads", "holds", "weight", "zone", "client", "peer", "level"];
+    let head = ["name", "id", "role", "state", "vote", "heads", "holds", "weight", "zone", "client", "peer", "level"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
     rows.extend(nodes.nodes.iter().map(|node| node_row(node, nodes.feature_level.as_ref())));
     table(&rows)

@@ -1,5 +1,7 @@
 //! The table of data commands.
 
+use keyval_types::FeatureLevel;
+
 use super::{
     Args, CommandError, CommandSpec, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic, scan, slot,
     strings, usage,
@@ -37,13 +39,20 @@ pub struct DataWork {
     pub handler: Handler,
     /// More arguments than this, counting the name, are refused. A command with a list of elements raises it.
     pub max_arguments: usize,
+    /// The command is refused until the mesh has committed this level.
+    pub level: FeatureLevel,
 }
 
 impl DataWork {
     /// A handler for the ranges of `route`.
     pub const fn new(route: Route, handler: Handler) -> Self {
         let max_arguments = if matches!(route, Route::Keys | Route::Slot) { MAX_ARGUMENTS } else { usize::MAX };
-        Self { route, handler, max_arguments }
+        Self { route, handler, max_arguments, level: FeatureLevel::BASE }
+    }
+
+    /// The same for a command that nodes below `level` lack.
+    pub const fn with_level(self, level: FeatureLevel) -> Self {
+        Self { level, ..self }
     }
 }
 

@@ -16,7 +16,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::writes::WriteRef;
-use keyval_types::Instant;
+use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::queue::{Fate, PendingRequest};
 use crate::chain::{Context, Holding};
@@ -192,6 +192,11 @@ impl Holding {
     /// The error for a command that its table entry rules out at present.
     #[inline(always)]
     fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
+        if call.command.work.level > FeatureLevel::BASE
+            && let Some(Err(refusal)) = ctx.around.dictionary.as_ref().map(|it| it.check_command(call.command))
+        {
+            return Some(refusal);
+        }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
     }
 

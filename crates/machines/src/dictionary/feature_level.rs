@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::dictionary::Dictionary;
+use keyval_engine::commands::DataCommand;
+use keyval_messages::client::Reply;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Member, Standing};
 use keyval_types::{FeatureLevel, Incarnation, NodeId};
@@ -100,6 +102,16 @@ impl Dictionary {
     #[inline]
     pub fn require_feature_level(&self, required: FeatureLevel) -> Result<(), FeatureLevelTooLow> {
         if required <= self.feature_level { Ok(()) } else { Err(self.too_low(required)) }
+    }
+
+    /// Checks that the mesh may run a data command.
+    ///
+    /// # Errors
+    /// The error reply, when the command's level is not committed.
+    #[doc(hidden)]
+    pub fn check_command(&self, command: &DataCommand) -> Result<(), Reply> {
+        let refusal = |why| Reply::error(format!("ERR '{}' {why}", command.name));
+        self.require_feature_level(command.work.level).map_err(refusal)
     }
 
     #[cold]

@@ -156,6 +156,12 @@ impl Session {
             Err(reply) => return self.reply(reply),
         };
         self.connection.command = spec.name;
+        // The head checks this too, but an older head would only report an unknown command.
+        if let (Work::Data(_, command), Some(published)) = (spec.work, &self.connection.published)
+            && let Err(refusal) = published.dictionary.check_command(command)
+        {
+            return self.reply(refusal);
+        }
         match spec.work {
             Work::Data(route, _) | Work::Head(route) => self.on_data(spec, route, arguments),
             Work::Mesh => self.on_mesh(&arguments, context),

@@ -1,7 +1,8 @@
 //! A direct call gets the same reply as a request, and leaves the same data behind.
 
-use keyval_engine::commands::{Args, Call, ReplyWriter};
+use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
 use keyval_messages::ownership::Pause;
+use keyval_types::FeatureLevel;
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -167,6 +168,27 @@ fn a_direct_call_that_changes_nothing_leaves_nothing_to_settle() {
         assert_eq!(call_directly(&mut world, &tagged(command), 100), (Execution::Replied, Some(Reply::Integer(0))));
         assert!(!world.nodes[&A].store.is_unsettled(), "{command}");
     }
+}
+
+#[test]
+fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
+    let (mut world, key) = (World::chain_of(&[A], 1, 1), tagged("a"));
+    let (now, committed) = (world.now_of(A), world.dictionary.feature_level());
+    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+    let args = [b"INCR", key.as_bytes()];
+    let (incr, way) = (Call::new(Args(&args)).expect("a data command"), store.way(args[1], true).expect("it is held"));
+    let mut incr_of_level = |level| {
+        let command = Box::leak(Box::new(DataCommand { work: incr.command.work.with_level(level), ..*incr.command }));
+        let (client, mut reply) = (Client { replica_reads: false, ticket: 0, place: 0 }, ReplyWriter::building());
+        DirectCall { call: Call { command, ..incr }, way }.execute(store, now, client, &mut reply);
+        reply.take_value()
+    };
+    let refused = incr_of_level(FeatureLevel(committed.0 + 1));
+    assert!(
+        matches!(&refused, Some(Reply::Error(text)) if text.starts_with("ERR 'incr' needs feature level")),
+        "{refused:?}"
+    );
+    assert_eq!(incr_of_level(committed), Some(Reply::Integer(1)));
 }
 
 #[test]
