@@ -16,7 +16,7 @@ use actix_rt::time::sleep;
 use tokio::io::AsyncWriteExt;
 
 use crate::actors::client::router::Router;
-use crate::actors::client::session::{Overdue, Part, Session, Shelf};
+use crate::actors::client::session::{Overdue, Part, ReplyCache, Session};
 use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -61,7 +61,7 @@ pub struct Gateway {
     sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
     sweeping: bool,
     /// Shared by the sessions of this worker.
-    reply_cache: Rc<RefCell<Shelf>>,
+    reply_cache: Rc<RefCell<ReplyCache>>,
 }
 
 impl Gateway {

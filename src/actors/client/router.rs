@@ -16,7 +16,7 @@ use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
-use crate::actors::store::waiting::{Asker, Run};
+use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
 use crate::machines::door::{self, Effect, Input};
 use crate::machines::heartbeat;
@@ -109,7 +109,7 @@ impl Router {
     }
 
     fn send_to_stores(&self, ticket: u64, requests: Vec<Request>) {
-        let asker = Asker::Router { door: self.reply_to.clone(), ticket };
+        let asker = Requester::Router { door: self.reply_to.clone(), ticket };
         for (store, batch) in split(requests, self.node.workers, &asker) {
             // A store with an older dictionary might deny being the head, so queue the batch behind its update.
             let is_up_to_date = |worker: &Rc<Worker>| worker.store().version() >= self.version;

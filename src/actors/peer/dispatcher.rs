@@ -16,7 +16,7 @@ use crate::actors::state::outbox::Outbox;
 use crate::actors::store::actor::PeerFrames;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::split;
-use crate::actors::store::waiting::Asker;
+use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
 use crate::machines::{door, store};
 use crate::messages::chain::ChainFrame;
@@ -98,11 +98,11 @@ impl Dispatcher {
                 // The peer is not reading its replies fast enough, so it must retry.
                 if !replies.has_room() {
                     let busy = Outcome::NotApplied(NotApplied::Busy);
-                    Asker::Peer { node: from.node, back: replies.clone(), id }
+                    Requester::Peer { node: from.node, back: replies.clone(), id }
                         .answer([(0, vec![busy; requests.len()].into())]);
                     return true;
                 }
-                let asker = Asker::Peer { node: from.node, back: replies.clone(), id };
+                let asker = Requester::Peer { node: from.node, back: replies.clone(), id };
                 for (store, batch) in split(requests, workers, &asker) {
                     if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
                         worker.carry_out(batch);

@@ -1,8 +1,7 @@
-//! The postman of a store machine: one on each worker thread, which owns the ranges whose number, modulo the workers, is its own.
+//! The store actor. Each worker thread has one, for the ranges whose number modulo the worker count is its own.
 //!
-//! It is asked in batches, by the doors of this node and by other nodes, and answers in parts as things become certain. What one
-//! turn knows of a batch goes to a door as one message; to another node, as one for each run of neighbours. Sessions of other threads hand it
-//! bundles, which go back whole (`bundle`).
+//! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It also
+//! executes the bundles of sessions on other threads, and owns the store machine's timer.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,31 +15,31 @@ use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::Bundle;
-use crate::actors::store::waiting::Asker;
+use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
 use crate::machines::store::{self, Effect, Input};
 use crate::messages::chain::ChainFrame;
 use crate::messages::client::Request;
 use crate::types::{Incarnation, NodeId};
 
-/// Carry these out.
+/// A batch of requests.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Batch {
-    /// Who asks.
-    pub asker: Asker,
+    /// The sender.
+    pub asker: Requester,
     /// The commands, all of this store's ranges.
     pub requests: Vec<Request>,
     /// Where they stood in the asker's batch, when that was split between several stores.
     pub places: Option<Vec<u32>>,
 }
 
-/// Sessions of this thread had writes numbered: settle their ranges.
+/// Direct writes left ranges to be settled.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Settle;
 
-/// Another node says this about ranges of this store.
+/// Chain frames from a peer, for this store's ranges.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PeerFrames {
@@ -56,7 +55,7 @@ pub struct PeerFrames {
 pub struct Store {
     node: Arc<Node>,
     worker: usize,
-    /// The machine, and who waits for what.
+    /// The machine and its waiting requesters.
     shared: Rc<Worker>,
     driver: Driver<Shared>,
 }

@@ -3,7 +3,7 @@
 use actix::Message;
 
 use crate::actors::store::actor::Batch;
-use crate::actors::store::waiting::{Asker, Run};
+use crate::actors::store::waiting::{Requester, Run};
 use crate::messages::client::Request;
 
 /// The outcomes that one store produced for a router's batch in one turn.
@@ -17,7 +17,7 @@ pub struct Runs {
 }
 
 /// Returns one batch for each worker that owns any of the requests' ranges.
-pub fn split(requests: Vec<Request>, workers: usize, asker: &Asker) -> Vec<(usize, Batch)> {
+pub fn split(requests: Vec<Request>, workers: usize, asker: &Requester) -> Vec<(usize, Batch)> {
     if workers == 1 {
         return vec![(0, Batch { asker: asker.clone(), requests, places: None })];
     }

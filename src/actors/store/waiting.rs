@@ -1,7 +1,6 @@
-//! Who waits for what a store machine answers, and what it has answered and not yet said.
+//! Tracks who waits for a store's outcomes, and delivers them.
 //!
-//! A batch is answered in parts, as things become certain. What is known of it in one turn leaves together: who wrote to many ranges
-//! at once would else be woken for each of them.
+//! The outcomes of one turn are delivered together, so that a client that wrote to many ranges is woken once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::hash_map::Entry;
@@ -23,17 +22,17 @@ use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
 use crate::types::NodeId;
 
-/// Who waits for outcomes, on whatever thread.
+/// The sender of a batch, on any thread.
 #[derive(Clone, Debug)]
-pub enum Asker {
-    /// A door of this node.
+pub enum Requester {
+    /// A router of this node.
     Router {
         /// Which.
         door: Arc<Recipient<Runs>>,
         /// Its name for the batch.
         ticket: u64,
     },
-    /// Another node, over the connection by which it asked. When that has ended, it knows.
+    /// Another node, over the connection that brought the batch.
     Peer {
         /// Which.
         node: NodeId,
@@ -44,26 +43,25 @@ pub enum Asker {
     },
 }
 
-/// Where a session finds what became of writes that were numbered where they were read. It lives on the store's thread, so this takes neither a
-/// message nor memory.
+/// Receives the replies to a session's direct writes. It lives on the store's thread, so delivery needs no message.
 #[derive(Default)]
-pub struct Tray {
+pub struct ReplyInbox {
     runs: RefCell<Vec<Run>>,
     session: RefCell<Option<Waker>>,
 }
 
 /// A batch that is not wholly answered.
-struct Asked {
-    by: By,
+struct PendingBatch {
+    waiter: Waiter,
     /// How many of its commands are not answered.
     left: usize,
 }
 
-enum By {
-    Session(Rc<Tray>),
+enum Waiter {
+    Session(Rc<ReplyInbox>),
     Bundle(Box<Bundle>),
     /// With where its commands stood in the asker's batch, when that was split.
-    Asker(Asker, Option<Vec<u32>>),
+    Requester(Requester, Option<Vec<u32>>),
 }
 
 /// Outcomes that follow each other in a batch, the first of them at that place.
@@ -72,33 +70,39 @@ pub type Run = (u32, Outcomes);
 /// All who wait for one store.
 #[derive(Default)]
 pub struct Waiting {
-    /// By tickets, which nobody but this chooses: their hash has to withstand no attack.
-    asked: RefCell<FxHashMap<u64, Asked>>,
-    /// What became certain and has not been said, with the ticket of each.
+    /// Keyed by tickets that we choose, so the hash need not resist attacks.
+    batches: RefCell<FxHashMap<u64, PendingBatch>>,
+    /// Outcomes that are not delivered yet, with their tickets.
     runs: RefCell<Vec<(u64, Run)>>,
     last: Cell<u64>,
 }
 
 impl Waiting {
-    /// A name for the next batch of commands.
+    /// A ticket for the next batch.
     pub fn next_ticket(&self) -> u64 {
         self.last.update(|last| last + 1);
         self.last.get()
     }
 
     /// Somebody waits for the outcomes of so many commands. `places`: where they stood in the asker's batch, when that was split.
-    pub fn enter(&self, ticket: u64, asker: Asker, places: Option<Vec<u32>>, count: usize) {
-        self.asked.borrow_mut().insert(ticket, Asked { by: By::Asker(asker, places), left: count });
+    pub fn enter(&self, ticket: u64, asker: Requester, places: Option<Vec<u32>>, count: usize) {
+        self.batches
+            .borrow_mut()
+            .insert(ticket, PendingBatch { waiter: Waiter::Requester(asker, places), left: count });
     }
 
     /// A session of this thread waits for the outcomes of so many writes.
-    pub fn enter_session(&self, ticket: u64, tray: &Rc<Tray>, count: usize) {
-        self.asked.borrow_mut().insert(ticket, Asked { by: By::Session(tray.clone()), left: count });
+    pub fn enter_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
+        self.batches
+            .borrow_mut()
+            .insert(ticket, PendingBatch { waiter: Waiter::Session(reply_inbox.clone()), left: count });
     }
 
     /// The same for a bundle, which goes back with the last of them.
     pub fn enter_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
-        self.asked.borrow_mut().insert(ticket, Asked { by: By::Bundle(Box::new(bundle)), left: count });
+        self.batches
+            .borrow_mut()
+            .insert(ticket, PendingBatch { waiter: Waiter::Bundle(Box::new(bundle)), left: count });
     }
 
     /// Keeps outcomes until all of a turn are there, beside those they follow.
@@ -112,7 +116,7 @@ impl Waiting {
         }
     }
 
-    /// Says all that was kept.
+    /// Delivers all outcomes so far.
     pub fn answer_all(&self) {
         let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
@@ -125,45 +129,47 @@ impl Waiting {
 
     /// All of them are of one batch.
     fn answer(&self, runs: &mut [(u64, Run)]) {
-        let mut all = self.asked.borrow_mut();
+        let mut all = self.batches.borrow_mut();
         let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
-        let Asked { by, left } = entry.get_mut();
+        let PendingBatch { waiter, left } = entry.get_mut();
         *left = left.saturating_sub(runs.iter().map(|(_, (_, outcomes))| outcomes.len()).sum());
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
-        match by {
-            By::Session(tray) => tray.put(runs),
-            By::Bundle(bundle) => tell_numbered(runs, |place, reply| bundle.answers[place] = Answer::Value(reply)),
-            By::Asker(asker, None) => asker.answer(runs),
-            By::Asker(asker, Some(places)) => {
+        match waiter {
+            Waiter::Session(reply_inbox) => reply_inbox.put(runs),
+            Waiter::Bundle(bundle) => {
+                deliver_write_replies(runs, |place, reply| bundle.answers[place] = Answer::Value(reply))
+            }
+            Waiter::Requester(asker, None) => asker.answer(runs),
+            Waiter::Requester(asker, Some(places)) => {
                 asker.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
             }
         }
         if *left == 0
-            && let By::Bundle(bundle) = entry.remove().by
+            && let Waiter::Bundle(bundle) = entry.remove().waiter
         {
             bundle.send_back();
         }
     }
 }
 
-impl Tray {
+impl ReplyInbox {
     fn put(&self, runs: impl Iterator<Item = Run>) {
         self.runs.borrow_mut().extend(runs);
         self.session.borrow().iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Takes each reply that is there, with the place of its command, and says whether there was any. Who asks is woken when more come.
+    /// Takes the replies, each with the index of its command, and returns whether there were any. `session` is woken when more arrive.
     pub fn take(&self, session: &Waker, each: impl FnMut(usize, Reply)) -> bool {
         self.session.borrow_mut().get_or_insert_with(|| session.clone()).clone_from(session);
         let mut runs = self.runs.borrow_mut();
         let has_any = !runs.is_empty();
-        tell_numbered(runs.drain(..), each);
+        deliver_write_replies(runs.drain(..), each);
         has_any
     }
 }
 
-/// What clients are told of writes that were numbered at once, with the place of each. Such are never surely not applied.
-fn tell_numbered(runs: impl Iterator<Item = Run>, mut each: impl FnMut(usize, Reply)) {
+/// Turns the outcomes of direct writes into replies. These writes are numbered, so a failure means "uncertain".
+fn deliver_write_replies(runs: impl Iterator<Item = Run>, mut each: impl FnMut(usize, Reply)) {
     for (from, outcomes) in runs {
         for (place, outcome) in (from as usize..).zip(outcomes) {
             each(place, if let Outcome::Replied(reply) = outcome { reply } else { errors::uncertain() });
@@ -183,8 +189,8 @@ fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
     runs
 }
 
-impl Asker {
-    /// Says what became of commands.
+impl Requester {
+    /// Sends outcomes.
     pub fn answer(&self, runs: impl IntoIterator<Item = Run>) {
         match self {
             Self::Router { door, ticket } => {
@@ -197,7 +203,7 @@ impl Asker {
     }
 }
 
-/// What is too long for one message leaves in two.
+/// Sends outcomes to a peer, split over several messages if they are too long for one.
 fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
     // Not taken otherwise: the connection is gone, and the asker calls the outcome unknown.
@@ -205,7 +211,7 @@ fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let PeerMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
     let half = outcomes.len() / 2;
     if half == 0 {
-        let error = "ERR the reply is too long for one node to pass it on to another: ask the node that heads the key";
+        let error = "ERR the reply is too long to forward between nodes; send the command to the head of the key";
         outcomes = vec![Outcome::Replied(Reply::Error(error.into()))];
     }
     let rest = outcomes.split_off(half.max(1));

@@ -1,12 +1,9 @@
-//! What the actors of one worker share because they live on one thread: its store machine, and two buffers.
+//! What the actors of one worker thread share: the store machine and two I/O buffers.
 //!
-//! Most commands of clients can be answered where they are read, and most of what peers say can be heard where it comes in, if only
-//! somebody could ask the machine. So it does not lie in the store's actor but here: a session (`session::direct`), a door and a
-//! connection of this thread tell it directly. That takes no lock: whoever borrows it gives it back before anybody else of this
-//! thread has a turn. The actor has its timer, and hears what comes from other threads.
+//! Sessions, the router and peer connections of the thread call the machine directly, which saves a mailbox hop. That needs no lock,
+//! because each borrow ends before another task of the thread runs.
 //!
-//! Several workers, and in tests several nodes, share nothing of this. Each finds its own by name, for an `Rc` cannot be handed to a
-//! thread from outside.
+//! An `Rc` cannot be sent to a thread, so actors look their worker up by node and number. Tests run several nodes on one thread.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -25,14 +22,14 @@ use crate::actors::state::node::Node;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
-use crate::actors::store::waiting::{Asker, Waiting};
+use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::ChainFrame;
 use crate::messages::peer::PeerMessage;
 use crate::types::{Incarnation, Instant, NodeId, Now};
 
-/// Which worker: of which node, in which life.
+/// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
 
 thread_local! {
@@ -43,7 +40,7 @@ thread_local! {
 pub struct Worker {
     /// Its number at this node.
     pub number: usize,
-    /// Who waits for what the store answers.
+    /// Who waits for the store's outcomes.
     pub waiting: Waiting,
     /// The stores of all workers.
     pub stores: Stores,
@@ -53,18 +50,18 @@ pub struct Worker {
     effects: Cell<Vec<Effect>>,
     /// Frames of chains, while effects are carried out.
     unsaid: RefCell<Vec<(NodeId, PeerMessage)>>,
-    /// The store's actor was called and has not heard it yet.
+    /// A `Settle` message is in the store actor's mailbox.
     called: Cell<bool>,
     /// The machine's deadline as its actor saw it last: the timer fires no later.
     wound: Cell<Option<Instant>>,
-    /// To keys that sessions will ask for when it is their turn again.
+    /// The keys that sessions have announced, to be prefetched together.
     expected: RefCell<Vec<Way>>,
-    /// For a session that reads, and one that writes: so one that has nothing to say needs neither.
+    /// One input and one output buffer, lent to the session whose turn it is.
     buffers: [Cell<BytesMut>; 2],
     pub(super) counted: Cell<Counted>,
 }
 
-/// The machine, for the desk of the store's actor.
+/// The shared machine, as the store actor steps it.
 pub struct Shared(pub Rc<Worker>);
 
 /// What a buffer is borrowed for.
@@ -110,19 +107,18 @@ impl Worker {
         if own == Some(store) { Self::find(node, store) } else { None }
     }
 
-    /// The store machine. To be given back before anything else is done.
+    /// Borrows the store machine. The borrow must end before anything else runs.
     pub fn store(&self) -> RefMut<'_, Store> {
         self.store.borrow_mut()
     }
 
-    /// Tells the machine what came on this thread, and carries out what follows. Its actor, which has its timer, is called when
-    /// that has to be set earlier.
+    /// Steps the machine and performs the effects. Wakes the store actor if its timer must fire earlier.
     pub fn tell(&self, inputs: impl IntoIterator<Item = Input>) {
         self.step(inputs);
         self.follow_up();
     }
 
-    /// The same for what members of chains say, of whom many may speak at once.
+    /// The same for a run of chain frames from one peer.
     pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
@@ -147,7 +143,7 @@ impl Worker {
         }
     }
 
-    /// Gives everybody their answers that are there. Whoever has one finds in `INFO` what the archive does not have of it yet.
+    /// Delivers the outcomes so far. The counters are updated first, so that a client with a reply sees its write in `INFO`.
     pub fn answer_all(&self) {
         let tally = &self.node.stats[self.number];
         tally.unarchived.store(self.store().unarchived() as u64, Ordering::Relaxed);
@@ -156,50 +152,50 @@ impl Worker {
         self.waiting.answer_all();
     }
 
-    /// A session will ask for this key once others have been heard. False: it is not of this store.
+    /// Announces a key that a session is about to use. Returns false if this store does not hold it.
     pub fn expect(&self, key: &[u8], writes: bool) -> bool {
         let Some(way) = self.store().way(key, writes) else { return false };
         self.expected.borrow_mut().push(way);
         true
     }
 
-    /// Brings near all keys that are expected, together.
+    /// Prefetches all announced keys together.
     pub fn approach_expected(&self) {
         let mut expected = self.expected.borrow_mut();
         expected.chunks_mut(GROUP).for_each(|ways| self.store().approach(ways));
         expected.clear();
     }
 
-    /// Has ranges settled in which a session had writes numbered: now, or, where others may have some as well, after these.
+    /// Settles the ranges of direct writes: now, or after the other sessions' turns if there are several.
     pub fn settle(&self) {
         if read_batching::has_several_clients() { self.settle_soon() } else { self.tell([Input::Timer]) }
     }
 
-    /// Has the store's actor look at the machine, behind what waits in its mailbox; unless it was called and has not heard it yet.
+    /// Asks the store actor for a step, unless that is already pending.
     pub fn settle_soon(&self) {
         if !self.called.replace(true) {
             deliver(&self.stores[self.number], Settle);
         }
     }
 
-    /// Has the machine carry out what was asked on this thread.
+    /// Executes a batch from this thread.
     pub fn carry_out(&self, batch: Batch) {
         let input = self.enter(batch);
         self.tell([input]);
     }
 
-    /// What a batch is to the machine. Who asks waits for its outcomes from now on.
+    /// Registers the batch's requester, and returns the machine's input.
     pub fn enter(&self, batch: Batch) -> Input {
         let ticket = self.waiting.next_ticket();
         let from = match &batch.asker {
-            Asker::Router { .. } => self.node.me.id,
-            Asker::Peer { node, .. } => *node,
+            Requester::Router { .. } => self.node.me.id,
+            Requester::Peer { node, .. } => *node,
         };
         self.waiting.enter(ticket, batch.asker, batch.places, batch.requests.len());
         Input::Batch { ticket, from, requests: batch.requests }
     }
 
-    /// Carries out what follows from steps. Their frames leave together, behind the last.
+    /// Performs effects. Their frames are sent together at the end.
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
@@ -244,7 +240,7 @@ impl Worker {
         }
     }
 
-    /// The store's actor has heard that it was called.
+    /// The store actor has received `Settle`.
     pub fn heard(&self) {
         self.called.set(false);
     }

@@ -1,18 +1,18 @@
-//! The replies of one batch in the order of its commands, whatever the order in which they become known.
+//! Keeps the replies of one batch in command order, whatever the order in which they arrive.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::BytesMut;
 
-use super::long::Long;
+use super::large_value::LargeValue;
 use crate::commands::{Merge, errors};
 use crate::messages::client::{Reply, Request};
 use crate::resp::{self, Protocol};
 use crate::types::RangeId;
 
 /// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
-const WORDS: usize = 8192;
+const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
 
 /// The commands of one read that are not answered yet.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Batch {
     /// The sum of what the slots hold.
     held: usize,
     /// Of the first slot; it comes before what else that has to say.
-    long: Long,
+    large_value: LargeValue,
 }
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ enum State {
     Encoded(bytes::Bytes),
     /// What is not yet begun of an array, and its weight. One long value may be in it many times.
     Rest(std::vec::IntoIter<Reply>, usize),
-    /// A long value that is begun: [`Long`] has the rest.
+    /// A long value that is begun: [`LargeValue`] has the rest.
     Begun,
     /// One range answers, or an actor.
     Waiting,
@@ -111,12 +111,12 @@ impl Batch {
             State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
             State::Begun | State::Waiting => 0,
         });
-        known.sum::<usize>() + self.long.left()
+        known.sum::<usize>() + self.large_value.left()
     }
 
     /// About how many bytes of memory replies take that are known and not wholly written.
     pub fn held(&self) -> usize {
-        self.held + self.long.held()
+        self.held + self.large_value.held()
     }
 
     /// Counts what replies take that are not begun: values that they shared with their keys may be theirs alone by now.
@@ -187,7 +187,7 @@ impl Batch {
         let mut words = 0;
         let fits = |request: &&Request| {
             words += request.words.len();
-            words <= WORDS
+            words <= MAX_SUBMITTED_ARGUMENTS
         };
         self.out = self.requests.iter().take_while(fits).count().max(1);
         self.submitted = self.submitted.end..self.submitted.end + self.out;
@@ -242,8 +242,8 @@ impl Batch {
                 return true;
             }
             match &mut slot.state {
-                _ if self.long.left() > 0 => {
-                    self.long.go_on(output);
+                _ if self.large_value.left() > 0 => {
+                    self.large_value.go_on(output);
                     continue;
                 }
                 State::Ready(Reply::Array(all)) => {
@@ -255,7 +255,7 @@ impl Batch {
                 State::Rest(rest, left) => {
                     if let Some(reply) = rest.next() {
                         *left -= reply.weight();
-                        self.long.begin(&reply, slot.protocol, output);
+                        self.large_value.begin(&reply, slot.protocol, output);
                         continue;
                     }
                 }
@@ -263,8 +263,8 @@ impl Batch {
                     if let Reply::Error(text) = reply {
                         on_error(text);
                     }
-                    self.long.begin(reply, slot.protocol, output);
-                    if self.long.left() > 0 {
+                    self.large_value.begin(reply, slot.protocol, output);
+                    if self.large_value.left() > 0 {
                         slot.state = State::Begun;
                         continue;
                     }
@@ -306,7 +306,7 @@ fn filter_position(range: RangeId) -> (usize, u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::long::PIECE;
+    use super::super::large_value::PIECE;
     use super::*;
 
     fn request(write: bool) -> Request {
@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn very_many_words_are_submitted_in_parts_each_when_the_last_is_answered() {
         let mut batch = Batch::default();
-        for words in [WORDS / 2, WORDS / 2, WORDS + 1, 1] {
+        for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
             batch.one(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
         }
         for (first, count) in [(0, 2), (2, 1), (3, 1)] {
@@ -381,7 +381,10 @@ mod tests {
     fn no_part_follows_one_that_has_waited_in_vain() {
         let mut batch = Batch::default();
         for _ in 0..3 {
-            batch.one(Protocol::Resp2, Request { words: vec!["word".into(); WORDS].into(), ..request(true) });
+            batch.one(
+                Protocol::Resp2,
+                Request { words: vec!["word".into(); MAX_SUBMITTED_ARGUMENTS].into(), ..request(true) },
+            );
         }
         batch.take_requests();
         batch.answer(0, errors::uncertain());

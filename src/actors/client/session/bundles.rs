@@ -15,7 +15,7 @@ use keyval_engine::commands::{ArgList, Args, Call};
 use keyval_engine::resp::borrow_arguments;
 use keyval_machines::direct::{MAX_ARGUMENTS, locate};
 
-use super::long::PIECE;
+use super::large_value::PIECE;
 use super::pipeline::Turn;
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::runtime::mailbox::deliver;
@@ -118,7 +118,7 @@ impl Session {
         let (protocol, replica_reads) = (self.connection.protocol(), self.connection.accepts_replica_reads());
         let sender =
             Sender { session: Arc::new(context.address().recipient()), round: self.round, protocol, replica_reads };
-        let reply_bytes = self.usual.div_ceil(order.len()).min(COPIED);
+        let reply_bytes = self.last_write_bytes.div_ceil(order.len()).min(COPIED);
         let reads = BytesMut::from(&input[reads.unwrap_or(consumed)..consumed]);
         let (since, returned) = (turn.now.instant, shares.iter().map(|_| None).collect());
         self.bundles =

@@ -4,7 +4,7 @@ use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
 
 use super::Session;
-use super::long::PIECE;
+use super::large_value::PIECE;
 use super::pipeline::Turn;
 use crate::actors::runtime::read_batching;
 use crate::machines::store::{GROUP, Store, Way};
@@ -56,7 +56,7 @@ impl Session {
     /// Registers for the replies to this turn's writes, and has their ranges settled.
     pub(super) fn finish_direct(&self, turn: &Turn) {
         if turn.waiting_writes > 0 {
-            self.worker.waiting.enter_session(turn.ticket, &self.tray, turn.waiting_writes);
+            self.worker.waiting.enter_session(turn.ticket, &self.reply_inbox, turn.waiting_writes);
         }
         if self.worker.store().is_unsettled() {
             self.worker.settle();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
 
-use super::shelf::is_kept;
+use super::reply_cache::is_cached;
 use super::{Later, Session};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
@@ -170,7 +170,7 @@ impl Session {
     }
 
     fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
-        if is_kept(spec.name, arguments.len()) {
+        if is_cached(spec.name, arguments.len()) {
             return self.on_cached(spec, arguments, context);
         }
         if connection_commands::need(spec) == Some(Need::Facts) {
@@ -201,10 +201,10 @@ impl Session {
             });
             return;
         }
-        let Self { connection, node, shelf, .. } = self;
+        let Self { connection, node, reply_cache, .. } = self;
         let key = (spec.name, connection.door, connection.state.readonly, protocol);
         let published = connection.published.clone();
-        let bytes = shelf.borrow_mut().reply(key, published.as_ref(), || {
+        let bytes = reply_cache.borrow_mut().reply(key, published.as_ref(), || {
             let view = connection.view(node, spec);
             let ran = connection_commands::run(&mut connection.state, &view, spec, arguments);
             resp::encode_flat(&ran.reply, protocol)

@@ -1,4 +1,4 @@
-//! What a session could not write at once: its client has to read first, or others have their turn.
+//! Writes the output that a session could not write at once, as the client reads it.
 
 use std::pin::{Pin, pin};
 use std::task::{Context as Task, Poll, ready};

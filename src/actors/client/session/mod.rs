@@ -3,18 +3,18 @@
 //! The commands of one read are a batch (`pipeline`). Nothing more is read while replies of a batch are outstanding. The client's next
 //! commands wait in the socket's buffer, so a client that sends faster than the mesh answers is slowed down rather than refused.
 //! Replies are written as soon as they are known. A client that does not read them is disconnected by a limit and a deadline, and
-//! until then its input is buffered (`ahead`).
+//! until then its input is buffered (`read_ahead`).
 
-mod ahead;
 mod batch;
 mod bundles;
 mod direct;
 mod dispatch;
 mod draining;
-mod long;
+mod large_value;
 mod pipeline;
+mod read_ahead;
 mod reading;
-mod shelf;
+mod reply_cache;
 
 use std::cell::RefCell;
 use std::io;
@@ -35,18 +35,18 @@ use crate::actors::state::client_memory::STEP;
 use crate::actors::state::clients::Client;
 use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
-use crate::actors::store::waiting::Tray;
+use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::Reply;
 use crate::resp::{self, Parser};
-use ahead::Ahead;
 use batch::Batch;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
+use read_ahead::ReadAhead;
 use reading::Reading;
-pub use shelf::Shelf;
+pub use reply_cache::ReplyCache;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -54,8 +54,8 @@ const MAX_BATCH_COMMANDS: usize = 256;
 /// No more commands are executed while this much output waits.
 const MAX_UNREAD_BYTES: usize = 256 << 10;
 
-/// So many times that much is written in a turn, however fast the client reads.
-const ROUNDS: usize = 4;
+/// A turn writes at most this many times that much, however fast the client reads.
+const MAX_WRITES_PER_TURN: usize = 4;
 
 /// The output buffer is sized in steps of this many bytes.
 const OUTPUT_STEP: usize = 512;
@@ -63,32 +63,32 @@ const OUTPUT_STEP: usize = 512;
 /// A longer reply is encoded only when the client is ready for it.
 const MAX_EAGER_REPLY_BYTES: usize = 16 << 10;
 
-/// Between the parts of a batch of very many words. The runtime makes a millisecond of it.
-const BETWEEN: Duration = Duration::from_micros(100);
+/// The pause between the parts of a batch with very many arguments. The runtime rounds it up to a millisecond.
+const PAUSE_BETWEEN_PARTS: Duration = Duration::from_micros(100);
 
-/// How long a new connection may say nothing.
-const FIRST: Duration = Duration::from_secs(60);
+/// How long a new connection may stay silent.
+const FIRST_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a client may take over one command, and over reading what it is told, without any progress.
-const STALLED: Duration = Duration::from_secs(30);
+/// How long a client may make no progress in sending a command or in reading its replies.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same while more than `client.output_limit` waits for it.
-const HURRIED: Duration = Duration::from_secs(1);
+/// The same while its unread replies exceed `client.output_limit`.
+const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a client that is told goodbye may take to hear it.
-const GOODBYE: Duration = Duration::from_secs(1);
+/// How long to wait for the client to close its side.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The client's deadline was over when the gateway looked.
+/// The gateway found the client's deadline expired.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Overdue;
 
-/// This node ends: tell the client what is known, and close.
+/// The node is shutting down: send the known replies and close.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Part;
 
-/// The answer to a command that another actor carries out.
+/// The reply to a command that another actor executes.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub(crate) struct Later {
@@ -100,76 +100,76 @@ pub(crate) struct Later {
 pub struct Session {
     node: Arc<Node>,
     client: Arc<Client>,
-    door: Addr<Router>,
+    router: Addr<Router>,
     gateway: Addr<Gateway>,
     reader: Option<Reader>,
     /// None once nothing more will be written.
     writer: Option<Writer>,
     parser: Parser,
     input: BytesMut,
-    /// What follows the input.
-    ahead: Ahead,
-    /// Input that was read may hold a whole command.
+    /// Input that follows `input`.
+    read_ahead: ReadAhead,
+    /// `input` may hold a complete command.
     unparsed: bool,
     batch: Batch,
-    /// What workers have been handed. It follows the batch.
+    /// The round of bundles that is out. Its replies follow those of the batch.
     bundles: Option<Box<Bundles>>,
-    /// How often they have been.
+    /// Numbers the rounds.
     round: u32,
     /// Bytes of the input that became the commands of the batch.
     parsed: usize,
-    /// What this client was last said to hold (`actors::state::client_memory`).
+    /// The memory last reported for this client, in bytes.
     held: usize,
     connection: Connection,
-    shelf: Rc<RefCell<Shelf>>,
+    reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
-    tray: Rc<Tray>,
+    reply_inbox: Rc<ReplyInbox>,
     output: BytesMut,
-    /// The most that it has held since it was last empty: that memory is still there.
+    /// The peak length of `output` since it was last empty. That memory is still allocated.
     longest: usize,
-    /// How much was written last: room for the next answers.
-    usual: usize,
-    /// Commands were answered, and nothing of it is written yet.
+    /// Sizes the next output buffer.
+    last_write_bytes: usize,
+    /// Replies have arrived and are not written yet.
     answered: bool,
-    /// The same, where they were answered when they were read, and others are heard first.
-    heard: bool,
-    /// The input is one command, which has waited until others were heard.
+    /// Replies wait in `output` until the worker's other clients have been read.
+    write_deferred: bool,
+    /// The input is one command that waits to be prefetched with those of other clients.
     announced: bool,
     /// A future waits for the client to read on.
     draining: bool,
-    /// It has not for a while: it may wait until all that it has to say is heard.
+    /// The client has not read for a while. It may be waiting until it has sent everything.
     stuck: bool,
-    /// No more commands are heard.
+    /// No more commands are accepted.
     closing: bool,
     /// The client has closed its side.
-    deserted: bool,
-    spoke: ClientActivity,
+    input_closed: bool,
+    activity: ClientActivity,
 }
 
 impl Session {
-    /// With a connection of its own.
+    /// A session for this connection.
     pub fn new(
         node: Arc<Node>,
         client: Arc<Client>,
-        door: Addr<Router>,
+        router: Addr<Router>,
         stream: Stream,
         gateway: Addr<Gateway>,
-        (shelf, worker): (Rc<RefCell<Shelf>>, Rc<Worker>),
+        (reply_cache, worker): (Rc<RefCell<ReplyCache>>, Rc<Worker>),
     ) -> Self {
         let (reader, writer) = stream.split();
         let connection = Connection::new(&node, &client);
         let parser = Parser::new(connection.limits());
-        client.set_deadline(Some(node.now().instant + FIRST));
+        client.set_deadline(Some(node.now().instant + FIRST_COMMAND_TIMEOUT));
         Self {
             node,
             client,
-            door,
+            router,
             gateway,
             reader: Some(reader),
             writer: Some(writer),
             parser,
             input: BytesMut::new(),
-            ahead: Ahead::default(),
+            read_ahead: ReadAhead::default(),
             unparsed: false,
             batch: Batch::default(),
             bundles: None,
@@ -177,20 +177,20 @@ impl Session {
             parsed: 0,
             held: 0,
             connection,
-            shelf,
+            reply_cache,
             worker,
-            tray: Rc::default(),
+            reply_inbox: Rc::default(),
             output: BytesMut::new(),
             longest: 0,
-            usual: 0,
+            last_write_bytes: 0,
             answered: false,
-            heard: false,
+            write_deferred: false,
             announced: false,
             draining: false,
             stuck: false,
             closing: false,
-            deserted: false,
-            spoke: ClientActivity::default(),
+            input_closed: false,
+            activity: ClientActivity::default(),
         }
     }
 
@@ -200,19 +200,22 @@ impl Session {
     }
 
     /// Whether more commands may come in.
-    fn hears(&self) -> bool {
+    fn accepts_commands(&self) -> bool {
         !self.closing && self.is_answered() && self.output.len() < MAX_UNREAD_BYTES
     }
 
-    /// Whether what the client says is kept for later while no more commands may come in. Nothing is kept for a stranger.
-    fn hears_ahead(&self) -> bool {
-        self.stuck && self.connection.is_authenticated() && self.ahead.held() < self.node.settings.client.query_limit
+    /// Whether input is buffered while no commands are accepted. Never for an unauthenticated client.
+    fn reads_ahead(&self) -> bool {
+        self.stuck
+            && self.connection.is_authenticated()
+            && self.read_ahead.held() < self.node.settings.client.query_limit
     }
 
     /// Borrows the worker's output buffer, unless the session has one.
     fn prepare_output(&mut self) {
         if self.output.capacity() == 0 {
-            self.output = self.worker.borrow(Use::Output, self.usual.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
+            self.output =
+                self.worker.borrow(Use::Output, self.last_write_bytes.next_multiple_of(OUTPUT_STEP).max(OUTPUT_STEP));
         }
     }
 
@@ -250,17 +253,17 @@ impl Session {
             reads_here: self.connection.accepts_replica_reads(),
         };
         // Never more than one a client, and there are at most client.max_clients of them.
-        deliver(&self.door, submit);
+        deliver(&self.router, submit);
     }
 
-    /// Writes what is known, sets the next deadline, and closes when all is said.
+    /// Writes the known replies, sets the next deadline, and closes if the session is finished.
     fn settle(&mut self, context: &mut Context<Self>) {
-        // What is known and not read waits as it is, which takes no memory for values that are held anyway.
+        // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text));
             self.longest = self.longest.max(self.output.len());
-            if round >= ROUNDS && !self.output.is_empty() {
+            if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
                 break;
             }
@@ -272,23 +275,23 @@ impl Session {
         self.wait_for(self.patience());
         self.count_held(context);
         if self.closing && self.is_answered() && self.output.is_empty() {
-            self.say_goodbye(context);
+            self.close_gracefully(context);
         }
     }
 
-    /// How long the client may take from here on without any progress; none: as long as it likes.
+    /// How long the client may make no progress from now on. None means indefinitely.
     fn patience(&self) -> Option<Duration> {
         let settings = &self.node.settings.client;
         match () {
-            // It waits for us. From then on the bundles are looked after.
+            // The client waits for us. This deadline checks on the bundles.
             () if self.bundles.is_some() => Some(settings.park),
             () if !self.output.is_empty() => {
                 let unread = self.output.len() + self.batch.known();
-                Some(if unread > settings.output_limit { HURRIED } else { STALLED })
+                Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
             // It waits for us.
             () if !self.batch.is_done() => None,
-            () if self.closing || !self.input.is_empty() => Some(STALLED),
+            () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () => settings.idle_timeout,
         }
     }
@@ -297,10 +300,10 @@ impl Session {
         self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
     }
 
-    /// Says what is held for this client, if that has changed much.
+    /// Reports this client's memory, if it has changed much.
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() { 0 } else { self.parsed };
-        let said = self.ahead.held() + self.input.len() + self.parser.held() + unanswered;
+        let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
         let held = said + self.batch.held() + self.longest;
         let held = held - held % STEP;
         if std::mem::replace(&mut self.held, held) == held {
@@ -316,7 +319,7 @@ impl Session {
     fn evict(&mut self, context: &mut Context<Self>) {
         if context.state().alive() {
             let (client, bytes) = (self.client.from, self.held);
-            tracing::warn!(%client, bytes, "cut off: all clients together hold more than client.memory_limit, this one much of it");
+            tracing::warn!(%client, bytes, "disconnected a client with large buffers: all clients together exceed client.memory_limit");
             self.node.clients.record_eviction();
             context.stop();
         }
@@ -334,7 +337,7 @@ impl Session {
                 Err(_) => return context.stop(),
             }
         }
-        // A buffer is not kept by a connection that has nothing to say, nor a large one by anybody.
+        // An idle connection keeps no buffer, and a large one is not reused.
         self.longest = 0;
         let output = std::mem::take(&mut self.output);
         if (1..=MAX_UNREAD_BYTES).contains(&output.capacity()) {
@@ -352,7 +355,7 @@ impl Session {
     fn wrote(&mut self, count: usize) {
         self.stuck = false;
         if count == self.output.len() {
-            self.usual = count.min(MAX_UNREAD_BYTES);
+            self.last_write_bytes = count.min(MAX_UNREAD_BYTES);
             self.output.clear();
         } else {
             self.output.advance(count);
@@ -360,18 +363,18 @@ impl Session {
         self.node.clients.record_output(count as u64);
     }
 
-    /// Closes our side, and waits a little for the client's: closing at once would take back what it has not read yet.
-    fn say_goodbye(&mut self, context: &mut Context<Self>) {
-        if self.deserted {
+    /// Closes our side and waits briefly for the client's. Closing at once would discard the replies that it has not read.
+    fn close_gracefully(&mut self, context: &mut Context<Self>) {
+        if self.input_closed {
             return context.stop();
         }
         if self.writer.take().is_some() {
-            context.run_later(GOODBYE, |_, context| context.stop());
+            context.run_later(CLOSE_TIMEOUT, |_, context| context.stop());
         }
     }
 }
 
-/// Writes what became known, once all messages that waited have been heard: one write for all of them.
+/// Writes new replies after the mailbox has been drained, so that they share one write.
 struct Settling;
 
 impl ActorFuture<Session> for Settling {
@@ -383,10 +386,10 @@ impl ActorFuture<Session> for Settling {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
-        let numbered = session.tray.take(task.waker(), |place, reply| {
+        let numbered = session.reply_inbox.take(task.waker(), |place, reply| {
             session.batch.answer_later(place, reply);
         });
-        if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.heard) {
+        if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
             session.settle(context);
         }
         Poll::Pending
@@ -418,8 +421,8 @@ impl Handler<Answers> for Session {
             self.batch.count_anew();
         }
         if self.batch.has_more() {
-            // By a timer, for the thread looks who else speaks before it lets one ring.
-            context.run_later(BETWEEN, Self::submit);
+            // A timer lets the thread serve other connections first.
+            context.run_later(PAUSE_BETWEEN_PARTS, Self::submit);
         }
         self.answered = true;
     }
@@ -441,13 +444,15 @@ impl Handler<Overdue> for Session {
         if self.bundles.is_some() {
             return self.check_bundles(context);
         }
-        // It has spoken since, or what it waited for has come, and it is about to be answered.
-        if self.heard || self.answered || self.announced && self.hears() {
+        // The client has sent something since, or its replies are about to be written.
+        if self.write_deferred || self.answered || self.announced && self.accepts_commands() {
             return;
         }
         match self.output.len() + self.batch.known() {
-            0 => tracing::debug!(client = %self.client.from, "closed: it has waited too long"),
-            unread => tracing::info!(client = %self.client.from, unread, "cut off: it does not read what it asked for"),
+            0 => tracing::debug!(client = %self.client.from, "closed a connection that timed out"),
+            unread => {
+                tracing::info!(client = %self.client.from, unread, "disconnected a client that does not read its replies")
+            }
         }
         context.stop();
     }
@@ -467,7 +472,7 @@ impl Handler<Part> for Session {
     fn handle(&mut self, _: Part, context: &mut Context<Self>) {
         self.closing = true;
         self.settle(context);
-        // What is under way may yet be answered.
+        // Commands in flight may still be answered.
         context.run_later(CLIENT_DRAIN_TIME * 4 / 5, |session, context| {
             session.unpack_bundles(context);
             session.batch.give_up();

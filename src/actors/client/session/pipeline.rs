@@ -98,7 +98,7 @@ impl Session {
 
     /// Goes through the rest of the input, which had `length` bytes when the turn began, then submits and writes.
     fn finish_turn(&mut self, mut turn: Turn, length: usize, context: &mut Context<Self>) -> bool {
-        self.spoke.record();
+        self.activity.record();
         self.unparsed = false;
         while !self.input.is_empty() && self.parse_next(&mut turn, context) {
             self.execute_buffered(&mut turn, context);
@@ -155,7 +155,7 @@ impl Session {
             self.count_held(context);
         } else if !has_waited && read_batching::has_many_clients() && is_short {
             // With many clients, all are read before the first is answered, which saves wake-ups.
-            self.heard = true;
+            self.write_deferred = true;
         } else {
             self.settle(context);
         }

@@ -1,4 +1,4 @@
-//! When a session reads, and into which memory: mostly into a buffer that serves all of its thread, so that a connection needs none.
+//! Reads from the client's socket, mostly into the worker's shared buffer, so that an idle connection needs none of its own.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -9,8 +9,8 @@ use bytes::{BufMut, BytesMut};
 use tokio::io::AsyncReadExt;
 use tokio::task::yield_now;
 
-use super::ahead::Ahead;
-use super::{STALLED, Session};
+use super::read_ahead::ReadAhead;
+use super::{STALL_TIMEOUT, Session};
 use crate::actors::runtime::read_buffer::reserve_for_read;
 use crate::actors::store::worker::Use;
 use crate::io::streams::Reader;
@@ -28,7 +28,7 @@ const READS: usize = 16;
 pub(super) struct Reading(pub Reader);
 
 /// What came of one read.
-enum Came {
+enum ReadResult {
     /// At least one command is whole, or very many words were read.
     Commands,
     /// Neither, or nobody listens any more.
@@ -50,37 +50,39 @@ impl ActorFuture<Session> for Reading {
         let mut had_turn = false;
         for _ in 0..READS {
             // It goes on when the others have been heard, and before more is read.
-            if session.heard || session.announced && had_turn {
+            if session.write_deferred || session.announced && had_turn {
                 task.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            if session.unparsed && session.hears() {
+            if session.unparsed && session.accepts_commands() {
                 if had_turn {
                     break;
                 }
                 had_turn = session.process_input(context);
                 continue;
             }
-            if !session.hears() && session.writer.is_some() {
-                if session.hears_ahead() && self.hear_ahead(session, context, task) {
+            if !session.accepts_commands() && session.writer.is_some() {
+                if session.reads_ahead() && self.buffer_input(session, context, task) {
                     break;
                 }
                 return Poll::Pending;
             }
-            let ready = if session.ahead.is_empty() { ready!(self.0.poll_read_ready(task)) } else { Ok(()) };
+            let ready = if session.read_ahead.is_empty() { ready!(self.0.poll_read_ready(task)) } else { Ok(()) };
             if had_turn {
                 break;
             }
-            match ready!(ready.map_or_else(|error| Poll::Ready(Err(error)), |()| self.hear(session, context, task))) {
-                Ok(Came::Commands) => had_turn = true,
-                Ok(Came::Bytes) => {}
+            match ready!(
+                ready.map_or_else(|error| Poll::Ready(Err(error)), |()| self.read_once(session, context, task))
+            ) {
+                Ok(ReadResult::Commands) => had_turn = true,
+                Ok(ReadResult::Bytes) => {}
                 // The client has said all it wanted; it may still read.
-                Ok(Came::End) if session.writer.is_some() => {
-                    (session.closing, session.deserted) = (true, true);
+                Ok(ReadResult::End) if session.writer.is_some() => {
+                    (session.closing, session.input_closed) = (true, true);
                     session.settle(context);
                     return Poll::Ready(());
                 }
-                Ok(Came::End) | Err(_) => {
+                Ok(ReadResult::End) | Err(_) => {
                     context.stop();
                     return Poll::Ready(());
                 }
@@ -94,13 +96,13 @@ impl ActorFuture<Session> for Reading {
 
 impl Reading {
     /// Reads once, and has the session see to what came.
-    fn hear(
+    fn read_once(
         &mut self,
         session: &mut Session,
         context: &mut Context<Session>,
         task: &mut Task<'_>,
-    ) -> Poll<io::Result<Came>> {
-        let came = |is_whole| if is_whole { Came::Commands } else { Came::Bytes };
+    ) -> Poll<io::Result<ReadResult>> {
+        let came = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
         let goodbye = session.writer.is_none();
         if goodbye {
             session.input.clear();
@@ -108,13 +110,14 @@ impl Reading {
         if session.input.len() > BEGUN {
             let wanting = session.parser.wanting(&session.input);
             reserve_for_read(&mut session.input, wanting);
-            let read = self.read(&mut session.ahead, &mut session.input, task);
-            return read.map_ok(|count| if count == 0 { Came::End } else { came(session.process_input(context)) });
+            let read = self.read(&mut session.read_ahead, &mut session.input, task);
+            return read
+                .map_ok(|count| if count == 0 { ReadResult::End } else { came(session.process_input(context)) });
         }
         let mut buffer = session.worker.borrow(Use::Input, BEGUN + READ);
         buffer.extend_from_slice(&session.input);
-        let read = self.read(&mut session.ahead, &mut buffer, task).map_ok(|count| match count {
-            0 => Came::End,
+        let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
+            0 => ReadResult::End,
             _ => came(!goodbye && session.process_shared_input(&buffer, context)),
         });
         session.worker.give_back(Use::Input, buffer);
@@ -123,29 +126,34 @@ impl Reading {
 
     /// Keeps what has come, a turn's worth. True: there may be more. That the connection has ended is seen again when all this was carried out,
     /// or by who writes.
-    fn hear_ahead(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
-        let (mut buffer, mut reads, before) = (session.worker.borrow(Use::Input, READ), 0, session.ahead.held());
+    fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
+        let (mut buffer, mut reads, before) = (session.worker.borrow(Use::Input, READ), 0, session.read_ahead.held());
         while reads < READS
             && let Poll::Ready(Ok(1..)) = self.receive(&mut buffer, task)
         {
-            session.ahead.put(&buffer);
+            session.read_ahead.put(&buffer);
             buffer.clear();
             reads += 1;
         }
         session.worker.give_back(Use::Input, buffer);
         // It gets on, and by more than a word now and then. That does not help one that has left too much unread.
-        if session.ahead.held() > before {
+        if session.read_ahead.held() > before {
             session.count_held(context);
-            if session.patience() == Some(STALLED) {
-                session.wait_for(Some(STALLED));
+            if session.patience() == Some(STALL_TIMEOUT) {
+                session.wait_for(Some(STALL_TIMEOUT));
             }
         }
         reads == READS
     }
 
     /// The next bytes that the client has said.
-    fn read(&mut self, ahead: &mut Ahead, buffer: &mut BytesMut, task: &mut Task<'_>) -> Poll<io::Result<usize>> {
-        ahead.take(buffer).map_or_else(|| self.receive(buffer, task), |count| Poll::Ready(Ok(count)))
+    fn read(
+        &mut self,
+        read_ahead: &mut ReadAhead,
+        buffer: &mut BytesMut,
+        task: &mut Task<'_>,
+    ) -> Poll<io::Result<usize>> {
+        read_ahead.take(buffer).map_or_else(|| self.receive(buffer, task), |count| Poll::Ready(Ok(count)))
     }
 
     fn receive(&mut self, buffer: &mut BytesMut, task: &mut Task<'_>) -> Poll<io::Result<usize>> {

@@ -1,7 +1,7 @@
-//! What a client says while it does not read.
+//! Buffers the input of a client that is not reading its replies.
 //!
-//! Many clients write all of a pipeline before they read the first reply. Were they not heard until they read, each side would wait for the other. So
-//! what they say is kept as it comes, and carried out when they read on: commands take less room than their replies may.
+//! Many clients write a whole pipeline before they read the first reply. If the session stopped reading too, each side would wait for the
+//! other. The input is kept raw and executed when the client reads again, because commands take less memory than their replies.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,9 @@ const PIECE: usize = 64 << 10;
 
 /// Bytes that were read and not looked at, oldest first. Mostly none.
 #[derive(Debug, Default)]
-pub struct Ahead(VecDeque<BytesMut>);
+pub struct ReadAhead(VecDeque<BytesMut>);
 
-impl Ahead {
+impl ReadAhead {
     /// Whether no byte is kept.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -64,22 +64,22 @@ mod tests {
         #[test]
         fn what_was_put_is_taken_in_its_order(turns in vec((0..2 * PIECE, 0..2 * PIECE), 1..6)) {
             let all: Vec<u8> = (0..turns.iter().map(|(put, _)| put).sum()).map(|at: usize| (at % 251) as u8).collect();
-            let (mut ahead, mut put, mut taken) = (Ahead::default(), 0, Vec::new());
-            let mut take = |ahead: &mut Ahead, room: usize| {
+            let (mut read_ahead, mut put, mut taken) = (ReadAhead::default(), 0, Vec::new());
+            let mut take = |read_ahead: &mut ReadAhead, room: usize| {
                 let mut buffer = BytesMut::with_capacity(room);
-                let count = ahead.take(&mut buffer);
+                let count = read_ahead.take(&mut buffer);
                 assert!(count != Some(0) && count.unwrap_or(0) == buffer.len() && buffer.len() <= room.max(1));
                 taken.extend_from_slice(&buffer);
                 taken.len()
             };
             for (more, room) in turns {
-                ahead.put(&all[put..put + more]);
+                read_ahead.put(&all[put..put + more]);
                 put += more;
-                let kept = put - take(&mut ahead, room);
-                prop_assert!((kept..kept + 2 * PIECE).contains(&ahead.held()) && ahead.is_empty() == (kept == 0));
+                let kept = put - take(&mut read_ahead, room);
+                prop_assert!((kept..kept + 2 * PIECE).contains(&read_ahead.held()) && read_ahead.is_empty() == (kept == 0));
             }
-            while take(&mut ahead, PIECE) < all.len() {}
-            prop_assert!(taken == all && ahead.held() == 0);
+            while take(&mut read_ahead, PIECE) < all.len() {}
+            prop_assert!(taken == all && read_ahead.held() == 0);
         }
     }
 }

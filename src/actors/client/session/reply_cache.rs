@@ -1,7 +1,7 @@
-//! Large replies that many clients ask for and that change with the dictionary at most, kept as bytes: one shelf a worker.
+//! A per-worker cache of large encoded replies that change only with the dictionary.
 //!
-//! A client's start asks for `COMMAND` (tens of kilobytes) and for a map of the slots; after a failover all clients ask for the
-//! map at once. Each is encoded once for each listener, protocol and state of the dictionary.
+//! Every client asks for `COMMAND` (tens of kilobytes) and a slot map when it starts, and all ask for the map at once after a failover.
+//! Each reply is encoded once per port, protocol and dictionary version.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ type Label = (&'static str, Door, bool, Protocol);
 
 /// The replies kept, each with the state of the dictionary that it tells.
 #[derive(Debug, Default)]
-pub struct Shelf {
+pub struct ReplyCache {
     kept: HashMap<Label, (Option<Arc<Published>>, Bytes)>,
 }
 
 /// Whether the reply to these words is worth keeping: the command by its name in the table, and how many words there are.
-pub fn is_kept(name: &str, words: usize) -> bool {
+pub fn is_cached(name: &str, words: usize) -> bool {
     match name {
         "command" => words == 1,
         "command|docs" | "cluster|slots" | "cluster|shards" | "cluster|nodes" => words == 2,
@@ -30,7 +30,7 @@ pub fn is_kept(name: &str, words: usize) -> bool {
     }
 }
 
-impl Shelf {
+impl ReplyCache {
     /// The reply, if it was encoded for this very state of the dictionary; else what `encode` gives, which is kept.
     pub fn reply(&mut self, label: Label, published: Option<&Arc<Published>>, encode: impl FnOnce() -> Bytes) -> Bytes {
         let is_of = |other: &Option<Arc<Published>>| match (published, other) {
@@ -52,15 +52,15 @@ mod tests {
 
     #[test]
     fn a_reply_is_encoded_once_for_each_protocol() {
-        let mut shelf = Shelf::default();
+        let mut reply_cache = ReplyCache::default();
         let mut encoded = 0;
         for protocol in [Protocol::Resp2, Protocol::Resp2, Protocol::Resp3, Protocol::Resp2] {
-            shelf.reply(("command", Door::Plain, false, protocol), None, || {
+            reply_cache.reply(("command", Door::Plain, false, protocol), None, || {
                 encoded += 1;
                 Bytes::from_static(b"*0\r\n")
             });
         }
         assert_eq!(encoded, 2);
-        assert!(is_kept("cluster|slots", 2) && !is_kept("command", 2));
+        assert!(is_cached("cluster|slots", 2) && !is_cached("command", 2));
     }
 }

@@ -1,6 +1,6 @@
-//! A long value on its way to a client, a piece at a time.
+//! Writes a large value to a client in pieces.
 //!
-//! To copy all of it into the output at once would hold up the other clients of the thread, and take as much memory again for each who asks.
+//! Copying it into the output at once would stall the worker's other clients, and double its memory for each client that reads it.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -12,13 +12,13 @@ pub const PIECE: usize = 256 << 10;
 
 /// What is not written yet of a value. Mostly nothing.
 #[derive(Debug, Default)]
-pub struct Long {
+pub struct LargeValue {
     rest: Bytes,
     /// How long all of it is, if it shared its memory with its key when it was begun.
     shared: usize,
 }
 
-impl Long {
+impl LargeValue {
     /// Appends a reply, or the beginning of a long value. Nothing is left of the one before.
     pub fn begin(&mut self, reply: &Reply, protocol: Protocol, output: &mut BytesMut) {
         match reply {
