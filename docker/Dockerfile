@@ -15,16 +15,28 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=10s CMD ["keyval", "ctl", 
 ENTRYPOINT ["keyval"]
 CMD ["node"]
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.95-bookworm AS sources
 WORKDIR /src
-# Dependencies first: they change rarely, so their layer is kept.
 COPY Cargo.toml Cargo.lock ./
 COPY benches benches/
+COPY crates crates/
 COPY fuzz/Cargo.toml fuzz/
-RUN mkdir src && echo 'fn main() {}' > src/main.rs && touch src/lib.rs \
- && cargo build --release --locked && rm -r src
-COPY src src
-RUN touch src/main.rs src/lib.rs && cargo build --release --locked && strip -o /keyval target/release/keyval
+COPY src src/
+
+# The workspace with empty crates. It changes only with the manifests, so the layer that builds the dependencies stays cached.
+FROM sources AS skeleton
+RUN find benches crates src -type f ! -name Cargo.toml ! -name lib.rs ! -path '*benches/*.rs' -delete \
+ && find benches crates src -type d -empty -delete \
+ && find benches crates src -name '*.rs' -exec truncate -s 0 {} + \
+ && echo 'fn main() {}' > src/main.rs
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY --from=skeleton /src ./
+RUN cargo build --release --locked
+COPY --from=sources /src ./
+RUN find crates src -name '*.rs' -exec touch {} + \
+ && cargo build --release --locked && strip -o /keyval target/release/keyval
 
 FROM bare
 # Whom to trust, for backups in object stores and encrypted databases.

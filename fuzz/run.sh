@@ -5,10 +5,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-60}
-mapfile -t targets < <(sed -n '/^\[\[bin\]\]/,/^name/s/^name = "\(.*\)"$/\1/p' fuzz/Cargo.toml)
+mapfile -t targets < <(sed -n '/^\[\[example\]\]/,/^name/s/^name = "\(.*\)"$/\1/p' fuzz/Cargo.toml)
 
-RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/watched.sh ${CARGO:-cargo} build --package keyval-fuzz --locked --quiet
-folder=${CARGO_TARGET_DIR:-target}/debug
+RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/watched.sh ${CARGO:-cargo} build --package keyval-fuzz --examples --locked --quiet
+folder=${CARGO_TARGET_DIR:-target}/debug/examples
 [ "$seconds" != 0 ] || exit 0
 
 # An input that never ends is found after ten minutes, for processors that have other work as well are not to be taken for one.
