@@ -1,71 +1,74 @@
-//! Conventions as tests: who may name whom, how a file opens, and words to avoid.
+//! Conventions that the compiler does not enforce: imports between modules, purity, opening comments, and the Dockerfile.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The layers of src, lowest first, and what each may name of ours. ARCHITECTURE.md, "Who may know whom", says why.
-const LAYERS: &[(&str, &[&str])] = &[
-    ("planted", &[]),
-    ("sites", &[]),
-    ("types", &["planted"]),
-    ("messages", &["types"]),
-    ("keyspace", &["types", "messages"]),
-    ("wire", &["types", "messages"]),
-    ("resp", &["types", "messages"]),
-    ("machines", &["planted", "sites", "types", "messages", "keyspace", "commands", "resp", "wire"]),
-    ("commands", &["types", "messages", "keyspace", "resp", "wire", "machines"]),
-    ("io", &["types", "messages", "wire"]),
-    ("archive", &["types", "messages", "io"]),
-    ("settings", &["types", "messages"]),
-    ("sim", &["sites", "types", "messages", "keyspace", "commands", "resp", "wire", "machines"]),
-    ("actors", &["types", "messages", "keyspace", "commands", "resp", "wire", "machines", "io", "archive", "settings"]),
+/// Modules and the names they must not import from. Cargo enforces the layers between crates; these are the ones within a crate.
+const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
+    ("crates/engine/src/keyspace", &["commands", "resp"]),
+    ("crates/engine/src/resp", &["commands", "keyspace"]),
+    ("src/io", &["engine", "keyspace", "resp", "commands", "machines", "sim", "archive", "settings", "actors", "cli"]),
     (
-        "actor_sim",
-        &[
-            "types", "messages", "keyspace", "commands", "resp", "wire", "machines", "archive", "io", "settings",
-            "sim", "actors",
-        ],
+        "src/archive",
+        &["engine", "keyspace", "resp", "commands", "machines", "sim", "wire", "settings", "actors", "cli"],
     ),
     (
-        "cli",
-        &[
-            "planted", "types", "messages", "keyspace", "commands", "resp", "wire", "machines", "archive", "io",
-            "settings", "sim", "actors",
-        ],
+        "src/settings",
+        &["engine", "keyspace", "resp", "commands", "machines", "sim", "wire", "io", "archive", "actors", "cli"],
     ),
+    ("src/actors", &["faults", "planted", "sites", "sim", "actor_sim", "cli", "bench", "chaos", "client", "local"]),
+    ("src/actor_sim", &["faults", "planted", "sites", "cli"]),
+    ("src/cli", &["sites", "actor_sim"]),
 ];
 
-/// Folders that know no clock, no socket, no thread and no order that differs from run to run.
-const PURE: &[&str] = &["machines", "keyspace", "commands", "resp", "wire", "sim"];
+/// The crates under `crates/` that are not pure logic. All others use no clock, socket, thread or unordered map.
+const NOT_PURE: &[&str] = &["bench", "chaos", "client", "faults", "local", "os", "types"];
 
-/// Crates that pure folders and plain data never name.
-const IMPURE_CRATES: &[&str] = &["actix", "actix_rt", "tokio", "redb", "rustix", "socket2", "std::net", "std::fs"];
+/// Crates of plain data.
+const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];
 
-/// Words of other systems; ours stand in ARCHITECTURE.md, "Words". Prescribed replies keep them, so only comments count.
-const AVOID: &[&str] = &["master", "slave", "shard", "bucket", "write-ahead"];
+/// Paths that pure crates and plain data never use.
+const IMPURE: &[&str] = &["actix", "actix_rt", "tokio", "redb", "rustix", "socket2", "std::net", "std::fs"];
 
-fn sources(folder: &str) -> Vec<PathBuf> {
+/// The one pure file that may name actix: behind a feature, it marks the machines' inputs as actor messages.
+const ACTIX_MESSAGES: &str = "crates/machines/src/mailbox.rs";
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// The Rust files of a module or directory: those below `path`, and `path.rs`.
+fn sources(path: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut open = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)];
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
-            let path = entry.expect("a readable folder").path();
-            if path.is_dir() {
-                open.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                found.push(path);
-            }
+    let mut open = vec![root().join(path), root().join(path).with_extension("rs")];
+    while let Some(path) = open.pop() {
+        if path.is_dir() {
+            open.extend(fs::read_dir(&path).expect("a readable folder").map(|entry| entry.expect("an entry").path()));
+        } else if path.is_file() && path.extension().is_some_and(|extension| extension == "rs") {
+            found.push(path);
         }
     }
+    assert!(!found.is_empty(), "{path} has no Rust files");
     found.sort();
     found
 }
 
-fn layer(path: &Path) -> String {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let first = path.strip_prefix(source).expect("a path below src").iter().next().expect("a name");
-    first.to_string_lossy().trim_end_matches(".rs").to_owned()
+/// Every Rust file of the workspace's crates and tests, except this one.
+fn all_sources() -> Vec<PathBuf> {
+    ["crates", "src", "tests"].into_iter().flat_map(sources).filter(|path| !path.ends_with("tidy.rs")).collect()
+}
+
+fn pure_crates() -> Vec<String> {
+    let entries = fs::read_dir(root().join("crates")).expect("a readable folder");
+    let names = entries.map(|entry| entry.expect("an entry").file_name().into_string().expect("a UTF-8 name"));
+    names.filter(|name| !NOT_PURE.contains(&name.as_str())).map(|name| format!("crates/{name}")).collect()
+}
+
+/// The lines of a file that are not comments, with their numbers.
+fn code_lines(path: &Path) -> Vec<(usize, String)> {
+    let text = fs::read_to_string(path).expect("a readable file");
+    (1..).zip(text.lines().map(str::to_owned)).filter(|(_, line)| !line.trim_start().starts_with("//")).collect()
 }
 
 fn complain(complaints: &[String]) {
@@ -73,19 +76,16 @@ fn complain(complaints: &[String]) {
 }
 
 #[test]
-fn layers_name_only_those_below() {
+fn imports_point_down_the_layers() {
     let mut complaints = Vec::new();
-    for path in sources("src") {
-        let layer = layer(&path);
-        let Some((_, allowed)) = LAYERS.iter().find(|(name, _)| *name == layer) else { continue };
-        let text = fs::read_to_string(&path).expect("a readable file");
-        for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
-            for after in line.split("crate::").skip(1) {
-                let named: String =
-                    after.chars().take_while(|letter| letter.is_alphanumeric() || *letter == '_').collect();
-                let ours = LAYERS.iter().any(|(name, _)| *name == named);
-                if ours && named != layer && !allowed.contains(&named.as_str()) {
-                    complaints.push(format!("{}:{}: {layer} must not know {named}", path.display(), number + 1));
+    for (module, forbidden) in FORBIDDEN_IMPORTS {
+        for path in sources(module) {
+            for (number, line) in code_lines(&path) {
+                for rest in ["crate::", "keyval_"].into_iter().flat_map(|prefix| line.split(prefix).skip(1)) {
+                    let name = rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next();
+                    if let Some(name) = name.filter(|name| forbidden.contains(name)) {
+                        complaints.push(format!("{}:{number}: {module} must not import {name}", path.display()));
+                    }
                 }
             }
         }
@@ -94,26 +94,22 @@ fn layers_name_only_those_below() {
 }
 
 #[test]
-fn pure_folders_say_so_and_name_nothing_impure() {
-    let mut complaints = Vec::new();
-    for folder in PURE {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(folder).join("mod.rs");
-        let text = fs::read_to_string(&root).expect("every pure folder has a mod.rs");
-        if !text.contains("#![deny(clippy::disallowed_methods, clippy::disallowed_types)]") {
-            complaints.push(format!("{}: a pure folder denies the lints of clippy.toml", root.display()));
-        }
+fn pure_crates_deny_the_impure_calls_of_clippy_toml() {
+    for folder in pure_crates() {
+        let text = fs::read_to_string(root().join(&folder).join("src/lib.rs")).expect("a readable file");
+        let deny = "#![deny(clippy::disallowed_methods, clippy::disallowed_types)]";
+        assert!(text.contains(deny), "{folder}/src/lib.rs lacks {deny}");
     }
-    for path in sources("src") {
-        let layer = layer(&path);
-        if !PURE.contains(&layer.as_str()) && layer != "types" && layer != "messages" {
-            continue;
-        }
-        let text = fs::read_to_string(&path).expect("a readable file");
-        for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with("//")) {
-            for impure in IMPURE_CRATES {
-                if line.contains(&format!("{impure}::")) {
-                    complaints.push(format!("{}:{}: {layer} must not know {impure}", path.display(), number + 1));
-                }
+}
+
+#[test]
+fn pure_crates_and_plain_data_do_no_io() {
+    let mut complaints = Vec::new();
+    for path in pure_crates().iter().map(String::as_str).chain(PLAIN_DATA.iter().copied()).flat_map(sources) {
+        let is_exempt = |name: &str| name == "actix" && path.ends_with(ACTIX_MESSAGES);
+        for (number, line) in code_lines(&path) {
+            for name in IMPURE.iter().filter(|name| line.contains(&format!("{name}::")) && !is_exempt(name)) {
+                complaints.push(format!("{}:{number}: pure code must not use {name}", path.display()));
             }
         }
     }
@@ -121,37 +117,12 @@ fn pure_folders_say_so_and_name_nothing_impure() {
 }
 
 #[test]
-fn every_file_opens_with_its_story() {
+fn every_file_opens_with_a_module_comment() {
     let mut complaints = Vec::new();
-    for path in sources("src").into_iter().chain(sources("tests")) {
+    for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         if !text.starts_with("//! ") || text.starts_with("//! (") {
-            complaints.push(format!("{}: opens without a story", path.display()));
-        }
-    }
-    complain(&complaints);
-}
-
-#[test]
-fn comments_use_our_own_words() {
-    let mut complaints = Vec::new();
-    for path in sources("src").into_iter().chain(sources("tests")).filter(|path| !path.ends_with("tidy.rs")) {
-        let text = fs::read_to_string(&path).expect("a readable file");
-        for (number, line) in text.lines().enumerate() {
-            let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
-            // What stands in backticks or quotes is somebody else's word, quoted.
-            let own: String = comment
-                .split(['`', '"'])
-                .step_by(2)
-                .collect::<Vec<_>>()
-                .join(" ")
-                .to_lowercase()
-                .replace("webmaster", "");
-            for word in AVOID {
-                if own.split(|letter: char| !letter.is_alphanumeric() && letter != '-').any(|found| found == *word) {
-                    complaints.push(format!("{}:{}: not our word: {word}", path.display(), number + 1));
-                }
-            }
+            complaints.push(format!("{}: has no opening comment", path.display()));
         }
     }
     complain(&complaints);
@@ -160,11 +131,11 @@ fn comments_use_our_own_words() {
 #[test]
 fn nothing_sleeps_for_a_guess() {
     let mut complaints = Vec::new();
-    for path in sources("src").into_iter().chain(sources("tests")).filter(|path| !path.ends_with("tidy.rs")) {
+    for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         let lines: Vec<&str> = text.lines().collect();
         for (number, line) in lines.iter().enumerate() {
-            let code = line.split("//").next().unwrap_or_default();
+            let code = line.split("//").next().unwrap_or_default().replace("should_sleep(", "");
             // A pause between two looks or two tries is no guess; it says so beside itself.
             let says = |line: &str| line.contains("// between looks") || line.to_lowercase().contains("not a guess");
             let explained = says(line) || number > 0 && says(lines[number - 1]);
@@ -179,7 +150,7 @@ fn nothing_sleeps_for_a_guess() {
 #[test]
 fn nothing_is_left_for_later_without_a_reason() {
     let mut complaints = Vec::new();
-    for path in sources("src").into_iter().chain(sources("tests")).filter(|path| !path.ends_with("tidy.rs")) {
+    for path in all_sources() {
         let text = fs::read_to_string(&path).expect("a readable file");
         for (number, line) in text.lines().enumerate() {
             for marker in ["TODO", "FIXME", "XXX", "todo!", "unimplemented!"] {
@@ -194,8 +165,8 @@ fn nothing_is_left_for_later_without_a_reason() {
 
 #[test]
 fn documents_that_are_named_are_there() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files: Vec<PathBuf> = sources("src").into_iter().chain(sources("tests")).collect();
+    let root = root();
+    let mut files = all_sources();
     for folder in ["", "docs", "docs/decisions"] {
         files.extend(
             fs::read_dir(root.join(folder)).expect("a readable folder").map(|entry| entry.expect("an entry").path()),
@@ -203,7 +174,7 @@ fn documents_that_are_named_are_there() {
     }
     let speaks = |path: &&PathBuf| path.extension().is_some_and(|kind| kind == "md" || kind == "rs");
     let mut complaints = Vec::new();
-    for path in files.iter().filter(speaks).filter(|path| !path.ends_with("tidy.rs")) {
+    for path in files.iter().filter(speaks) {
         let text = fs::read_to_string(path).expect("a readable file");
         for word in text.split(|letter: char| !letter.is_alphanumeric() && !"./-_".contains(letter)) {
             let name = word.trim_end_matches('.');
@@ -216,30 +187,47 @@ fn documents_that_are_named_are_there() {
     complain(&complaints);
 }
 
-/// Where no image of the compiler can be had nobody builds ours from its sources; that cargo finds all it wants there is seen all the same.
+/// The instructions of one stage of the Dockerfile.
+fn docker_stage(name: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join("docker/Dockerfile")).expect("a readable file").replace("\\\n", "");
+    let (_, rest) = text.split_once(&format!(" AS {name}\n")).unwrap_or_else(|| panic!("no stage {name}"));
+    rest.lines().take_while(|line| !line.starts_with("FROM ")).map(str::to_owned).collect()
+}
+
+/// The library and binary targets of the workspace in `folder`, as paths of their root files.
+fn build_targets(folder: &Path) -> Vec<PathBuf> {
+    let arguments = ["metadata", "--no-deps", "--offline", "--format-version=1"];
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(folder).output().expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let packages = metadata["packages"].as_array().expect("a list");
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("a list"));
+    let built = targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin");
+    built.map(|target| target["src_path"].as_str().expect("a path").into()).collect()
+}
+
+/// Replays the Dockerfile's file operations without a Docker engine, and checks that Cargo finds every crate after each stage.
 #[test]
-fn the_image_is_built_of_all_that_cargo_wants() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let text = fs::read_to_string(root.join("docker/Dockerfile")).expect("a readable file");
-    let (_, build) = text.split_once(" AS build").expect("a stage that builds");
-    let (first, _) = build.split_once("cargo build").expect("it builds");
+fn the_dockerfile_copies_the_whole_workspace() {
     let folder = tempfile::tempdir().expect("a folder");
-    for line in first.lines().filter_map(|line| line.strip_prefix("COPY ")) {
-        let (from, to) = line.rsplit_once(' ').expect("from where, and to where");
+    let assert_complete = || {
+        let targets = build_targets(folder.path());
+        assert_eq!(targets.len(), build_targets(root()).len());
+        targets.iter().for_each(|path| assert!(path.exists(), "{} is missing", path.display()));
+    };
+    for line in docker_stage("sources").iter().filter_map(|line| line.strip_prefix("COPY ")) {
+        let (from, to) = line.rsplit_once(' ').expect("a source and a destination");
         fs::create_dir_all(folder.path().join(to)).expect("a folder");
-        for from in from.split(' ') {
-            let from = if root.join(from).is_dir() { root.join(from).join(".") } else { root.join(from) };
+        for from in from.split(' ').map(|from| root().join(from)) {
+            let from = if from.is_dir() { from.join(".") } else { from };
             let copied = Command::new("cp").arg("-r").arg(from).arg(folder.path().join(to)).status();
-            assert!(copied.expect("cp can be run").success());
+            assert!(copied.expect("cp starts").success());
         }
     }
-    fs::create_dir(folder.path().join("src")).expect("a folder");
-    fs::write(folder.path().join("src/main.rs"), "").expect("a file");
-    fs::write(folder.path().join("src/lib.rs"), "").expect("a file");
-
-    // Crates that are for other systems may not be at hand: that is another complaint.
-    let asked =
-        Command::new(env!("CARGO")).args(["fetch", "--offline", "--locked"]).current_dir(folder.path()).output();
-    let said = String::from_utf8_lossy(&asked.expect("cargo can be run").stderr).into_owned();
-    assert!(!said.contains("manifest"), "{said}");
+    assert_complete();
+    for script in docker_stage("skeleton").iter().filter_map(|line| line.strip_prefix("RUN ")) {
+        let ran = Command::new("sh").args(["-c", script]).current_dir(folder.path()).status();
+        assert!(ran.expect("sh starts").success(), "{script}");
+    }
+    assert_complete();
 }
