@@ -32,8 +32,10 @@ impl Store {
         let process = match command.spawn() {
             Ok(process) => process,
             Err(error) => {
-                assert!(env::var_os(PROGRAM).is_none(), "{PROGRAM} cannot be started: {error}");
-                eprintln!("moto_server is not installed: nothing is claimed of object stores");
+                let is_needed = env::var_os(PROGRAM).is_some() || env::var("CI").is_ok_and(|value| value == "true");
+                assert!(!is_needed, "cannot start moto_server, which CI or {PROGRAM} requires: {error}");
+                // Unlike `eprintln!`, this is not captured by the test harness.
+                let _ = std::io::stderr().write_all(b"skipped: needs moto_server (pip install 'moto[server]')\n");
                 return None;
             }
         };

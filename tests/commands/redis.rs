@@ -18,8 +18,21 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// None where none is installed.
+    /// Starts a server. Without `redis-server` the test is skipped (`None`), except under CI, where it fails.
     pub fn start() -> Option<Self> {
+        let started = Self::try_start();
+        if started.is_none() {
+            assert!(
+                !std::env::var("CI").is_ok_and(|value| value == "true"),
+                "cannot start redis-server, which CI requires"
+            );
+            // Unlike `eprintln!`, this is not captured by the test harness.
+            let _ = std::io::stderr().write_all(b"skipped: needs redis-server 7.0 (apt-get install redis-server)\n");
+        }
+        started
+    }
+
+    fn try_start() -> Option<Self> {
         let port = TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?.port();
         let mut process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"])

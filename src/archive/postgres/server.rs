@@ -1,5 +1,6 @@
 //! A PostgreSQL server for tests, of the machine's own packages, in a directory of its own.
 
+use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -11,7 +12,7 @@ use std::{env, fs, thread};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// Says that it has to be there: tests fail without it, rather than claim nothing.
+/// If this variable is set, tests fail without PostgreSQL instead of being skipped.
 const NEEDED: &str = "KEYVAL_POSTGRES";
 
 const HOST: &str = "127.0.0.1";
@@ -33,8 +34,10 @@ impl Server {
     /// None where PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let Some(programs) = programs() else {
-            assert!(env::var_os(NEEDED).is_none(), "PostgreSQL is not installed, and {NEEDED} says that it has to be");
-            eprintln!("PostgreSQL is not installed: nothing is claimed of it");
+            let is_needed = env::var_os(NEEDED).is_some() || env::var("CI").is_ok_and(|value| value == "true");
+            assert!(!is_needed, "PostgreSQL is not installed, but CI or {NEEDED} requires it");
+            // Unlike `eprintln!`, this is not captured by the test harness.
+            let _ = io::stderr().write_all(b"skipped: needs PostgreSQL (apt-get install postgresql)\n");
             return None;
         };
         let directory = tempfile::tempdir().expect("a directory");
