@@ -1,5 +1,7 @@
 //! The data engine: the keyspace of one range, the RESP protocol, and the data commands. It knows nothing of replication.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 pub mod commands;
 pub mod keyspace;
 pub mod resp;

@@ -11,8 +11,6 @@
 //!
 //! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-commands`).
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 mod args;
 mod call;
 mod change_log;

@@ -12,8 +12,6 @@
 //! docs/decisions/0007-keyspace-in-pages.md.
 //! Not here: what a command does (`commands`), who may write (`machines::chain`), what is evicted.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use std::fmt;
 
 use smallvec::SmallVec;
