@@ -203,7 +203,7 @@ mod tests {
     use clap::{Command, FromArgMatches};
 
     use super::*;
-    use crate::planted::{Bug, plant};
+    use crate::planted::{Bug, plant_in_thread};
     use crate::sim::swarm::play;
 
     fn read(words: &[String]) -> MeshArgs {
@@ -233,9 +233,9 @@ mod tests {
             (Bug::GapApplied, "beliefs"),
         ];
         for (bug, rule) in found {
-            plant(Some(bug));
+            plant_in_thread(Some(bug));
             let violation = (1..=5).find_map(|seed| play(seed, &options).violation);
-            plant(None);
+            plant_in_thread(None);
             assert_eq!(violation.map(|violation| violation.checker), Some(rule), "{bug:?}");
         }
     }
