@@ -1,6 +1,7 @@
-# The front door. `make` alone lists the targets; CI calls the same ones.
+# `make` alone lists the targets. CI calls the same ones.
 
 CARGO ?= cargo
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS := $(CURDIR)/target/tools
 DIST := $(CURDIR)/target/dist
 DENY_VERSION := 0.20.2
@@ -15,32 +16,64 @@ QUICK ?=
 TESTS ?=
 BUILD_FLAGS ?=
 
-.PHONY: help run test verify fix build dist bench micro sim sim-night teeth up scale down test-docker fuzz
+# Tests keep their data directories in memory if 4 GiB are free there: a busy disk delays Raft writes and causes elections.
+TEST_TMPDIR ?= $(shell [ "$$(df --output=avail -BG /dev/shm 2>/dev/null | tr -dc 0-9)" -ge 4 ] 2>/dev/null && echo /dev/shm || echo "$${TMPDIR:-/tmp}")
+CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
+
+# Unit tests that take more than a few seconds. `make check` leaves them to `make test`.
+SLOWER_UNIT_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off
+
+UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
+SCRIPTS = .ci/run $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz tests -name '*.sh'))
+
+.PHONY: help run check test test-long verify fix build dist bench micro sim sim-night teeth up scale down test-docker fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
-run: build ## Start a three-node mesh on this machine (release build; Ctrl-C stops it)
+run: ## Start a three-node mesh on this machine (a quick release build; Ctrl-C stops it)
+	$(CARGO) build --release --locked --config .cargo/quick.toml $(BUILD_FLAGS)
 	./target/release/keyval local
 
-test: build ## Run all tests: facts, stories, random seeds, real processes (of the release build); some: make test TESTS="--test scenarios"
-	KEYVAL_BINARY=$(CURDIR)/target/release/keyval $(CARGO) test --locked $(TESTS)
+check: ## Check format and lints and run the fast tests; use it before each commit
+	$(CARGO) fmt --all --check
+	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
+	$(CARGO_TEST) --lib --test commands --test docs --test tidy -- --quiet $(addprefix --skip ,$(SLOWER_UNIT_TESTS))
 
-# With the examples, dependencies have the features that tests give them: so all three look at the same ones, which are checked once.
-verify: ## Check format, lints, docs and licences; changes nothing
-	$(CARGO) fmt --check
+test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
+ifeq ($(TESTS),)
+	$(CARGO_TEST) --tests --no-fail-fast
+	$(CARGO) test --locked --doc
+	$(TARGET)/debug/keyval sim run --seeds 1..37 --minutes 2
+else
+	$(CARGO_TEST) $(TESTS)
+endif
+
+# Slow tests are the ignored ones in tests/cluster. Ignored tests elsewhere are manual measurements and tools, and do not run here.
+test-long: build ## Run the slow tests: real processes under load, the upgrade, 200 seeds, fuzzing and containers
+	released=$$(tests/released-binary.sh) && KEYVAL_RELEASED_BINARY=$$released KEYVAL_BINARY=$(TARGET)/release/keyval \
+		$(CARGO_TEST) --test cluster -- --include-ignored
+	$(MAKE) --no-print-directory sim SEEDS=1..201
+	$(MAKE) --no-print-directory fuzz
+	KEYVAL_BUILT=1 $(MAKE) --no-print-directory test-docker
+
+# `--examples` gives the dependencies the same features as the tests do, so they are checked only once.
+verify: ## Check format, lints, docs, scripts and licences; changes nothing
+	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --lib --bins --examples -- -D warnings
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
+	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }
+	shellcheck $(SCRIPTS)
 	$(MAKE) --no-print-directory $(TOOLS)/bin/cargo-deny
 	$(CARGO) fetch --locked --quiet
 	$(TOOLS)/bin/cargo-deny --offline --log-level error check licenses bans sources
 	@docker/advisories.sh $(TOOLS)/bin/cargo-deny
 
 fix: ## Format, and apply what the linter can mend by itself
-	$(CARGO) fmt
+	$(CARGO) fmt --all
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
-	$(CARGO) fmt
+	$(CARGO) fmt --all
 
 build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)

@@ -57,6 +57,7 @@ fn served(mesh: &Mesh, since: Instant) -> (Duration, Duration) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_mesh_that_was_switched_off_has_all_it_had() {
     let keys = number_from_environment("KEYVAL_KEYS", 20_000) as u32;
     let mut mesh = Mesh::of(Plan::of(5, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
@@ -113,6 +114,7 @@ fn bytes_in(path: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_key_that_is_written_again_and_again_fills_neither_disk_nor_memory() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     let (mut client, value, mut most) = (mesh.client(0), "v".repeat(1_000), 0);
@@ -140,6 +142,7 @@ fn archivist_has_run(mesh: &Mesh) -> Duration {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn folding_takes_little_memory_and_holds_up_nobody() {
     /// An archive folds when writes have rested for two seconds.
     const QUIET: Duration = Duration::from_millis(2_500);
@@ -192,6 +195,7 @@ fn marks(file: &Path) -> Vec<usize> {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
     let mut mesh = mesh("behind");
     // Whoever holds the key now holds it until the end.
@@ -226,6 +230,7 @@ fn what_was_damaged_on_a_disk_is_had_again_from_another_holder() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn every_node_reads_its_archive_through_when_it_is_asked() {
     let mesh = Mesh::of(Plan::of(3, 2).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind"));
     backup::fill(&mesh, 300, 20);

@@ -82,6 +82,7 @@ fn write_in_order(door: &str, writer: usize, bell: &Bell) -> (usize, Duration) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
     let folder = tempfile::tempdir().expect("a folder");
     let (backup, quiet) = (folder.path().join("backup"), folder.path().join("quiet"));
@@ -126,6 +127,7 @@ fn a_backup_of_three_nodes_under_load_is_one_cut_and_five_have_it_all() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_backup_that_was_killed_goes_on_and_lines_bring_keys_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let (backup, lines) = (folder.path().join("backup"), folder.path().join("lines"));

@@ -29,6 +29,7 @@ const LIMIT: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_bad_day_loses_nothing_and_every_gap_has_its_reason() {
     let seed = number_from_environment("KEYVAL_SEED", 1);
     let end = Instant::now() + Duration::from_secs(number_from_environment("KEYVAL_SECONDS", 20));

@@ -41,6 +41,7 @@ fn number(value: &Value) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_mesh_of_its_own_bears_all_faults() {
     // Others measure times.
     let _alone = Mesh::alone();
@@ -58,6 +59,7 @@ fn a_mesh_of_its_own_bears_all_faults() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_mesh_of_somebody_is_harmed_and_made_whole() {
     let mesh = Mesh::of(Plan::of(3, 2));
     let dir = mesh.folder().join("mesh");
@@ -86,6 +88,7 @@ fn pids(mesh: &Mesh) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn whoever_changes_a_key_is_noticed() {
     let mesh = Mesh::of(Plan::of(3, 2));
     let mut child = chaos(&["--at", &mesh.nodes[0].client, "--for", "4s"]);

@@ -122,11 +122,13 @@ fn play(mode: &str, meanwhile: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn behind_writes_go_on_and_the_disk_has_them_when_it_works_again() {
     play("behind", "OK");
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn through_nobody_is_told_ok_for_what_the_disk_does_not_have() {
     play("through", "UNCERTAIN");
 }

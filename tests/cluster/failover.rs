@@ -82,6 +82,7 @@ fn report(what: &str, mut times: Vec<Duration>, limit: Duration, but: usize) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn commander_killed_or_paused_is_replaced_within_a_second() {
     let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(4);
@@ -126,6 +127,7 @@ fn commander_killed_or_paused_is_replaced_within_a_second() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn nobody_notices_that_the_commander_is_another_every_other_second() {
     let mesh = Mesh::of(Plan::of(3, 2).with("KEYVAL__CHAOS__COMMANDER_MAX_BEACONS", "20"));
     // A head that has parked for a move waits for the next commander.
@@ -143,6 +145,7 @@ fn nobody_notices_that_the_commander_is_another_every_other_second() {
 
 /// Each worker that has led for a while sleeps, so that another has to. (examples/leader.rs)
 #[test]
+#[ignore = "slow: make test-long"]
 fn workers_never_have_two_leaders_while_commanders_die() {
     const TERM: Duration = Duration::from_secs(1);
     let mut mesh = Mesh::of(Plan::of(3, 2));
@@ -184,6 +187,7 @@ fn workers_never_have_two_leaders_while_commanders_die() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn ranges_of_a_killed_drone_are_served_by_several_others() {
     let mut mesh = Mesh::of(Plan::of(5, 1).hasty());
     let rounds = rounds(2);

@@ -64,6 +64,7 @@ fn written_through_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn written_behind_the_last_moment_is_lost_at_most() {
     // Who says how many rounds plays this story by itself. Else as long again, for a disk that other stories keep busy.
     let bound = if std::env::var_os("KEYVAL_ROUNDS").is_some() { WINDOW } else { WINDOW * 2 };

@@ -18,21 +18,25 @@ enum Harm {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn commander_killed_is_noticed_for_a_second() {
     lose("the commander is killed", Harm::Killed, 0)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn drone_killed_is_noticed_for_a_second() {
     lose("a drone is killed", Harm::Killed, 2)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn commander_paused_is_noticed_for_a_second() {
     lose("the commander is paused", Harm::Paused, 0)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn drone_paused_is_noticed_for_a_second() {
     lose("a drone is paused", Harm::Paused, 2)
 }

@@ -1,10 +1,10 @@
-//! Stories with real processes and real sockets: what a user would see, asked from outside.
+//! Tests with real processes and sockets, observed from outside as a user would.
 //!
-//! Where times are measured one mesh runs at a time; stories that measure none run side by side. Each story plays a few
-//! rounds; what the README promises is measured with `make build` and then
-//! `KEYVAL_BINARY=$PWD/target/release/keyval KEYVAL_ROUNDS=20 cargo test --test cluster -- --nocapture`.
-//! `KEYVAL_SECONDS` and `KEYVAL_SEED` say how long the bad days last, and which they are; `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` how
-//! much there is to repair or to move, `KEYVAL_RATE` how many writes a second go on meanwhile.
+//! `make test` runs the short ones against the debug build. Those that take long or measure latency are ignored, and `make test-long`
+//! runs them against the release build. A test that measures latency runs alone; so does any on the debug build. For more rounds:
+//! `KEYVAL_BINARY=$PWD/target/release/keyval KEYVAL_ROUNDS=20 cargo test --test cluster -- --include-ignored --skip upgrade`.
+//! `KEYVAL_SECONDS` and `KEYVAL_SEED` set the length and the faults of `bad_days`. `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` set how much
+//! data is repaired or moved, and `KEYVAL_RATE` the writes per second meanwhile.
 
 mod archive;
 mod backup;

@@ -63,6 +63,7 @@ fn waits(mesh: &Mesh, harm: impl FnOnce()) -> Vec<Duration> {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_never_reads_is_cut_off() {
     let mesh = mesh();
     let mut client = mesh.client(0);
@@ -84,6 +85,7 @@ fn who_never_reads_is_cut_off() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
     let mesh = Mesh::of(Plan::of(2, 1).with("KEYVAL__MESH__RANGES", "16"));
     mesh.until_spread(0, PATIENCE);
@@ -105,6 +107,7 @@ fn who_asks_another_node_for_very_much_has_it_in_parts_or_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn very_many_keys_that_end_at_once_hold_up_nobody() {
     let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off"));
     let count = number_from_environment("KEYVAL_ENDING", 200_000);
@@ -143,6 +146,7 @@ fn very_many_keys_that_end_at_once_hold_up_nobody() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_never_stops_asking_keeps_nobody_else_from_being_answered() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -169,6 +173,7 @@ fn who_never_stops_asking_keeps_nobody_else_from_being_answered() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_comes_without_end_is_told_that_there_is_no_room() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -191,6 +196,7 @@ fn who_comes_without_end_is_told_that_there_is_no_room() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_says_too_much_at_once_is_told_and_cut_off() {
     let mesh = mesh();
     let before = resident(&mesh);
@@ -245,6 +251,7 @@ fn who_says_too_much_at_once_is_told_and_cut_off() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
     const LARGE: u64 = 12 << 20;
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__NODE__WORKERS", "2");
@@ -294,6 +301,7 @@ fn of_many_who_stay_within_their_own_limits_those_go_who_hold_the_most() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_goes_on_and_does_not_read_holds_no_more_than_clients_may() {
     let plan = Plan::of(1, 1).with("KEYVAL__ARCHIVE__MODE", "off").with("KEYVAL__CLIENT__PARK", "10s");
     let mesh = Mesh::of(plan.with("KEYVAL__CLIENT__MEMORY_LIMIT", "40MiB"));
@@ -313,6 +321,7 @@ fn who_goes_on_and_does_not_read_holds_no_more_than_clients_may() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn nothing_is_kept_for_who_has_not_said_the_password_and_does_not_read() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__CLIENT__PASSWORD", "open sesame"));
     let (mut stranger, pings) = (mesh.client(0), "PING\r\n".repeat((1 << 20) / 6));
@@ -322,6 +331,7 @@ fn nothing_is_kept_for_who_has_not_said_the_password_and_does_not_read() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_says_nothing_is_cut_off_after_a_while() {
     let mesh = mesh();
     let (mut silent, begun) = (mesh.client(0), Instant::now());

@@ -46,6 +46,7 @@ fn told(client: &mut Client, name: &str) -> usize {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn keys_give_way_by_every_policy() {
     for policy in [
         "allkeys-lru",
@@ -80,6 +81,7 @@ fn keys_give_way_by_every_policy() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn nothing_acknowledged_is_lost_where_nothing_gives_way() {
     let mesh = mesh("noeviction");
     let mut client = mesh.client(0);
@@ -101,12 +103,14 @@ fn nothing_acknowledged_is_lost_where_nothing_gives_way() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn what_is_told_of_memory_is_what_is_taken() {
     told_is_taken(100, 1_200_000);
 }
 
 /// An allocator gives a fifth more for these.
 #[test]
+#[ignore = "slow: make test-long"]
 fn so_it_is_of_values_just_beyond_a_round_size() {
     told_is_taken(4_200, 40_000);
 }
@@ -139,6 +143,7 @@ fn told_is_taken(bytes: usize, count: usize) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
     // In pages. The node is not asked: that would be something to do.
@@ -157,6 +162,7 @@ fn memory_is_given_back_by_a_node_that_has_nothing_else_to_do() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_node_takes_no_huge_pages_whatever_its_host_gives() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others());
     let status = std::fs::read_to_string(format!("/proc/{}/status", mesh.nodes[0].pid)).expect("it runs");

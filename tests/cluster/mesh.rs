@@ -9,7 +9,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use keyval::types::NodeId;
@@ -143,6 +143,9 @@ impl Mesh {
 
     /// Reserves a folder and ports. Nodes are started with [`Mesh::add`].
     pub fn without_nodes(plan: Plan) -> Self {
+        if binary() == env!("CARGO_BIN_EXE_keyval") && cfg!(debug_assertions) {
+            wait_for_turn();
+        }
         let share = if plan.beside_others { Self::beside_others() } else { Self::alone() };
         let folder = tempfile::tempdir().expect("a temporary folder");
         let port = next_port();
@@ -523,6 +526,16 @@ impl Drop for Mesh {
             let _ = local.wait();
         }
     }
+}
+
+/// Waits until no other test runs meshes, and keeps the turn until this test's thread ends. Meshes of the debug build are too slow
+/// to share the cores: they would miss heartbeats.
+fn wait_for_turn() {
+    static TURN: Mutex<()> = Mutex::new(());
+    thread_local! {
+        static HELD: MutexGuard<'static, ()> = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    }
+    HELD.with(|_| ());
 }
 
 /// The binary under test: the one built with the tests, or another that `KEYVAL_BINARY` names.

@@ -7,6 +7,7 @@ use crate::mesh::{Mesh, Plan, until};
 use crate::shift::Shift;
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn copies_are_compared_while_clients_write_and_writes_can_be_paused() {
     let mesh = Mesh::of(Plan::of(3, 2).beside_others());
     for key in 0..300 {

@@ -12,21 +12,25 @@ const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(2);
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn two_copies_that_both_must_have_a_write_lose_none_in_a_short_pause() {
     play(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), SHORT)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn two_copies_that_both_must_have_a_write_lose_none_in_a_long_pause() {
     play(Plan::of(3, 2).beside_others().with("KEYVAL__REPLICATION__MIN_COPIES", "2"), LONG)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn three_copies_lose_none_in_a_short_pause() {
     play(Plan::of(3, 3).beside_others(), SHORT)
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn three_copies_lose_none_in_a_long_pause() {
     play(Plan::of(3, 3).beside_others(), LONG)
 }

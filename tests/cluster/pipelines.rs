@@ -164,6 +164,7 @@ fn many_who_send_one_command_each_are_all_answered() {
 
 /// As the pipelines of most libraries do. It is far more than the operating system holds on the way.
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_writes_all_before_reading_anything_is_answered() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off"));
     let mut client = Client::connect(&mesh.nodes[0].client, Duration::from_secs(20)).expect("a door");
@@ -198,6 +199,7 @@ fn all_at_once(mesh: &Mesh, node: usize, clients: usize, commands: impl Fn(usize
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
     // However slow this machine is: nothing is refused for time.
     let plan = Plan::of(2, 2).with("KEYVAL__CLIENT__PARK", "20s").with("KEYVAL__FAILURE_TIMEOUT", "3s");
@@ -222,6 +224,7 @@ fn a_mesh_in_which_all_is_well_refuses_nothing_of_a_burst() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn pipelines_that_are_between_workers_while_their_node_stands_still_are_answered() {
     const DEPTH: usize = 16;
     let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "off");

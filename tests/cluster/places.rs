@@ -11,6 +11,7 @@ use crate::siege::Siege;
 const KEYS: usize = 24;
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn head_middle_tail_commander_and_a_joining_node_are_killed() {
     let mut mesh = Mesh::of(Plan::of(5, 3));
     mesh.until_well(0, 5, Duration::from_secs(60));
@@ -31,6 +32,7 @@ fn head_middle_tail_commander_and_a_joining_node_are_killed() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn two_of_three_holders_are_killed_at_once() {
     let mut mesh = Mesh::of(Plan::of(5, 3));
     mesh.until_well(0, 5, Duration::from_secs(60));

@@ -29,11 +29,13 @@ const STALL: Duration = Duration::from_millis(50);
 const BYSTANDERS: usize = 8;
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_was_away_receives_what_it_missed() {
     be_away(Plan::of(NODES, 2).beside_others(), Mesh::pause, |mesh, node| mesh.resume(node));
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_was_killed_has_its_archive_and_receives_what_it_missed() {
     // Others are given its ranges at once, which is not what is counted.
     let kill = |mesh: &Mesh, node| {
@@ -110,6 +112,7 @@ fn be_away(plan: Plan, go: fn(&Mesh, usize), come_back: fn(&mut Mesh, usize)) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_range_of_many_values_is_repaired_beside_clients() {
     let megabytes = number_from_environment("KEYVAL_MEGABYTES", 30) as usize;
     let value = "s".repeat(280);
@@ -121,6 +124,7 @@ fn a_range_of_many_values_is_repaired_beside_clients() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_range_of_one_huge_value_is_repaired_beside_clients() {
     let mesh = Mesh::of(Plan::of(NODES, 2));
     mesh.until_well(0, NODES, Duration::from_secs(60));
@@ -272,6 +276,7 @@ fn repaired(mesh: &Mesh, nodes: &[usize]) -> Repaired {
 const AT_ONCE: (usize, usize) = (24, 6 << 20);
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn more_is_written_at_one_moment_than_may_wait_on_a_link() {
     const PATIENCE: Duration = Duration::from_secs(60);
     let mesh = Mesh::of(Plan::of(3, 2).hasty());

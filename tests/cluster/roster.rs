@@ -6,6 +6,7 @@ use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, until};
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn ten_started_at_once_form_one_mesh() {
     let mesh = Mesh::of(Plan::of(10, 1).beside_others());
     let all: Vec<usize> = (0..10).collect();
@@ -20,6 +21,7 @@ fn ten_started_at_once_form_one_mesh() {
 
 /// With so many ranges a look at all takes a commander longer than it means to pause between two, on any machine.
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
     let plan = Plan::of(1, 3).with("KEYVAL__MESH__RANGES", "4096").with("KEYVAL__PLACEMENT__BUDGET", "0B");
     let mut mesh = Mesh::of(plan.with("KEYVAL__ARCHIVE__MODE", "off"));
@@ -31,6 +33,7 @@ fn a_commander_that_hears_of_hundreds_of_ranges_at_once_keeps_its_command() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn three_to_nine_to_three_and_then_the_commander_is_killed() {
     let mut mesh = Mesh::of(Plan::of(3, 1).hasty());
     for key in 0..200 {
@@ -98,6 +101,7 @@ fn two_drones_and_a_witness_bear_the_loss_of_either_drone() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn who_was_away_for_too_long_comes_back_as_a_new_node() {
     let mut mesh = Mesh::of(Plan::of(2, 2).beside_others().with("KEYVAL__NODE_EXPIRY", "8s"));
     let away = mesh.add_with(0, &[("KEYVAL__NODE__ON_TERM", "leave")]);

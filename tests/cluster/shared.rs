@@ -87,6 +87,7 @@ fn directories_of_all_holders_are_lost_and_nothing_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn what_the_server_does_not_have_is_not_acknowledged() {
     let Some(mut server) = Server::start() else { return };
     let mut mesh = mesh(&server, "through");
@@ -143,6 +144,7 @@ fn write_without_server(mesh: &Mesh, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_slow_or_stopped_server_holds_up_nobody_who_writes_behind_and_has_all_in_the_end() {
     let Some(mut server) = Server::start() else { return };
     let mut mesh = mesh(&server, "behind");

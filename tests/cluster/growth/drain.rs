@@ -18,6 +18,7 @@ const NODES: usize = 5;
 const MOMENT: Duration = Duration::from_millis(5);
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn a_drain_whose_commander_is_killed_goes_on_and_ends_once() {
     let mut random = ChaCha8Rng::seed_from_u64(number_from_environment("KEYVAL_SEED", 1));
     for round in 1..=number_from_environment("KEYVAL_ROUNDS", 1) {

@@ -126,6 +126,7 @@ fn ratio(window: &Window, calm: &Window) -> f64 {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn drones_come_and_go_while_clients_work() {
     let plan = mesh::Plan::of(3, 2)
         .with("KEYVAL__NODE_EXPIRY", "8s")
@@ -174,6 +175,7 @@ fn drones_come_and_go_while_clients_work() {
 }
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn six_drones_come_and_leave_together_and_then_the_commander_is_killed() {
     let plan = mesh::Plan::of(3, 2).with("KEYVAL__NODE__ON_TERM", "leave").with("KEYVAL__NODE__GRACE", "27s");
     let mut story = Story::begin(plan);
@@ -217,6 +219,7 @@ const LONGEST: Duration = Duration::from_millis(500);
 const COPIES: u8 = 3;
 
 #[test]
+#[ignore = "slow: make test-long"]
 fn nodes_are_started_anew_one_after_the_other_and_nobody_notices() {
     let mut story = Story::begin(mesh::Plan::of(5, COPIES));
     for node in 0..5 {
