@@ -71,7 +71,7 @@ impl<'a> SetOptions<'a> {
     }
 }
 
-/// SET key value [NX | XX | IFEQ value] [GET] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value] \[GET\] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
 fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (key, options) = (args[1], SetOptions::parse(&args[3..])?);
     let mut expires_ms = match options.expiry {
