@@ -1,6 +1,6 @@
-//! Keyval: an in-memory key-value mesh. See ARCHITECTURE.md for the map of this code.
+//! keyval, a distributed in-memory key-value store. ARCHITECTURE.md is the map of the code.
 //!
-//! The layers, lowest first; each knows those above it alone (tests/tidy.rs checks).
+//! This crate holds the node and the command line, and re-exports the workspace's other crates under their released paths.
 
 pub use keyval_commands as commands;
 pub use keyval_engine::keyspace;

@@ -1,7 +1,6 @@
-//! All that crosses a boundary, as plain data: between nodes, between actors, to and from the disk.
+//! Plain data that crosses a boundary: between nodes, between actors, or to and from the disk. One file per topic.
 //!
-//! One file a topic. Nothing here decides, and nothing here knows how it travels: `wire` turns peer messages into frames,
-//! `resp` turns client messages into bytes, `actors` wrap them for their mailboxes.
+//! Nothing here makes decisions or knows its transport. `keyval-wire` frames peer messages, and `keyval-engine` encodes client replies.
 
 pub mod archive;
 mod causes_once;

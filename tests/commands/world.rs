@@ -115,6 +115,9 @@ impl World {
             let slot = request.words.get(1).map_or(Slot(0), |key| Slot::of_key(key));
             return errors::moved(slot, "10.0.0.2:7234");
         }
+        if request.words[0].eq_ignore_ascii_case(b"mesh") {
+            return Reply::error("ERR only a real head has replication state");
+        }
         let keyspace = &mut self.ranges[usize::from(request.range.0)];
         let done = execute(keyspace, self.view.now, &request.words);
         for change in &done.changes {

@@ -1,8 +1,7 @@
-//! How the mesh decides: pure state machines, and the contract that all of them keep.
+//! The pure state machines that decide what the mesh does.
 //!
-//! A machine is told one thing at one instant and answers with a list of effects. It has no clock, no socket, no thread and
-//! no randomness but its own seeded one, and its maps are ordered: the same inputs give the same effects, in production and
-//! in `sim`. An actor is its postman: it carries the effects out in the order listed.
+//! A [`Machine`] takes one input at one instant and returns a list of effects, which its actor performs in order. It has no clock, socket or
+//! thread, its randomness is seeded and its maps are ordered. So the same inputs give the same effects, in production and in the simulator.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

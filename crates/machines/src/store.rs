@@ -1,16 +1,12 @@
-//! A worker's set of ranges: hands each input to the ranges it concerns, and settles them once in a step.
+//! A worker's set of ranges. It hands each input to the ranges that it concerns, then settles each of them once.
 //!
-//! A batch of commands is carried out in one go, and what can be answered leaves in one effect. After it each range that was
-//! touched is settled: forwards, acknowledgements and answers for all that came together leave then, so that batches form
-//! by what is at hand and no timer is waited for. A store at rest, with nothing that waits or ends, has no deadline.
+//! Settling sends the forwards, acknowledgements and replies of the whole step together, so batches form without a timer. An idle store has
+//! no deadline.
 //!
-//! The clock: `now` is to be read after the input was taken from the mailbox. A value read in a step is the value at that
-//! instant, since nothing else changes the store; so leases that are valid at `now` are valid for it (G11), however long
-//! the step or the way of the answer takes.
+//! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the value at
+//! that instant, and leases that are valid at `now` cover it however long the reply takes (G11).
 //!
-//! What sessions of this thread ask without a step stands in `direct`, how the memory that it takes is brought near in `approach`, what gives way when memory is full in `relief`, copies of
-//! earlier lives in `recall`. Not here: what a range does with what it is told (`chain`), and which worker owns which range
-//! ([`RangeId::worker`]).
+//! `direct` executes commands between steps, `approach` prefetches keys, `relief` evicts, and `recall` loads the archive.
 
 mod approach;
 pub(crate) mod deprecated;
@@ -26,7 +22,7 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Holding, Keeping, Memory, PendingRequest, Window, place_in,
+    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -61,7 +57,7 @@ const SENT_PIECE: usize = 8 << 10;
 pub struct Store {
     config: Config,
     /// By range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
-    holdings: Vec<Option<Box<Holding>>>,
+    replicas: Vec<Option<Box<RangeReplica>>>,
     adoption: Option<Arc<Adoption>>,
     /// How many ranges the mesh has by that: each key is asked for it.
     ranges: Option<usize>,
@@ -95,28 +91,28 @@ impl Machine for Store {
             Input::Batch { ticket, from, requests } => self.on_batch(now, (ticket, from), requests, effects),
             Input::Peer { from, incarnation, frame } => {
                 let range = frame.range;
-                self.with(now, range, effects, |holding, ctx| holding.hear(from, incarnation, frame, ctx));
+                self.with(now, range, effects, |replica, ctx| replica.hear(from, incarnation, frame, ctx));
             }
-            Input::LinkUp(node) => self.at_neighbours(now, node, effects, Holding::link_up),
-            Input::LinkDown(node) => self.at_neighbours(now, node, effects, Holding::link_down),
-            Input::Park { range, epoch } => self.with(now, range, effects, |holding, _| {
+            Input::LinkUp(node) => self.at_neighbours(now, node, effects, RangeReplica::link_up),
+            Input::LinkDown(node) => self.at_neighbours(now, node, effects, RangeReplica::link_down),
+            Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
                 // G20: an order for another epoch has been overtaken.
-                if holding.chain().epoch == epoch {
-                    holding.park();
+                if replica.chain().epoch == epoch {
+                    replica.park();
                 }
             }),
             Input::Full(full) => self.around.memory.on_full(full, self.config.me),
             Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
             Input::KeepNow => self.keep_now(now),
-            Input::KeepAnew(range) => self.with(now, range, effects, Holding::keep_anew),
+            Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::keep_anew),
             Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
             Input::Recalled { range, copy } => self.on_recalled(now, range, copy.map(|copy| *copy), effects),
             Input::Salvaged { range, epoch, copy } => {
                 self.on_salvaged(now, (range, epoch), copy.map(|copy| *copy), effects);
             }
             Input::Count { asker, id, range, epoch, from } => {
-                self.with(now, range, effects, |holding, ctx| holding.count(asker, id, epoch, from, ctx));
+                self.with(now, range, effects, |replica, ctx| replica.count(asker, id, epoch, from, ctx));
             }
         }
         self.read_archive(effects);
@@ -153,7 +149,7 @@ impl Store {
         assert!(config.worker < config.workers, "{config:?}");
         Self {
             config,
-            holdings: Vec::new(),
+            replicas: Vec::new(),
             adoption: None,
             ranges: None,
             around: Around {
@@ -203,8 +199,8 @@ impl Store {
 
     /// What decides of a range, for a search that has to know equal states.
     #[cfg(test)]
-    pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&Holding>) {
-        (&self.around, self.holding(range))
+    pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&RangeReplica>) {
+        (&self.around, self.replica(range))
     }
 
     /// The range of a key, by the dictionary adopted.
@@ -215,61 +211,61 @@ impl Store {
 
     /// What can be seen of a range; none where this node neither is a member nor keeps a copy.
     pub fn inspect(&self, range: RangeId, now: Now) -> Option<Inspect> {
-        self.holding(range).map(|holding| holding.inspect(now, &self.around))
+        self.replica(range).map(|replica| replica.inspect(now, &self.around))
     }
 
     /// The chain of a range as this store knows it; none where this node neither is a member nor keeps a copy.
     pub fn chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
-        self.holding(range).map(Holding::chain)
+        self.replica(range).map(RangeReplica::chain)
     }
 
     /// How far the copy of a range has come; none where this node neither is a member nor keeps one.
     pub fn progress(&self, range: RangeId) -> Option<Progress> {
-        self.holding(range).map(Holding::progress)
+        self.replica(range).map(RangeReplica::progress)
     }
 
     /// The bytes of recent writes that are kept for the range that keeps the most.
     pub fn largest_backlog(&self) -> usize {
-        self.holdings.iter().flatten().map(|holding| holding.progress().backlog).max().unwrap_or(0)
+        self.replicas.iter().flatten().map(|replica| replica.progress().backlog).max().unwrap_or(0)
     }
 
     /// Whether this node would answer for a range at this instant. At most one node of the mesh may say so.
     pub fn answers(&self, range: RangeId, now: Now) -> bool {
-        self.holding(range).is_some_and(|holding| holding.would_answer(now.instant, &self.around))
+        self.replica(range).is_some_and(|replica| replica.would_answer(now.instant, &self.around))
     }
 
     /// Whether this node would be read for a range at this instant, though another heads it.
     pub fn is_read(&self, range: RangeId, now: Now) -> bool {
-        self.holding(range).is_some_and(|holding| holding.would_be_read(now.instant, &self.around))
+        self.replica(range).is_some_and(|replica| replica.would_be_read(now.instant, &self.around))
     }
 
     /// A digest of all keys and values of a range.
     pub fn digest(&self, range: RangeId) -> Option<u64> {
-        self.holding(range).map(Holding::digest)
+        self.replica(range).map(RangeReplica::digest)
     }
 
     /// How many keys this node holds of a range, read or not.
     pub fn keys(&self, range: RangeId) -> usize {
-        self.holding(range).map_or(0, Holding::keys)
+        self.replica(range).map_or(0, RangeReplica::keys)
     }
 
     /// The ranges of which this node holds anything.
     pub fn ranges(&self) -> impl Iterator<Item = RangeId> {
-        self.holdings
+        self.replicas
             .iter()
             .enumerate()
-            .filter(|(_, holding)| holding.is_some())
+            .filter(|(_, replica)| replica.is_some())
             .map(|(range, _)| RangeId(range as u16))
     }
 
     /// What a holder keeps of a range, key by key: for checkers.
     pub fn keyspace(&self, range: RangeId) -> Option<&Keyspace> {
-        self.holding(range).map(Holding::keyspace)
+        self.replica(range).map(RangeReplica::keyspace)
     }
 
     /// Changes a copy behind everybody's back, as a flipped bit or a fault of ours would: for stories that show it found out.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
-        self.holding_mut(range).into_iter().for_each(|holding| holding.tamper(change));
+        self.replica_mut(range).into_iter().for_each(|replica| replica.tamper(change));
     }
 
     /// Counters of what was sent to other members.
@@ -294,13 +290,13 @@ impl Store {
 
     /// About how much memory keys and values take, without recent writes, with what is still to be freed.
     pub fn dataset(&self) -> usize {
-        let held = self.holdings.iter().flatten().map(|holding| holding.keyspace().bytes()).sum::<usize>();
+        let held = self.replicas.iter().flatten().map(|replica| replica.keyspace().bytes()).sum::<usize>();
         held + self.around.garbage.bytes()
     }
 
     /// About how much memory all ranges take, with what is still to be freed.
     pub fn memory(&self) -> usize {
-        let held = self.holdings.iter().flatten().map(|holding| holding.bytes()).sum::<usize>();
+        let held = self.replicas.iter().flatten().map(|replica| replica.bytes()).sum::<usize>();
         held + self.around.garbage.bytes()
     }
 
@@ -315,12 +311,12 @@ impl Store {
     }
 
     #[inline]
-    fn holding(&self, range: RangeId) -> Option<&Holding> {
-        self.holdings.get(usize::from(range.0))?.as_deref()
+    fn replica(&self, range: RangeId) -> Option<&RangeReplica> {
+        self.replicas.get(usize::from(range.0))?.as_deref()
     }
 
-    fn holding_mut(&mut self, range: RangeId) -> Option<&mut Holding> {
-        held(&mut self.holdings, range)
+    fn replica_mut(&mut self, range: RangeId) -> Option<&mut RangeReplica> {
+        held(&mut self.replicas, range)
     }
 
     /// Whether a range is this worker's.
@@ -333,10 +329,10 @@ impl Store {
         now: Now,
         range: RangeId,
         effects: &mut Vec<Effect>,
-        act: impl FnOnce(&mut Holding, &mut Context),
+        act: impl FnOnce(&mut RangeReplica, &mut Context),
     ) {
-        let Some(holding) = held(&mut self.holdings, range) else { return };
-        act(holding, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        let Some(replica) = held(&mut self.replicas, range) else { return };
+        act(replica, &mut Context { now, around: &mut self.around, effects, expected: 1 });
         self.touched.push(range);
     }
 
@@ -345,11 +341,11 @@ impl Store {
         now: Now,
         node: NodeId,
         effects: &mut Vec<Effect>,
-        act: impl Fn(&mut Holding, NodeId, &mut Context),
+        act: impl Fn(&mut RangeReplica, NodeId, &mut Context),
     ) {
-        for holding in self.holdings.iter_mut().flatten().filter(|holding| holding.is_neighbour(node)) {
-            act(holding, node, &mut Context { now, around: &mut self.around, effects, expected: 1 });
-            self.touched.push(holding.range());
+        for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.is_neighbour(node)) {
+            act(replica, node, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+            self.touched.push(replica.range());
         }
     }
 
@@ -370,21 +366,21 @@ impl Store {
                 pending.refuse_busy(&mut ctx);
                 continue;
             }
-            let Some(holding) = held(&mut self.holdings, range) else {
+            let Some(replica) = held(&mut self.replicas, range) else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
                 pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
                 continue;
             };
-            if !holding.heads() {
+            if !replica.heads() {
                 let session = (pending.request.session, range);
                 let is_refused = refused.contains(&session);
-                if let Err(pending) = if is_refused { Err(pending) } else { holding.execute_request(pending, &mut ctx) }
+                if let Err(pending) = if is_refused { Err(pending) } else { replica.execute_request(pending, &mut ctx) }
                 {
-                    pending.refuse_not_head(holding.chain().epoch, &mut ctx);
+                    pending.refuse_not_head(replica.chain().epoch, &mut ctx);
                     refused.extend((!is_refused).then_some(session));
                 }
-            } else if holding.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
+            } else if replica.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
                 self.touched.push(range);
             }
         }
@@ -398,12 +394,12 @@ impl Store {
             return;
         }
         let before = self.adoption.replace(Arc::clone(&adoption));
-        if before.is_none() && self.holdings.iter().any(Option::is_some) {
+        if before.is_none() && self.replicas.iter().any(Option::is_some) {
             self.expect_recall(now, &dictionary);
         }
         let ranges = *self.ranges.insert(dictionary.chains.len());
         let owned = (self.config.worker..ranges).step_by(self.config.workers);
-        self.holdings.resize_with(ranges.max(self.holdings.len()), || None);
+        self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
         self.around.version = dictionary.version;
         self.around.dictionary = Some(dictionary.clone());
         self.around.timing = dictionary.settings.timing;
@@ -438,17 +434,17 @@ impl Store {
         if self.unread.contains(range) {
             return;
         }
-        let slot = &mut self.holdings[usize::from(range.0)];
+        let slot = &mut self.replicas[usize::from(range.0)];
         if slot.is_none() && place_in(chain, self.config.me, self.config.incarnation).is_none() {
             return;
         }
         let mut ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-        let holding = slot.get_or_insert_with(|| {
-            let mut holding = Box::new(Holding::new(range));
-            holding.begin_tape(&mut ctx);
-            holding
+        let replica = slot.get_or_insert_with(|| {
+            let mut replica = Box::new(RangeReplica::new(range));
+            replica.begin_tape(&mut ctx);
+            replica
         });
-        if holding.adopt(chain, promises, &mut ctx) {
+        if replica.adopt(chain, promises, &mut ctx) {
             self.touched.push(range);
         } else {
             self.free(now, range, effects);
@@ -457,12 +453,12 @@ impl Store {
 
     /// Gives up what this node holds of a range.
     fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
-        let Some(holding) = self.holdings[usize::from(range.0)].take() else { return };
-        if let Some(alarm) = holding.alarm {
+        let Some(replica) = self.replicas[usize::from(range.0)].take() else { return };
+        if let Some(alarm) = replica.alarm {
             self.alarms.remove(&(alarm, range));
         }
         mark(&mut self.stalled, range, false);
-        holding.free(&mut Context { now, around: &mut self.around, effects, expected: 1 });
+        replica.free(&mut Context { now, around: &mut self.around, effects, expected: 1 });
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
@@ -479,7 +475,7 @@ impl Store {
     /// G19: which of these ranges this incarnation serves, in exactly the epoch asked for.
     fn on_vouch(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
-            self.holding(*range).is_some_and(|holding| holding.serves() && holding.chain().epoch == *epoch)
+            self.replica(*range).is_some_and(|replica| replica.serves() && replica.chain().epoch == *epoch)
         };
         let ranges = ranges.iter().filter(serves).map(|(range, _)| *range).collect();
         effects.push(Effect::Vouched { id, ranges });
@@ -497,11 +493,11 @@ impl Store {
         let was_full = self.around.keeping.is_full(&self.limits);
         let settled = self.around.keeping.settle(number);
         for (turn, (range, place)) in settled.iter().copied().enumerate() {
-            let ahead = settled.get(turn + 4).and_then(|(range, _)| self.holding(*range));
-            ahead.into_iter().for_each(Holding::approach_archived);
-            let Some(holding) = self.holding_mut(range) else { continue };
-            holding.on_archived(place);
-            if holding.is_awaited(limits) {
+            let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
+            ahead.into_iter().for_each(RangeReplica::approach_archived);
+            let Some(replica) = self.replica_mut(range) else { continue };
+            replica.on_archived(place);
+            if replica.is_awaited(limits) {
                 self.touched.push(range);
             }
         }
@@ -520,13 +516,13 @@ impl Store {
         self.told.make_room(self.around.keeping.gathered());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
-            let ahead = |by| changed.get(place + by).and_then(|range| self.holding(*range));
+            let ahead = |by| changed.get(place + by).and_then(|range| self.replica(*range));
             ahead(3).into_iter().for_each(near::all);
-            ahead(2).into_iter().for_each(Holding::approach_tape);
-            ahead(1).into_iter().for_each(Holding::approach_untold);
+            ahead(2).into_iter().for_each(RangeReplica::approach_tape);
+            ahead(1).into_iter().for_each(RangeReplica::approach_untold);
             // What was given up since is told of as gone.
-            let Some(holding) = held(&mut self.holdings, range) else { continue };
-            let (record, place, more) = holding.tell_archive(&self.limits, &mut self.told);
+            let Some(replica) = held(&mut self.replicas, range) else { continue };
+            let (record, place, more) = replica.tell_archive(&self.limits, &mut self.told);
             summed += more;
             copies.push((range, place));
             records.push(record);
@@ -539,8 +535,8 @@ impl Store {
     fn ring(&mut self, now: Now) {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
-            if let Some(holding) = self.holding_mut(range) {
-                holding.alarm = None;
+            if let Some(replica) = self.replica_mut(range) {
+                replica.alarm = None;
             }
             self.touched.push(range);
         }
@@ -564,12 +560,12 @@ impl Store {
         touched.sort_unstable();
         touched.dedup();
         for range in touched.drain(..) {
-            let Some(holding) = held(&mut self.holdings, range) else { continue };
-            let next = holding.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
-            mark(&mut self.stalled, range, holding.waits_for_right());
+            let Some(replica) = held(&mut self.replicas, range) else { continue };
+            let next = replica.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
+            mark(&mut self.stalled, range, replica.waits_for_right());
             // An alarm that stands earlier is left: it rings once for nothing, which is cheaper than to move it each step.
-            let Some(next) = next.filter(|next| holding.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
-            if let Some(alarm) = holding.alarm.replace(next) {
+            let Some(next) = next.filter(|next| replica.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
+            if let Some(alarm) = replica.alarm.replace(next) {
                 self.alarms.remove(&(alarm, range));
             }
             self.alarms.insert((next, range));
@@ -580,8 +576,8 @@ impl Store {
 
 /// For who needs other parts of the store beside it.
 #[inline]
-fn held(holdings: &mut [Option<Box<Holding>>], range: RangeId) -> Option<&mut Holding> {
-    holdings.get_mut(usize::from(range.0))?.as_deref_mut()
+fn held(replicas: &mut [Option<Box<RangeReplica>>], range: RangeId) -> Option<&mut RangeReplica> {
+    replicas.get_mut(usize::from(range.0))?.as_deref_mut()
 }
 
 fn mark(ranges: &mut FixedBitSet, range: RangeId, is_among: bool) {

@@ -1,13 +1,11 @@
-//! The same machines in a made-up world: one seed decides everything that happens to them.
+//! The deterministic simulator: it runs the production state machines on a simulated network, disks and clocks.
 //!
-//! Production steps its machines by actors, sockets, files and timers. Here one queue of events does: true time, a clock for
-//! each node, a network and disks with faults. Of what leaves a machine for another node a part travels in the production codec. One
-//! generator, seeded once, draws every delay and every fault, and nothing else is random, so a seed is a run: the same seed gives
-//! the same digest (`trace`), and a run that breaks a rule (`checker`) can be had again.
+//! One event queue takes the place of actors, sockets, files and timers. One seeded generator draws every delay and fault, so the same seed
+//! gives the same trace (`trace`), and a run that violates an invariant (`checker`) can be replayed. A sample of the messages between nodes
+//! goes through the production codec.
 //!
-//! Two ways lead in: stories (`script`), in which somebody says what happens and reads what came of it, and swarms
-//! (`swarm`), in which the seed does. What is not simulated: threads, sockets, files, and the postmen themselves; `node` says how
-//! the machines of one process are wired, as `actors` wires them.
+//! A scenario (`script`) spells out what happens; in a random run (`swarm`) the seed decides. Threads, sockets, files and the actors
+//! themselves are not simulated. `node` wires the machines of one process together as the actors do.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

@@ -1,7 +1,6 @@
-//! The shared words: what a node, a range, a term and an instant are called everywhere.
+//! The identifiers and units that every layer shares. docs/concepts.md has the glossary.
 //!
-//! Newtypes rather than aliases, so that a term is never compared with an epoch. Nothing here knows a socket, a clock or a
-//! thread. docs/concepts.md has the glossary.
+//! They are newtypes, so that a term is never compared with an epoch.
 
 mod eviction;
 mod feature_level;

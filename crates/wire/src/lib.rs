@@ -1,8 +1,8 @@
-//! Peers' frames to messages and back, and records of the log and the disk: CBOR behind one module, with its limits. Pure.
+//! The peer protocol, and the CBOR encoding that the Raft log and the disk share with it.
 //!
-//! A peer connection is: the four bytes of the protocol from each side, the handshake's frames, then frames of messages
-//! until it breaks. `codec` turns values into bytes, `frame` marks where one ends, `handshake` decides who is heard.
-//! docs/protocol.md tells the whole. Not here: sockets and their time limits (`actors`).
+//! A peer connection carries four protocol bytes from each side, the handshake, and then message frames until it breaks. `codec` encodes
+//! values, `frame` delimits them, and `handshake` decides which peers are accepted. docs/protocol.md specifies all three. Sockets and their
+//! timeouts belong to the actors.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

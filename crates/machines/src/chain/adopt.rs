@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::chain::lease::Right;
 use crate::chain::reconcile::{Predecessor, Successor};
-use crate::chain::{Context, Holding, Parking};
+use crate::chain::{Context, Parking, RangeReplica};
 use crate::dictionary::is_leap;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, HolderState};
@@ -26,7 +26,7 @@ struct Before {
     released: bool,
 }
 
-impl Holding {
+impl RangeReplica {
     /// Takes a newer chain as agreed. Epochs may be skipped, never taken back (G3). Says whether the copy is still wanted.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
         if chain.epoch <= self.epoch {

@@ -9,12 +9,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::chain::{Archiving, Around, Context, Holding};
+use crate::chain::{Archiving, Around, Context, RangeReplica};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, Holder};
 use keyval_types::{Instant, NodeId};
 
-impl Holding {
+impl RangeReplica {
     /// Whether this member may be read at this instant, though another heads the range.
     pub(super) fn is_read(&mut self, ctx: &Context) -> bool {
         self.is_reader(ctx.around) && self.has_right(ctx)

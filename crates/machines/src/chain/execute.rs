@@ -19,7 +19,7 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::queue::{Fate, PendingRequest};
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 
 /// Where a reply goes if it has to wait.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ impl<'a> Invocation<'a> {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
     pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let mut reply = ReplyWriter::building();
@@ -231,9 +231,9 @@ impl Holding {
         ctx: &mut Context,
     ) -> Status {
         let Invocation { is_direct, writes, .. } = *invocation;
-        let may_wait = |holding: &Self| match is_direct {
-            true => writes && holding.queue.has_room(ctx),
-            false => holding.has_room_for_reply(admission, ctx),
+        let may_wait = |replica: &Self| match is_direct {
+            true => writes && replica.queue.has_room(ctx),
+            false => replica.has_room_for_reply(admission, ctx),
         };
         if !self.heads() || !(admission.is_alone || may_wait(self)) || !self.numbers(ctx) {
             return Status::Blocked;
@@ -268,8 +268,8 @@ impl Holding {
                 WriteRef::Apart(&owned)
             }
         };
-        self.record_by(self.next_stamp(), write, ctx, |holding, _, ctx| {
-            log.apply(&mut holding.keyspace, |cleared| ctx.around.garbage.add_keyspace(cleared));
+        self.record_by(self.next_stamp(), write, ctx, |replica, _, ctx| {
+            log.apply(&mut replica.keyspace, |cleared| ctx.around.garbage.add_keyspace(cleared));
         });
         log.finish(|cleared| ctx.around.garbage.add_keyspace(cleared));
         ctx.around.change_log = Some(log);

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::chain::{Context, Holding, garbage};
+use crate::chain::{Context, RangeReplica, garbage};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Change;
 use keyval_types::Instant;
@@ -48,7 +48,7 @@ impl Expiry {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// Deletes some of the keys whose time has come, if it is this range's turn.
     pub(super) fn expire_in_turn(&mut self, ctx: &mut Context) {
         if planted::is(Bug::ExpiryEverywhere) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use keyval_engine::commands::errors;
 use keyval_engine::resp::integer;
 use keyval_messages::chain::{Change, ChangeRef};
@@ -25,7 +25,7 @@ use keyval_wire::codec;
 /// How long after an answer a head without other members goes on remembering writes, which it does for nobody else.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-impl Holding {
+impl RangeReplica {
     /// The reply to `MESH STAMPS` or `MESH FOLLOW`. None for any other command.
     pub(super) fn tell_follower(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
         let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::chain::{Context, Holding, Limits};
+use crate::chain::{Context, Limits, RangeReplica};
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::archive::{Archived, Record};
@@ -186,16 +186,16 @@ impl Keeping {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// A copy that the archive had when this life began. It is unread until the chain wants it.
     pub fn recalled(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
-        let mut holding = Self::new(range);
+        let mut replica = Self::new(range);
         // The epoch in which it was kept is adopted again, for this life is no member of it.
         let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
-        holding.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&holding.chain) }));
-        holding.take_up(archived, keyspace);
-        holding.tape.stable = archived.applied.sequence;
-        holding
+        replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
+        replica.take_up(archived, keyspace);
+        replica.tape.stable = archived.applied.sequence;
+        replica
     }
 
     /// Takes a copy that somebody else kept of a range that nobody serves any more, unless this one is as new. It is worth as much as one of

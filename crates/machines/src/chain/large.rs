@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{ChainMessage, ChangeRef, DataRef};
 
@@ -71,7 +71,7 @@ impl Piece {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// From the source: a piece of a large value.
     pub(super) fn on_piece(&mut self, streaming: u32, part: u32, piece: Piece, ctx: &mut Context) {
         if self.serves() || !self.is_next_part(streaming, part, ctx) {

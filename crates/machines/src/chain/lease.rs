@@ -3,7 +3,7 @@
 //! Leases are looked at lazily: a set of them stands in the store, and what it means for a range is worked out when it is
 //! asked for, at most once for each set and each epoch.
 
-use crate::chain::{Around, Context, Holding, Parking};
+use crate::chain::{Around, Context, Parking, RangeReplica};
 use crate::heartbeat::Lease;
 use crate::store::Effect;
 use keyval_faults::planted::{self, Bug};
@@ -18,7 +18,7 @@ pub(super) struct Right {
     until: Instant,
 }
 
-impl Holding {
+impl RangeReplica {
     /// G11: whether this node may answer at this instant: first of its chain, Serving, not released, past its quiet time,
     /// with a lease of every giver. To be asked after the value was read.
     #[inline]

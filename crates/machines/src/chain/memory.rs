@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::chain::{Around, Context, Holding, Limits};
+use crate::chain::{Around, Context, Limits, RangeReplica};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{PLACE_BITS, Sample};
 use keyval_messages::chain::Change;
@@ -142,7 +142,7 @@ impl Memory {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// Counts what the copy takes by now. One of an earlier life, that no chain wants yet, is soon given up or asked for: no key has to
     /// give way to it.
     pub fn weigh(&mut self, around: &mut Around) {

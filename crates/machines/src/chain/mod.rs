@@ -1,28 +1,19 @@
-//! Chain replication: how a write travels from the head of a range to its tail and comes back clean.
+//! Chain replication: how a write travels from the head of a range to its tail, and when it may be acknowledged.
 //!
-//! The head stamps a write (epoch, sequence), applies it and forwards it; each member applies what follows its own last
-//! stamp and passes it on; the tail acknowledges, and the acknowledgement travels back. What all Serving members hold is
-//! *clean*; only that is answered, and only under leases that are looked at last. Who belongs to a chain, and in which
-//! order, the commander decides; a member learns it from the dictionary alone and fences all it says with the epoch.
+//! The head gives a write a stamp (epoch, sequence), applies it and forwards it. Each replica applies the write that follows its last stamp
+//! and passes it on. The tail's acknowledgement travels back. A write that all serving replicas have is *clean*. The design follows van
+//! Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the gate before a joiner and the comparison
+//! of stamps are our own. Comments cite the guards G1 to G26 of docs/protocol.md.
 //!
-//! After van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008); the leases between members, the gate before
-//! a joiner and the comparison of stamps are our own. The rules are the guards G1 to G25 of docs/protocol.md, each with
-//! the run it prevents; a comment here names the guard where its branch stands.
+//! - A command runs at once and in order. Its reply waits until everything that it reflects is clean and the leases are valid.
+//! - The head has every write that was ever acknowledged, so its reads are current as long as it is still the head when it replies.
+//! - The commander decides the members of a chain. A replica learns them from the dictionary alone, and fences every message with the epoch.
 //!
-//! `around` has what is the same for all ranges of a store. `adopt` turns a member from one epoch to the next, `write` numbers
-//! and forwards and says what is clean, `execute` is the path of a command, `reconcile` compares stamps and
-//! sends what is missing, `transfer` streams a copy to a joiner and binds the source to it, `large` cuts values that are larger
-//! than a chunk into pieces, `lease` says who may answer, `anywhere` has members read that are no heads, `queue` holds commands and answers that have to wait, `budget` says
-//! how fast copies move that nobody waits for, `window` how much of them is on its way, `memory` says who has no room for more and what gives way, `garbage` frees what
-//! was given up, `backlog` remembers recent writes, `recipe` sends a command in place of the values it made, `verify` tells
-//! what members hold at one stamp, `follow` tells a range to somebody outside of its chain.
-//!
-//! A command is carried out at once and in order, and its answer waits until it may be given. This is right for reads
-//! too: a value read at the head holds all that was ever acknowledged in this chain or before, for nothing is acknowledged
-//! without this member; so the answer is true of the instant of reading, if it is still the head when it answers.
-//!
-//! Not here: who belongs to a chain (`ownership`), how leases are asked for and given (`heartbeat`), what a command does
-//! (`commands`), which worker owns which range (`store`).
+//! `execute` is the path of a command, `write` commits and forwards, and `queue` holds what has to wait. `adopt` changes epochs, `lease` decides
+//! who may reply, and `anywhere` allows reads at other replicas. `reconcile` repairs a replica from the `backlog`; `transfer` streams a whole
+//! copy, paced by `budget` and `window`, with `large` values in pieces. `memory` and `expiry` delete keys, `garbage` frees them, and `keep`
+//! feeds the archive. `recipe` replicates a command instead of its values, `verify` compares replicas, and `follow` serves backups. `around`
+//! holds the state that the ranges of a store share.
 
 mod adopt;
 mod anywhere;
@@ -105,10 +96,10 @@ impl Parking {
     }
 }
 
-/// What this node holds of one range, and what it is in its chain. Its fields lie in memory as they stand here.
+/// This node's replica of one range, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
-pub(super) struct Holding {
+pub(super) struct RangeReplica {
     // What every command looks at comes first: few cache lines of a thousand ranges are near when they are asked for.
     right: Right,
     /// Before this instant this node does not lead the range (G13, G14).
@@ -211,7 +202,7 @@ pub struct Progress {
     pub backlog: usize,
 }
 
-impl Holding {
+impl RangeReplica {
     /// What a node holds of a range that it knows nothing of yet.
     pub fn new(range: RangeId) -> Self {
         let nobody = Chain {

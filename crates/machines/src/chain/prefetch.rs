@@ -5,7 +5,7 @@ use std::mem::offset_of;
 
 use keyval_types::near;
 
-use crate::chain::{Holding, PendingRequest};
+use crate::chain::{PendingRequest, RangeReplica};
 
 /// What a range is about to be used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(crate) enum Touch {
     SharedWrite,
 }
 
-impl Holding {
+impl RangeReplica {
     /// Prefetches the fields that this use needs, without reading any.
     #[inline(always)]
     pub fn approach(&self, touch: Touch) {

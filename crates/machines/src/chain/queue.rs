@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::chain::{Around, Context, Holding, ReplyTo};
+use crate::chain::{Around, Context, RangeReplica, ReplyTo};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
@@ -276,7 +276,7 @@ impl Queue {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// Gives what may be answered now.
     pub(super) fn release(&mut self, ctx: &mut Context) {
         // G11: at this instant, for writes as for reads.

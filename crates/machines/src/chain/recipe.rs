@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use keyval_engine::commands::{self, Args, ChangeLog};
 use keyval_messages::chain::{ChangeRef, Recipe, Write};
 use keyval_messages::ownership::ReplicationMode;
@@ -23,7 +23,7 @@ const WORD_BYTES: usize = 3;
 const CHANGE_BYTES: usize = 10;
 const RECIPE_BYTES: usize = 20;
 
-impl Holding {
+impl RangeReplica {
     /// The recipe for a command's changes, if the mesh replicates commands, the successor can replay it, and it is shorter.
     #[inline]
     pub(super) fn recipe(&self, args: Args<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {

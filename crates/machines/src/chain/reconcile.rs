@@ -7,7 +7,7 @@
 
 use crate::chain::large::Assembling;
 use crate::chain::transfer::{Stream, stall};
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::chain::ChainMessage;
@@ -166,7 +166,7 @@ impl Successor {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// To the predecessor: this is what I have. Said on each new link and epoch.
     pub(super) fn say_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::chain::large::Large;
 use crate::chain::window::Share;
-use crate::chain::{Context, Holding, Limits, Transfers};
+use crate::chain::{Context, Limits, RangeReplica, Transfers};
 use crate::store::Effect;
 use keyval_engine::keyspace::{Keyspace, Portion};
 use keyval_faults::planted::{self, Bug};
@@ -118,7 +118,7 @@ impl Stream {
     }
 }
 
-impl Holding {
+impl RangeReplica {
     /// Streams the whole copy anew, unless a streaming is on its way to the joiner that it has not seen fail.
     pub(super) fn begin_stream(&mut self, refused: u32, ctx: &mut Context) {
         let Some(successor) = &self.successor else { return };

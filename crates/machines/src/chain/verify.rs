@@ -8,12 +8,12 @@
 //!
 //! The idea is the marker of Chandy and Lamport (1985), down one channel.
 
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use crate::store::Effect;
 use keyval_messages::chain::{ChainMessage, Contents, Counted};
 use keyval_types::{Epoch, NodeId};
 
-impl Holding {
+impl RangeReplica {
     /// Somebody asks the head for what its chain holds from a place on. Who is no head in that epoch says nothing: the asker
     /// has to hear of the chain first.
     pub fn count(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {

@@ -6,7 +6,7 @@ use keyval_messages::chain::{ChainMessage, Change, ChangeRef, Write};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Sequence, Stamp};
 
-use crate::chain::{Archiving, Context, Holding, Limits};
+use crate::chain::{Archiving, Context, Limits, RangeReplica};
 
 /// Bytes of recent writes that stay where nobody will ask for any: with none, each write would need memory anew.
 const FOR_NOBODY: usize = 2 << 10;
@@ -17,7 +17,7 @@ const FOR_ANY_COPY: usize = 16 << 10;
 /// One in so many recent writes goes when they are too many.
 const AT_A_TIME: usize = 8;
 
-impl Holding {
+impl RangeReplica {
     /// Whether this node can do anything for clients now.
     pub(super) fn carries_out(&mut self, ctx: &Context) -> bool {
         self.answers(ctx) || self.works_ahead(ctx)

@@ -4,7 +4,7 @@
 //! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::chain::{Archiving, Holding, Touch};
+use crate::chain::{Archiving, RangeReplica, Touch};
 use crate::store::Store;
 use keyval_engine::keyspace::{Approach, Hint};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
@@ -42,7 +42,7 @@ impl Store {
             true if self.around.factor > 1 || self.limits.archiving != Archiving::Off => Touch::SharedWrite,
             true => Touch::Write,
         };
-        self.holding(range)?.approach(touch);
+        self.replica(range)?.approach(touch);
         Some(Way { range, hint: Hint::of(key), touch })
     }
 
@@ -50,13 +50,13 @@ impl Store {
     pub fn approach(&self, ways: &mut [Way]) {
         let keys = &mut [None; GROUP][..ways.len()];
         for (key, way) in keys.iter_mut().zip(&*ways) {
-            *key = self.holding(way.range).map(|holding| Approach::new(holding.keyspace(), way.hint));
+            *key = self.replica(way.range).map(|replica| Approach::new(replica.keyspace(), way.hint));
         }
         let shared =
-            ways.iter().filter(|way| way.touch == Touch::SharedWrite).filter_map(|way| self.holding(way.range));
-        shared.clone().for_each(Holding::approach_lists);
+            ways.iter().filter(|way| way.touch == Touch::SharedWrite).filter_map(|way| self.replica(way.range));
+        shared.clone().for_each(RangeReplica::approach_lists);
         Approach::go(keys);
-        shared.for_each(Holding::approach_end);
+        shared.for_each(RangeReplica::approach_end);
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }
@@ -78,13 +78,13 @@ impl Store {
     pub fn approach_frames(&self, frames: &[ChainFrame]) {
         let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
-            self.holding(*range).into_iter().for_each(|holding| holding.approach(Touch::SharedWrite));
+            self.replica(*range).into_iter().for_each(|replica| replica.approach(Touch::SharedWrite));
             if let Some(key) = first_key(message) {
                 *way = Way { range: *range, hint: Hint::of(key), touch: Touch::SharedWrite };
             }
         }
         let acks = frames.iter().take(GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.holding(ack.range)).for_each(Holding::approach_unclean);
+        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::approach_unclean);
         self.approach(ways);
     }
 }

@@ -59,7 +59,7 @@ impl DirectCall<'_> {
     /// Executes the command. `now` must have been read after the command arrived.
     pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
         let range = self.way.range;
-        let Some(holding) = held(&mut store.holdings, range) else { return Execution::Declined };
+        let Some(replica) = held(&mut store.replicas, range) else { return Execution::Declined };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             writes: self.call.command.writes(),
@@ -69,7 +69,7 @@ impl DirectCall<'_> {
         };
         let mut effects = Vec::new();
         let mut ctx = Context { now, around: &mut store.around, effects: &mut effects, expected: 1 };
-        let status = holding.execute(&invocation, reply, &mut ctx);
+        let status = replica.execute(&invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
             store.touched.push(range);

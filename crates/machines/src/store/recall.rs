@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Effect, Store, chain_of, held};
-use crate::chain::{Context, Holding};
+use crate::chain::{Context, RangeReplica};
 use crate::dictionary::Dictionary;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Archived;
@@ -95,11 +95,11 @@ impl Store {
             return;
         }
         let place = usize::from(range.0);
-        if self.holdings.len() <= place {
-            self.holdings.resize_with(place + 1, || None);
+        if self.replicas.len() <= place {
+            self.replicas.resize_with(place + 1, || None);
         }
-        let holding = Holding::recalled(range, archived, keyspace);
-        self.holdings[place] = Some(Box::new(holding));
+        let replica = RangeReplica::recalled(range, archived, keyspace);
+        self.replicas[place] = Some(Box::new(replica));
     }
 
     /// What is told of now may be wanted in a while.
@@ -116,7 +116,7 @@ impl Store {
         self.around.recall_until = None;
         for range in self.ranges().collect::<Vec<_>>() {
             let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-            if held(&mut self.holdings, range).is_some_and(|holding| holding.is_useless(&ctx)) {
+            if held(&mut self.replicas, range).is_some_and(|replica| replica.is_useless(&ctx)) {
                 self.free(now, range, effects);
             }
         }
@@ -138,7 +138,7 @@ impl Store {
             if !is_known || !self.owns(range) || self.unread.contains(range) {
                 continue;
             }
-            let until = self.holding_mut(range).and_then(Holding::name);
+            let until = self.replica_mut(range).and_then(RangeReplica::name);
             let known = self.salvages.get(&range).filter(|salvage| salvage.epoch == epoch);
             if !self.limits.shared || known.is_some_and(|salvage| salvage.is_over) {
                 copies.push((range, until));
@@ -174,15 +174,15 @@ impl Store {
             return;
         }
         self.expect_recall(now, dictionary);
-        if self.holding(range).is_some() {
+        if self.replica(range).is_some() {
             // It was to get its copy from those who are gone.
-            return self.with(now, range, effects, |holding, ctx| holding.salvage(archived, keyspace, ctx));
+            return self.with(now, range, effects, |replica, ctx| replica.salvage(archived, keyspace, ctx));
         }
         self.recall(range, archived, keyspace);
         // The archive is not asked twice in one epoch.
-        self.holding_mut(range).into_iter().for_each(|holding| holding.keep_in(epoch));
+        self.replica_mut(range).into_iter().for_each(|replica| replica.keep_in(epoch));
         self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
         // The archive has it as another node's.
-        self.with(now, range, effects, Holding::keep_anew);
+        self.with(now, range, effects, RangeReplica::keep_anew);
     }
 }

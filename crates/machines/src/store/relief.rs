@@ -136,8 +136,8 @@ impl Store {
         self.relief.has_given = false;
         self.relief.from.clear();
         let (mut all, mut excess) = (0, 0);
-        for (place, holding) in self.holdings.iter().enumerate() {
-            let Some((may, must)) = holding.as_ref().and_then(|holding| holding.may_give_way(&self.around)) else {
+        for (place, replica) in self.replicas.iter().enumerate() {
+            let Some((may, must)) = replica.as_ref().and_then(|replica| replica.may_give_way(&self.around)) else {
                 continue;
             };
             all += may;
@@ -164,10 +164,10 @@ impl Store {
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
         let Some(chosen) = self.choose(now, most, effects) else { return 0 };
         let (keys, place) = (0..RIVALS).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
-        let holding = self.holdings[place].as_deref_mut().expect("it was just looked at");
+        let replica = self.replicas[place].as_deref_mut().expect("it was just looked at");
         let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
-        holding.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
-        self.touched.push(holding.range());
+        replica.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        self.touched.push(replica.range());
         self.relief.has_given = true;
         count
     }
@@ -178,9 +178,9 @@ impl Store {
         let (mut best, mut seen): (Option<Chosen>, _) = (None, 0);
         for _ in 0..DRAWS {
             let place = self.relief.draw_range()?;
-            let Some(holding) = self.holdings[place].as_deref_mut() else { continue };
-            let wanted = holding.keys_owed(ctx.around).clamp(1, AT_ONCE.min(most));
-            let mut sample = holding.sample(self.relief.draw(), wanted * SAMPLE, &ctx);
+            let Some(replica) = self.replicas[place].as_deref_mut() else { continue };
+            let wanted = replica.keys_owed(ctx.around).clamp(1, AT_ONCE.min(most));
+            let mut sample = replica.sample(self.relief.draw(), wanted * SAMPLE, &ctx);
             sample.sort_by_key(|(turn, _)| *turn);
             if sample.first().is_some_and(|(turn, _)| best.as_ref().is_none_or(|(keys, _)| *turn < keys[0].0)) {
                 let first = sample.iter().take((sample.len() / SAMPLE).max(1));
@@ -197,9 +197,9 @@ impl Store {
     /// Looks at a few keys of another range. Those chosen stay whose turn comes after one of these; if all stay, that one goes.
     fn challenge(&mut self, (mut keys, place): Chosen, now: Now, effects: &mut Vec<Effect>) -> Chosen {
         let Some(other) = self.relief.draw_other(place) else { return (keys, place) };
-        let Some(holding) = self.holdings[other].as_deref_mut() else { return (keys, place) };
+        let Some(replica) = self.replicas[other].as_deref_mut() else { return (keys, place) };
         let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-        let sample = holding.sample(self.relief.draw(), RIVAL_SAMPLE, &ctx);
+        let sample = replica.sample(self.relief.draw(), RIVAL_SAMPLE, &ctx);
         let Some((first, key)) = sample.iter().min_by_key(|(turn, _)| *turn) else { return (keys, place) };
         keys.retain(|(turn, _)| turn <= first);
         if keys.is_empty() { (vec![(*first, key.entry.to_key())], other) } else { (keys, place) }

@@ -13,7 +13,7 @@ use std::fmt::{self, Write as _};
 use std::hash::Hasher;
 
 use super::*;
-use crate::chain::Holding;
+use crate::chain::RangeReplica;
 
 /// What may still happen.
 #[derive(Clone, Copy, Debug)]
@@ -356,16 +356,16 @@ impl State {
 
     /// All fields of a holding are named here, so that who adds one decides whether it tells states apart.
     fn print_holding(&self, node: &Node, print: &mut Print) {
-        let (around, holding) = node.store.look_into(R);
-        let Some(holding) = holding else { return };
-        assert!(holding.remembers_well(around), "leases are remembered wrongly");
+        let (around, replica) = node.store.look_into(R);
+        let Some(replica) = replica else { return };
+        assert!(replica.remembers_well(around), "leases are remembered wrongly");
         #[rustfmt::skip]
-        let Holding {
+        let RangeReplica {
             quiet_until, held_back_until, role, parking, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
             head_released, awaited, is_recalled, kept_in, followed_until, alarm,
             // These follow from others, count, or are for an archive; and no key ends here.
             right: _, serving: _, sole: _, range: _, epoch: _, weight: _, tape: _, expires_at: _, ending: _,
-        } = holding;
+        } = replica;
         let (quiet, held_back) = (self.ahead(*quiet_until), self.ahead(*held_back_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{parking:?}{applied:?}{clean:?}{whole}");
         let _ = write!(print, "{keyspace:?}{queue:?}{dirty:?}{backlog:?}{successor:?}{predecessor:?}{:?}", chain.epoch);
