@@ -70,7 +70,7 @@ verify: ## Check format, lints, docs, scripts and licences; changes nothing
 	$(TOOLS)/bin/cargo-deny --offline --log-level error check licenses bans sources
 	@docker/advisories.sh $(TOOLS)/bin/cargo-deny
 
-fix: ## Format, and apply what the linter can mend by itself
+fix: ## Format, and apply the fixes that the linter suggests
 	$(CARGO) fmt --all
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
 	$(CARGO) fmt --all
@@ -78,39 +78,38 @@ fix: ## Format, and apply what the linter can mend by itself
 build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)
 
-# The compiler is told what nodes do often under a load, and lays them out for that. The load is our own; what the client itself does is left out, and
-# no other server is measured: none is on this PATH. The compiler would warn of
-# each function that it shaped otherwise the second time, and that goes without a lesson: that does no harm.
-dist: ## Build the binary for production, target/dist/release/keyval: an eighth to a fifth less CPU, for a quarter of an hour
+# Trains on our own benchmarks. The client's profile is removed, and PATH is emptied so that no other server is measured. The warning about
+# functions without a matching profile is harmless, and is switched off.
+dist: ## Build target/dist/release/keyval with profile-guided optimisation (about 15 minutes)
 	rustup component add llvm-tools
 	rm -rf $(DIST)/seen
 	CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS=-Cprofile-generate=$(DIST)/seen $(CARGO) build --release --locked --target-dir $(DIST)/learner
-	echo $$$$ >$(DIST)/client && PATH= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/lesson.json
+	echo $$$$ >$(DIST)/client && PATH= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/training.json
 	rm $(DIST)/seen/$$(cat $(DIST)/client).profraw
 	"$$(rustc --print target-libdir)"/../bin/llvm-profdata merge -o $(DIST)/learnt.profdata $(DIST)/seen/*.profraw
 	KEYVAL_BUILT_BY="make dist" CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="-Cprofile-use=$(DIST)/learnt.profdata -Cllvm-args=-no-pgo-warn-mismatch" $(CARGO) build --release --locked --target-dir $(DIST)
 
-bench: $(if $(QUICK),build,dist) ## Measure beside Redis, Valkey and etcd where installed; docs/performance.md has the outcome: make bench QUICK=1
+bench: $(if $(QUICK),build,dist) ## Benchmark against Redis, Valkey and etcd where installed, and update docs/performance.md: make bench QUICK=1
 	@mkdir -p benches/results
 	out=benches/results/$$(date -u +%Y-%m-%d)-$$(git describe --always --dirty --abbrev=12 --exclude='*')$(if $(QUICK),-quick).json; \
 	keyval=target/$(if $(QUICK),,dist/)release/keyval; \
 	$$keyval bench run $(if $(QUICK),--quick) --out $$out && $$keyval bench report $$out
 
-micro: ## Codec, keyspace, chain step and placement, each beside its last run here; and the bytes that a key takes
+micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'
 	$(CARGO) test --locked --release --test memory -- --ignored --nocapture
 
-sim: build ## Random worlds under the checkers, about a minute of them: make sim SEEDS=1..101 MINUTES=10
+sim: build ## Run random simulations: make sim SEEDS=1..101 MINUTES=10
 	./target/release/keyval sim run --seeds $(SEEDS) --minutes $(MINUTES)
 
-sim-night: build ## The same for hours, and what all such runs of this commit came to: make sim-night NIGHT=10000..40000
+sim-night: build ## Run simulations for hours, and add up the results of this commit: make sim-night NIGHT=10000..40000
 	@mkdir -p target/tallies
 	./target/release/keyval sim run --seeds $(NIGHT) --minutes $(MINUTES) --tally target/tallies/$$(git describe --always --dirty --abbrev=12).json
 
-fuzz: ## Hostile bytes for all that reads bytes: make fuzz FUZZ_SECONDS=60 (for each target)
+fuzz: ## Fuzz every parser: make fuzz FUZZ_SECONDS=60 (per target)
 	fuzz/run.sh $(FUZZ_SECONDS)
 
-teeth: ## Plant known bugs, one at a time, and see that random worlds find each: make teeth BUGS="early-ack resent"
+teeth: ## Check that the simulator finds each planted bug: make teeth BUGS="early-ack resent"
 	$(CARGO) build --profile teeth --features planted --locked
 	./target/teeth/keyval sim teeth $(BUGS)
 
@@ -120,10 +119,10 @@ up: ## Start a founder and two drones in containers
 scale: ## Run N drones beside the founder: make scale N=5
 	$(COMPOSE) -f $(COMPOSE_FILE) up -d --no-recreate --scale drone=$(N)
 
-down: ## Stop the containers; the founder's volume stays
+down: ## Stop the containers, keeping the founder's volume
 	$(COMPOSE) -f $(COMPOSE_FILE) down
 
-test-docker: ## Play the compose file: up, HELLO, scale, kill (skipped where no engine can be had)
+test-docker: ## Test the compose file: up, HELLO, scale, kill (skipped without a Docker engine)
 	docker/test.sh
 
 $(TOOLS)/bin/cargo-deny:
