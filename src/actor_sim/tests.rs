@@ -299,8 +299,30 @@ fn a_get_takes_no_memory() {
         // The first ones make the buffers.
         assert!(more < 30, "{more} allocations for {times} thousand GETs");
     }
-    let long_way = allocations("*2\r\n$6\r\nSTRLEN\r\n$1\r\nk\r\n", ":5\r\n", (1, 1)).saturating_sub(at_rest);
-    assert!(long_way >= 1_000, "those of other commands are not counted: {long_way}");
+    let routed = allocations("*1\r\n$6\r\nDBSIZE\r\n", ":1\r\n", (1, 1)).saturating_sub(at_rest);
+    assert!(routed >= 1_000, "the allocations of a routed command are not counted: {routed}");
+}
+
+#[test]
+fn any_command_of_one_slot_runs_without_allocating() {
+    let at_rest = allocations("", "", (0, 1));
+    for (command, reply) in [
+        ("*2\r\n$6\r\nSTRLEN\r\n$1\r\nk\r\n", ":5\r\n"),
+        ("*2\r\n$5\r\nGETEX\r\n$1\r\nk\r\n", "$5\r\nvalue\r\n"),
+        ("*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n$2\r\nNX\r\n", "$-1\r\n"),
+    ] {
+        let more = allocations(command, reply, (1, 1)).saturating_sub(at_rest);
+        assert!(more < 30, "{more} allocations for a thousand of {command:?}");
+    }
+}
+
+#[test]
+fn a_connection_command_leaves_the_rest_of_its_pipeline_on_the_fast_path() {
+    const PING: &str = "*1\r\n$4\r\nPING\r\n";
+    let (gets, values) = ("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(16), "$5\r\nvalue\r\n".repeat(16));
+    let alone = allocations(PING, "+PONG\r\n", (1, 1));
+    let followed = allocations(&format!("{PING}{gets}"), &format!("+PONG\r\n{values}"), (1, 1));
+    assert!(followed < alone + 30, "{followed} allocations with 16,000 GETs, {alone} without");
 }
 
 #[test]

@@ -333,7 +333,7 @@ mod tests {
         let mut dictionary = world.newest_dictionary().expect("there is a mesh").clone();
         assert_eq!(thin(&dictionary), None);
         dictionary.settings.factor = 2;
-        assert!(thin(&dictionary).expect("there is one holder").contains("should have 2 holders"));
+        assert!(thin(&dictionary).expect("there is one holder").contains("should have 2 replicas"));
         world.rest_clients();
     }
 }

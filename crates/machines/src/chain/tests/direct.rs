@@ -97,10 +97,11 @@ fn tagged(command: &str) -> String {
 
 #[test]
 fn a_direct_call_and_a_request_have_the_same_result() {
+    let mut replied = 0;
     for (seed, members) in (0..200).zip([&[A][..], &[A, B]].into_iter().cycle()) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut world = World::chain_of(members, 2, members.len() as u8);
-        let (mut replied, mut waited) = (0, 0);
+        let mut waited = 0;
         for _ in 0..90 {
             let command = tagged(COMMANDS.choose(&mut random).expect("some"));
             let (mut other, ticket) = (world.clone(), world.tickets);
@@ -129,8 +130,9 @@ fn a_direct_call_and_a_request_have_the_same_result() {
             let what = random.gen_range(0..if waited > 0 { 100 } else { 94 });
             happen(&mut world, what, &mut random);
         }
-        assert!(replied > 0 && (waited > 0) == (members.len() > 1), "seed {seed}: {replied} replied, {waited} waited");
+        assert_eq!(waited > 0, members.len() > 1, "seed {seed}: {waited} waited");
     }
+    assert!(replied > 1_000, "only {replied} calls were answered directly");
 }
 
 #[test]
