@@ -1,13 +1,11 @@
-//! The command in place of the values it made: `replication.mode = command`.
+//! Replicates a command instead of the values that it produced (`replication.mode = command`).
 //!
-//! `APPEND` of ten bytes to a megabyte makes a megabyte anew. A member that serves has what its predecessor had before a
-//! write (G6), so it can be told the command and the head's wall clock instead, and make the same of its own copy: what a
-//! command does follows from keyspace, clock and words alone (`keyval_engine::commands`). Each member keeps what the command
-//! made in its backlog, like any write. So who is sent what it missed, and a joiner, which may lack the keys (G9), is always
-//! sent values.
+//! Appending ten bytes to a megabyte produces a new megabyte. A serving replica has the same data as its predecessor before each write
+//! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
+//! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
 //!
-//! With the command goes a digest of what the head made. A member that makes something else, because it runs another version
-//! or its copy is damaged, does not apply it, and asks for what it misses: values then.
+//! A recipe carries a digest of the head's changes. A replica that gets another result, because it runs another version or its copy is
+//! damaged, applies nothing and asks for the values.
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
