@@ -18,11 +18,15 @@ impl FeatureLevel {
     /// What release 0.1.0 supports.
     pub const BASE: Self = Self(1);
 
-    /// The highest level that this build supports. Level 2 adds the Raft command and the snapshot field that record the
-    /// level itself.
-    ///
-    /// Raise it with any change that a build of the current level would misread.
-    pub const HIGHEST: Self = Self(2);
+    /// The first level that the Raft log and its snapshots record.
+    pub const RECORDED: Self = Self(2);
+
+    /// Adds the data types besides strings, their commands, and the stored formats that hold them.
+    pub const DATA_TYPES: Self = Self(3);
+
+    /// The highest level that this build supports. Raise it with any change that a build of the current level would
+    /// misread.
+    pub const HIGHEST: Self = Self::DATA_TYPES;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {
