@@ -1,44 +1,65 @@
-//! What is left of many changes: the newest that was said of each key.
+//! Reduces a sequence of changes to the last change of each record.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use crate::messages::chain::{Change, Value};
+use crate::messages::chain::{Change, RecordKind, Value};
 
-/// Changes, each key once.
+/// The net effect of a sequence of changes.
 #[derive(Debug, Default)]
 pub struct Latest {
-    /// Whether nothing of what was before them counts any more.
+    /// Whether the sequence cleared the range first.
     pub anew: bool,
-    /// What was said last.
-    pub keys: HashMap<Bytes, Newest>,
+    /// The net effect on each record.
+    pub keys: HashMap<RecordKey, Newest>,
 }
 
-/// The newest that was said of a key.
+/// Names a record. Keys and element keys are separate namespaces.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RecordKey {
+    /// The key or element key.
+    pub bytes: Bytes,
+    /// Whether it is an element key.
+    pub is_element: bool,
+}
+
+/// The net effect on one record.
 #[derive(Debug)]
 pub enum Newest {
     /// It is deleted.
     Gone,
-    /// It has this value.
-    Value(Value),
-    /// It has the value that it had before, with another end.
+    /// It is set.
+    Value(RecordKind, Value),
+    /// Only its expiry changed.
     End(Option<u64>),
 }
 
+/// The record that a change concerns, and its effect. None for [`Change::Clear`].
+pub fn effect(change: Change) -> Option<(RecordKey, Newest)> {
+    let (bytes, is_element, effect) = match change {
+        Change::Put(key, value) => (key, false, Newest::Value(RecordKind::String, value)),
+        Change::PutCollection(key, value) => (key, false, Newest::Value(RecordKind::Collection, value)),
+        Change::PutElement(key, value) => (key, true, Newest::Value(RecordKind::Element, value)),
+        Change::Delete(key) => (key, false, Newest::Gone),
+        Change::DeleteElement(key) => (key, true, Newest::Gone),
+        Change::Expire(key, expiry) => (key, false, Newest::End(expiry)),
+        Change::Clear => return None,
+    };
+    Some((RecordKey { bytes, is_element }, effect))
+}
+
 impl Latest {
-    /// Takes in what was said next.
+    /// Adds the next change.
     pub fn hear(&mut self, change: Change) {
-        match change {
-            Change::Put(key, value) => drop(self.keys.insert(key, Newest::Value(value))),
-            Change::Delete(key) => drop(self.keys.insert(key, Newest::Gone)),
-            Change::Expire(key, end) => match self.keys.get_mut(&key) {
-                Some(Newest::Gone) => {}
-                Some(Newest::Value(value)) => value.expires_ms = end,
-                Some(Newest::End(newest)) => *newest = end,
-                None => drop(self.keys.insert(key, Newest::End(end))),
+        match effect(change) {
+            Some((key, Newest::End(expiry))) => match self.keys.entry(key).or_insert(Newest::End(expiry)) {
+                Newest::Gone => {}
+                Newest::Value(_, value) => value.expires_ms = expiry,
+                Newest::End(newest) => *newest = expiry,
             },
-            Change::Clear => {
+            Some((key, newest)) => drop(self.keys.insert(key, newest)),
+            None => {
                 self.keys.clear();
                 self.anew = true;
             }

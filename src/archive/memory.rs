@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-
+use super::latest::{Newest, RecordKey, effect};
 use super::{Archive, ArchiveError};
 use crate::messages::archive::{Archived, Record};
-use crate::messages::chain::{Change, Value};
+use crate::messages::chain::{Change, RecordKind, Value};
 use crate::types::{Epoch, RangeId};
 
 /// How many keys are handed out at a time.
@@ -23,8 +22,11 @@ pub struct Memory {
 struct Held {
     fence: Epoch,
     copy: Option<Archived>,
-    keys: BTreeMap<Bytes, Value>,
+    keys: Records,
 }
+
+/// The records of one range.
+pub(super) type Records = BTreeMap<RecordKey, (RecordKind, Value)>;
 
 impl Memory {
     fn held(&self) -> MutexGuard<'_, BTreeMap<RangeId, Held>> {
@@ -64,7 +66,7 @@ impl Archive for Memory {
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
         let held = self.held().get(&range).cloned().unwrap_or_default();
         let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
-        let mut puts = held.keys.into_iter().map(|(key, value)| Change::Put(key, value)).peekable();
+        let mut puts = held.keys.into_iter().map(|(key, (kind, value))| Change::put(kind, key.bytes, value)).peekable();
         while puts.peek().is_some() {
             each(puts.by_ref().take(PIECE).collect());
         }
@@ -87,16 +89,16 @@ impl Archive for Memory {
     }
 }
 
-/// Does to keys what a change says.
-pub(super) fn apply(keys: &mut BTreeMap<Bytes, Value>, change: &Change) {
-    match change {
-        Change::Put(key, value) => drop(keys.insert(key.clone(), value.clone())),
-        Change::Delete(key) => drop(keys.remove(key)),
-        Change::Expire(key, expires_ms) => {
-            if let Some(value) = keys.get_mut(key) {
-                value.expires_ms = *expires_ms;
+/// Applies a change.
+pub(super) fn apply(records: &mut Records, change: &Change) {
+    match effect(change.clone()) {
+        Some((key, Newest::Value(kind, value))) => drop(records.insert(key, (kind, value))),
+        Some((key, Newest::Gone)) => drop(records.remove(&key)),
+        Some((key, Newest::End(expiry))) => {
+            if let Some((_, value)) = records.get_mut(&key) {
+                value.expires_ms = expiry;
             }
         }
-        Change::Clear => keys.clear(),
+        None => records.clear(),
     }
 }

@@ -7,11 +7,11 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::messages::chain::Value;
+use crate::messages::chain::{RecordKind, Value};
 use crate::messages::changes::Changes;
 use crate::types::{Generation, Sequence, Stamp};
 
-pub type Content = BTreeMap<Bytes, Value>;
+pub type Content = memory::Records;
 
 pub const A: RangeId = RangeId(0);
 pub const B: RangeId = RangeId(1023);
@@ -50,7 +50,10 @@ fn keys(archive: &dyn Archive, range: RangeId) -> Vec<String> {
     let (_, content) = read(archive, range).expect("held and whole");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let end = |value: &Value| value.expires_ms.map_or(String::new(), |end| format!(" until {end}"));
-    content.iter().map(|(key, value)| format!("{}={}{}", text(key), text(&value.data), end(value))).collect()
+    content
+        .iter()
+        .map(|(key, (_, value))| format!("{}={}{}", text(&key.bytes), text(&value.data), end(value)))
+        .collect()
 }
 
 fn with_each(claim: impl Fn(&dyn Archive)) {
@@ -164,11 +167,18 @@ pub fn any_change() -> impl Strategy<Value = Change> {
     let key = || (0..30_u8).prop_map(|number| Bytes::from(vec![number; usize::from(number % 4) + 1]));
     let end = || prop_oneof![Just(None), any::<u64>().prop_map(Some)];
     let value = (vec(any::<u8>(), 0..40), end());
+    let kind = prop::sample::select(&[RecordKind::String, RecordKind::Collection, RecordKind::Element][..]);
     prop_oneof![
-        12 => (key(), value)
-            .prop_map(|(key, (data, expires_ms))| Change::Put(key, Value { data: data.into(), expires_ms })),
+        12 => (kind, key(), value)
+            .prop_map(|(kind, key, (data, expires_ms))| Change::put(kind, key, Value { data: data.into(), expires_ms })),
+        3 => key().prop_map(Change::DeleteElement),
         6 => key().prop_map(Change::Delete),
         4 => (key(), end()).prop_map(|(key, end)| Change::Expire(key, end)),
         1 => Just(Change::Clear),
     ]
+}
+
+/// The value of a key.
+pub fn string(content: &Content, key: &'static str) -> Bytes {
+    content[&latest::RecordKey { bytes: key.into(), is_element: false }].1.data.clone()
 }

@@ -27,8 +27,8 @@ pub struct ChainFrame {
 impl ChainFrame {
     /// Whether this belongs on the bulk lane: what is streamed to a joiner before it has caught up (G8).
     pub fn is_bulk(&self) -> bool {
-        use ChainMessage::{Chunk, Piece, Streamed};
-        matches!(&self.message, Chunk { .. } | Piece { .. } | Streamed { .. })
+        use ChainMessage::{Chunk, ElementPiece, Piece, Records, Streamed};
+        matches!(&self.message, Chunk { .. } | Piece { .. } | Streamed { .. } | Records { .. } | ElementPiece { .. })
     }
 }
 
@@ -120,6 +120,36 @@ pub enum ChainMessage {
         /// The place at which it ends; none for the end of the keyspace.
         to: Option<u64>,
     },
+    /// Like [`ChainMessage::Chunk`], for records that are not all strings. Feature level 3.
+    Records {
+        /// The transfer.
+        streaming: u32,
+        /// Counts with the chunks.
+        part: u32,
+        /// One put for each record.
+        records: Vec<Change>,
+        /// In the last part: the stamp up to which the copy is complete.
+        complete: Option<Stamp>,
+    },
+    /// Like [`ChainMessage::Piece`], for the value of an element. Feature level 3.
+    ElementPiece {
+        /// The transfer.
+        streaming: u32,
+        /// Counts with the chunks.
+        part: u32,
+        /// The element key. Empty in all pieces but the first.
+        key: Bytes,
+        /// Where in the value the piece begins.
+        offset: u64,
+        /// The piece.
+        data: Bytes,
+        /// Whether it is the last.
+        last: bool,
+        /// The element's current expiry.
+        expires_ms: Option<u64>,
+        /// The length of the whole value.
+        size: u64,
+    },
 }
 
 /// What a copy holds between two places of its keyspace.
@@ -175,17 +205,47 @@ pub struct Recipe {
     pub digest: u64,
 }
 
-/// What a write made of the keyspace, in a form that gives the same on every member.
+/// One effect of a write. Changes are blind and idempotent: applying one needs no knowledge of the data.
+///
+/// Keys and element keys are separate namespaces. Only the engine interprets collection values and element keys.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    /// The key now holds this.
+    /// Sets a key to a string.
     Put(Bytes, Value),
-    /// The key is gone.
+    /// Deletes a key of any type.
     Delete(Bytes),
-    /// The key's expiry changed, its value did not.
+    /// Sets or removes the expiry of a key of any type.
     Expire(Bytes, Option<u64>),
-    /// All keys of the range are gone.
+    /// Deletes all keys and elements of the range.
     Clear,
+    /// Sets a key to a packed collection, or to the header of a large one. Feature level 3.
+    PutCollection(Bytes, Value),
+    /// Sets an element of a large collection. Feature level 3.
+    PutElement(Bytes, Value),
+    /// Deletes an element of a large collection. Feature level 3.
+    DeleteElement(Bytes),
+}
+
+/// What a stored record is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RecordKind {
+    /// A key with a string.
+    String,
+    /// A key with a packed collection, or with the header of a large one.
+    Collection,
+    /// An element of a large collection.
+    Element,
+}
+
+impl Change {
+    /// The change that sets a record.
+    pub fn put(kind: RecordKind, key: Bytes, value: Value) -> Self {
+        match kind {
+            RecordKind::String => Self::Put(key, value),
+            RecordKind::Collection => Self::PutCollection(key, value),
+            RecordKind::Element => Self::PutElement(key, value),
+        }
+    }
 }
 
 /// What a key holds.
@@ -208,6 +268,12 @@ pub enum ChangeRef<'a> {
     Expire(&'a [u8], Option<u64>),
     /// All keys of the range are gone.
     Clear,
+    /// See [`Change::PutCollection`].
+    PutCollection(&'a [u8], DataRef<'a>, Option<u64>),
+    /// See [`Change::PutElement`].
+    PutElement(&'a [u8], DataRef<'a>, Option<u64>),
+    /// See [`Change::DeleteElement`].
+    DeleteElement(&'a [u8]),
 }
 
 /// Bytes of a value: among others, or in memory of their own, which can be shared.
@@ -220,28 +286,62 @@ pub enum DataRef<'a> {
 }
 
 impl<'a> ChangeRef<'a> {
-    /// Which key it is about; none if about all.
+    /// The change that sets a record.
+    #[inline]
+    pub fn put(kind: RecordKind, key: &'a [u8], data: DataRef<'a>, expires_ms: Option<u64>) -> Self {
+        match kind {
+            RecordKind::String => Self::Put(key, data, expires_ms),
+            RecordKind::Collection => Self::PutCollection(key, data, expires_ms),
+            RecordKind::Element => Self::PutElement(key, data, expires_ms),
+        }
+    }
+
+    /// The key or element key. None for [`ChangeRef::Clear`].
+    #[inline]
     pub fn key(self) -> Option<&'a [u8]> {
         match self {
-            Self::Put(key, ..) | Self::Delete(key) | Self::Expire(key, _) => Some(key),
+            Self::Put(key, ..) | Self::PutCollection(key, ..) | Self::PutElement(key, ..) => Some(key),
+            Self::Delete(key) | Self::Expire(key, _) | Self::DeleteElement(key) => Some(key),
             Self::Clear => None,
         }
     }
 
-    /// How many bytes its key and its value have.
-    pub fn data_bytes(self) -> usize {
-        let value = if let Self::Put(_, data, _) = self { data.slice().len() } else { 0 };
-        self.key().map_or(0, <[u8]>::len) + value
+    /// Whether it changes an element and not a key.
+    #[inline]
+    pub fn is_element(self) -> bool {
+        matches!(self, Self::PutElement(..) | Self::DeleteElement(_))
     }
 
-    /// The same, to keep.
+    /// Whether it needs feature level 3.
+    #[inline]
+    pub fn needs_data_types(self) -> bool {
+        self.is_element() || matches!(self, Self::PutCollection(..))
+    }
+
+    /// The length of its key and value.
+    #[inline]
+    pub fn data_bytes(self) -> usize {
+        match self {
+            Self::Put(key, data, _) | Self::PutCollection(key, data, _) | Self::PutElement(key, data, _) => {
+                key.len() + data.slice().len()
+            }
+            Self::Delete(key) | Self::Expire(key, _) | Self::DeleteElement(key) => key.len(),
+            Self::Clear => 0,
+        }
+    }
+
+    /// An owned copy.
     pub fn to_change(self) -> Change {
         let own = Bytes::copy_from_slice;
+        let value = |data: DataRef<'_>, expires_ms| Value { data: data.to_bytes(), expires_ms };
         match self {
-            Self::Put(key, data, expires_ms) => Change::Put(own(key), Value { data: data.to_bytes(), expires_ms }),
+            Self::Put(key, data, expires_ms) => Change::Put(own(key), value(data, expires_ms)),
             Self::Delete(key) => Change::Delete(own(key)),
             Self::Expire(key, expires_ms) => Change::Expire(own(key), expires_ms),
             Self::Clear => Change::Clear,
+            Self::PutCollection(key, data, expires_ms) => Change::PutCollection(own(key), value(data, expires_ms)),
+            Self::PutElement(key, data, expires_ms) => Change::PutElement(own(key), value(data, expires_ms)),
+            Self::DeleteElement(key) => Change::DeleteElement(own(key)),
         }
     }
 }
@@ -253,6 +353,11 @@ impl<'a> From<&'a Change> for ChangeRef<'a> {
             Change::Delete(key) => Self::Delete(key),
             Change::Expire(key, expires_ms) => Self::Expire(key, *expires_ms),
             Change::Clear => Self::Clear,
+            Change::PutCollection(key, value) => {
+                Self::PutCollection(key, DataRef::Alone(&value.data), value.expires_ms)
+            }
+            Change::PutElement(key, value) => Self::PutElement(key, DataRef::Alone(&value.data), value.expires_ms),
+            Change::DeleteElement(key) => Self::DeleteElement(key),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::chain::{Change, ChangeRef, DataRef, Value};
+use crate::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
 use crate::pool::Pool;
 
 /// From here on a value is shared rather than copied.
@@ -31,6 +31,11 @@ const DELETE: u8 = 2;
 const KEEP: u8 = 3;
 const END: u8 = 4;
 const CLEAR: u8 = 5;
+const PUT_COLLECTION: u8 = 6;
+const PUT_COLLECTION_WITH_END: u8 = 7;
+const PUT_ELEMENT: u8 = 8;
+const PUT_ELEMENT_WITH_END: u8 = 9;
+const DELETE_ELEMENT: u8 = 10;
 
 /// Changes in their order. A [`Change::Clear`] makes worthless what was before it, so it is noted, and the rest forgotten.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -230,6 +235,11 @@ pub fn put_change(text: &mut impl BufMut, change: ChangeRef<'_>) {
         ChangeRef::Expire(key, None) => (KEEP, [key, &[]], None),
         ChangeRef::Expire(key, end) => (END, [key, &[]], end),
         ChangeRef::Clear => (CLEAR, [&[], &[]], None),
+        ChangeRef::PutCollection(key, data, None) => (PUT_COLLECTION, [key, data.slice()], None),
+        ChangeRef::PutCollection(key, data, end) => (PUT_COLLECTION_WITH_END, [key, data.slice()], end),
+        ChangeRef::PutElement(key, data, None) => (PUT_ELEMENT, [key, data.slice()], None),
+        ChangeRef::PutElement(key, data, end) => (PUT_ELEMENT_WITH_END, [key, data.slice()], end),
+        ChangeRef::DeleteElement(key) => (DELETE_ELEMENT, [key, &[]], None),
     };
     text.put_u8(kind);
     for part in &parts[..count_of_parts(kind)] {
@@ -243,9 +253,19 @@ pub fn put_change(text: &mut impl BufMut, change: ChangeRef<'_>) {
 
 fn count_of_parts(kind: u8) -> usize {
     match kind {
-        PUT | PUT_WITH_END => 2,
         CLEAR => 0,
-        _ => 1,
+        DELETE | KEEP | END | DELETE_ELEMENT => 1,
+        _ => 2,
+    }
+}
+
+/// The record that a put of this kind sets.
+#[inline]
+fn record_kind(kind: u8) -> RecordKind {
+    match kind {
+        PUT | PUT_WITH_END => RecordKind::String,
+        PUT_COLLECTION | PUT_COLLECTION_WITH_END => RecordKind::Collection,
+        _ => RecordKind::Element,
     }
 }
 
@@ -306,10 +326,11 @@ impl Reader {
         let Outline { kind, key, data, end } = self.outline()?;
         let key = self.bytes(key);
         Some(match kind {
-            PUT | PUT_WITH_END => Change::Put(key, Value { data: self.bytes(data), expires_ms: end }),
             DELETE => Change::Delete(key),
             KEEP | END => Change::Expire(key, end),
-            _ => Change::Clear,
+            CLEAR => Change::Clear,
+            DELETE_ELEMENT => Change::DeleteElement(key),
+            _ => Change::put(record_kind(kind), key, Value { data: self.bytes(data), expires_ms: end }),
         })
     }
 
@@ -324,10 +345,11 @@ impl<'a> Reader<&'a [u8]> {
         let (text, Outline { kind, key, data, end }) = (self.text, self.outline()?);
         let key = &text[key];
         Some(match kind {
-            PUT | PUT_WITH_END => ChangeRef::Put(key, DataRef::Among(&text[data]), end),
             DELETE => ChangeRef::Delete(key),
             KEEP | END => ChangeRef::Expire(key, end),
-            _ => ChangeRef::Clear,
+            CLEAR => ChangeRef::Clear,
+            DELETE_ELEMENT => ChangeRef::DeleteElement(key),
+            _ => ChangeRef::put(record_kind(kind), key, DataRef::Among(&text[data]), end),
         })
     }
 
@@ -379,11 +401,12 @@ impl<T: AsRef<[u8]>> Reader<T> {
     }
 
     fn outline(&mut self) -> Option<Outline> {
-        let kind = self.byte().filter(|kind| *kind <= CLEAR)?;
+        let kind = self.byte().filter(|kind| *kind <= DELETE_ELEMENT)?;
         let parts = count_of_parts(kind);
         let key = if parts > 0 { self.part()? } else { 0..0 };
         let data = if parts > 1 { self.part()? } else { 0..0 };
-        let end = if matches!(kind, PUT_WITH_END | END) { Some(self.number()?) } else { None };
+        let expires = matches!(kind, PUT_WITH_END | END | PUT_COLLECTION_WITH_END | PUT_ELEMENT_WITH_END);
+        let end = if expires { Some(self.number()?) } else { None };
         Some(Outline { kind, key, data, end })
     }
 
@@ -412,8 +435,10 @@ mod tests {
         let length = prop_oneof![20 => 0..700_usize, 1 => LARGE - 20..LARGE + 20, 1 => FULL..FULL + 2];
         let value = (length, any::<u8>(), any::<Option<u64>>());
         let value = value.prop_map(|(length, byte, expires_ms)| Value { data: vec![byte; length].into(), expires_ms });
+        let kind = prop::sample::select(&[RecordKind::String, RecordKind::Collection, RecordKind::Element][..]);
         prop_oneof![
-            10 => (key(), value).prop_map(|(key, value)| Change::Put(key, value)),
+            10 => (kind, key(), value).prop_map(|(kind, key, value)| Change::put(kind, key, value)),
+            2 => key().prop_map(Change::DeleteElement),
             2 => key().prop_map(Change::Delete),
             2 => (key(), any::<Option<u64>>()).prop_map(|(key, end)| Change::Expire(key, end)),
             1 => Just(Change::Clear),

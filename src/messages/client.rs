@@ -97,6 +97,14 @@ pub enum Reply {
     Boolean(bool),
     /// Text for people; in RESP2 bytes.
     Verbatim(String),
+    /// Null, which RESP2 writes as a null array. This variant and those below need feature level 3.
+    NullArray,
+    /// An array of two-element arrays; in RESP2 one flat array.
+    Pairs(Vec<(Reply, Reply)>),
+    /// A map; in RESP2 an array of two-element arrays.
+    NestedMap(Vec<(Reply, Reply)>),
+    /// A double with exactly these digits; in RESP2 a bulk string.
+    Decimal(String),
 }
 
 impl Reply {
@@ -126,7 +134,9 @@ impl Reply {
         match self {
             Self::Bulk(bytes) => bytes.len(),
             Self::Array(all) | Self::Set(all) => all.iter().map(Self::weight).sum(),
-            Self::Map(pairs) => pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum(),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum()
+            }
             _ => 0,
         }
     }
@@ -136,10 +146,12 @@ impl Reply {
         let own = match self {
             Self::Bulk(bytes) if bytes.is_unique() => bytes.len(),
             Self::Simple(text) | Self::Error(text) => text.len(),
-            Self::Verbatim(text) => text.len(),
+            Self::Verbatim(text) | Self::Decimal(text) => text.len(),
             Self::Array(all) | Self::Set(all) => all.iter().map(Self::footprint).sum(),
-            Self::Map(pairs) => pairs.iter().map(|(key, value)| key.footprint() + value.footprint()).sum(),
-            Self::Bulk(_) | Self::Integer(_) | Self::Null | Self::Double(_) | Self::Boolean(_) => 0,
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                pairs.iter().map(|(key, value)| key.footprint() + value.footprint()).sum()
+            }
+            Self::Bulk(_) | Self::Integer(_) | Self::Null | Self::NullArray | Self::Double(_) | Self::Boolean(_) => 0,
         };
         size_of::<Self>() + own
     }

@@ -15,6 +15,9 @@ pub struct Place {
     pub applied: Stamp,
     /// The last key that it has, in the order of the keyspace, while more follow. None: it has all of them.
     pub after: Option<Bytes>,
+    /// Whether `after` is an element key. Elements follow all keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_elements: bool,
 }
 
 /// One answer.
@@ -47,7 +50,7 @@ pub fn question(slot: Slot, place: Option<&Place>, last: Option<Sequence>) -> Ve
     let Some(place) = place else { return words };
     words.extend([text(place.applied.epoch.to_string()), text(place.applied.sequence.to_string())]);
     if let Some(key) = &place.after {
-        words.extend([Bytes::from_static(b"AFTER"), key.clone()]);
+        words.extend([Bytes::from_static(if place.in_elements { b"AFTERELEMENT" } else { b"AFTER" }), key.clone()]);
     } else if let Some(last) = last {
         words.extend([Bytes::from_static(b"UNTIL"), text(last.to_string())]);
     }

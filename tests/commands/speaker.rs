@@ -89,6 +89,9 @@ pub fn shown(reply: &Reply) -> String {
             format!("{{{}}}", pairs.join(", "))
         }
         Reply::Double(number) => format!(",{number}"),
+        Reply::NullArray | Reply::Pairs(_) | Reply::NestedMap(_) | Reply::Decimal(_) => {
+            unreachable!("the decoder does not produce {reply:?}")
+        }
         Reply::Boolean(truth) => format!("#{truth}"),
         Reply::Verbatim(text) => text.replace("\r\n", "\n").trim_end().to_owned(),
     }

@@ -1,7 +1,7 @@
 //! Frames between nodes after the handshake.
 
 use bytes::BytesMut;
-use keyval::messages::chain::{ChainFrame, ChainMessage, Contents, Counted, Recipe, Write};
+use keyval::messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
 use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
 use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
@@ -195,6 +195,8 @@ fn chain_messages_keep_their_bytes() {
             Received { streaming, part },
             Released,
             Mark { asker: A, id: 9, from: 55, to: Some(66) },
+            Records { streaming, part, records: vec![Change::PutElement(KEY, value(None))], complete: Some(STAMP) },
+            ElementPiece { streaming, part, key: KEY, offset: 64, data: DATA, last: true, expires_ms: None, size: 71 },
         ),
         case("ChainMessage::Forward/recipe", ChainMessage::Forward { previous, writes: with_recipe }),
         case("ChainMessage::Forward/empty", ChainMessage::Forward { previous, writes: Writes::default() }),
@@ -219,6 +221,10 @@ fn relay_messages_keep_their_bytes() {
         Double(0.1),
         Boolean(true),
         Verbatim("text".into()),
+        NullArray,
+        Pairs(vec![(Reply::Bulk(KEY), Reply::Double(0.5))]),
+        NestedMap(vec![(Reply::Bulk(KEY), Reply::Integer(1))]),
+        Decimal("13.36138933897018433".into()),
     );
     let outcomes = [
         variants!(Outcome: Replied(Reply::Simple("PONG".into())), NotApplied(NotApplied::Busy), Uncertain),

@@ -67,7 +67,10 @@ pub fn value(expires_ms: Option<u64>) -> Value {
 }
 
 pub fn changes() -> Cases<Change> {
-    let mut cases = variants!(Change: Clear, Put(KEY, value(None)), Delete(KEY), Expire(KEY, Some(EXPIRY_MS)));
+    let mut cases = variants!(Change: Clear, Put(KEY, value(None)), Delete(KEY), Expire(KEY, Some(EXPIRY_MS)),
+        PutCollection(KEY, value(None)), PutElement(KEY, value(None)), DeleteElement(KEY));
+    cases.push(("Change::PutCollection/expiring".into(), Change::PutCollection(KEY, value(Some(EXPIRY_MS)))));
+    cases.push(("Change::PutElement/expiring".into(), Change::PutElement(KEY, value(Some(EXPIRY_MS)))));
     cases.push(("Change::Put/expiring".into(), Change::Put(KEY, value(Some(EXPIRY_MS)))));
     cases.push(("Change::Put/long-key".into(), Change::Put(vec![b'k'; 130].into(), value(None))));
     cases.push(("Change::Expire/persist".into(), Change::Expire(KEY, None)));

@@ -30,7 +30,7 @@ fn archive_records_keep_their_bytes() {
 
 #[test]
 fn backup_records_and_digests_keep_their_bytes() {
-    let place = Place { applied: STAMP, after: Some(KEY) };
+    let place = Place { applied: STAMP, after: Some(KEY), in_elements: false };
     let mut golden = Golden::open("backup.txt")
         .cbor(changes())
         .cbor(case("Followed", Followed { anew: true, changes: all_changes(), place, behind: 4 }))

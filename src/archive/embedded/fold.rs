@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::super::latest::Newest;
+use super::super::latest::{Newest, RecordKey, effect};
 use super::super::piece::{Place, Sheets};
 use super::Sizes;
 use super::held::{Base, Held};
@@ -31,7 +31,7 @@ pub struct Fold {
     /// The hash that the old base has come to.
     hash: u64,
     /// What the tail says of keys with this hash, in their order.
-    at_hand: Vec<(Bytes, Newest)>,
+    at_hand: Vec<(RecordKey, Newest)>,
     /// The new base up to here.
     pub new: Base,
     sheets: Sheets,
@@ -106,19 +106,21 @@ impl Fold {
 
     /// A piece of the old base, with what the tail says of its keys, and of those that belong between them.
     fn merge(&mut self, text: &Bytes) -> Result<(), Fault> {
-        let mut reader = Reader::new(text.clone());
+        let mut reader = Reader::new(&text[..]);
         while !reader.is_at_end() {
             let from = reader.place();
-            let key = &text[reader.key().ok_or_else(|| self.strange())?];
+            let old = reader.change_here().ok_or_else(|| self.strange())?;
+            let key = old.key().ok_or_else(|| self.strange())?;
             self.go_to(hash(key));
-            match self.take_at_hand(key) {
-                None => self.sheets.push_written(&text[from..reader.place()]),
+            match self.take_at_hand(key, old.is_element()) {
+                None => self.sheets.push_written(reader.since(from)),
                 Some((_, Newest::Gone)) => {}
-                Some((key, Newest::Value(value))) => self.sheets.push(&Change::Put(key, value)),
+                Some((key, Newest::Value(kind, value))) => self.sheets.push(&Change::put(kind, key, value)),
                 Some((key, Newest::End(expires_ms))) => {
-                    let old = Reader::at(text.clone(), from).change();
-                    let Some(Change::Put(_, Value { data, .. })) = old else { return Err(self.strange()) };
-                    self.sheets.push(&Change::Put(key, Value { data, expires_ms }));
+                    let Some((_, Newest::Value(kind, old))) = effect(old.to_change()) else {
+                        return Err(self.strange());
+                    };
+                    self.sheets.push(&Change::put(kind, key, Value { expires_ms, ..old }));
                 }
             }
         }
@@ -140,20 +142,23 @@ impl Fold {
     }
 
     /// What the tail says of this key, which is not written once more then.
-    fn take_at_hand(&mut self, key: &[u8]) -> Option<(Bytes, Newest)> {
-        let place = self.at_hand.binary_search_by(|(known, _)| known[..].cmp(key)).ok()?;
+    fn take_at_hand(&mut self, key: &[u8], is_element: bool) -> Option<(Bytes, Newest)> {
+        let place = self
+            .at_hand
+            .binary_search_by(|(known, _)| (&known.bytes[..], known.is_element).cmp(&(key, is_element)))
+            .ok()?;
         let (key, newest) = &mut self.at_hand[place];
-        Some((key.clone(), std::mem::replace(newest, Newest::Gone)))
+        Some((key.bytes.clone(), std::mem::replace(newest, Newest::Gone)))
     }
 
     /// Keys that the old base does not have. Gives how much that is.
     fn write_at_hand(&mut self) -> usize {
         let mut bytes = 0;
         for (key, newest) in self.at_hand.drain(..) {
-            bytes += key.len();
-            if let Newest::Value(value) = newest {
+            bytes += key.bytes.len();
+            if let Newest::Value(kind, value) = newest {
                 bytes += value.data.len();
-                self.sheets.push(&Change::Put(key, value));
+                self.sheets.push(&Change::put(kind, key.bytes, value));
             }
         }
         bytes

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
-use super::super::latest::{Latest, Newest};
+use super::super::latest::{Latest, Newest, RecordKey, effect};
 use crate::messages::chain::Change;
 use crate::messages::changes::Reader;
 
@@ -67,16 +67,15 @@ impl Heard {
 
     /// Puts there, in their order, the keys with the next hash and the newest that was said of each. Most often it is one; but who wants
     /// to can find many.
-    pub fn take(&mut self, into: &mut Vec<(Bytes, Newest)>) {
+    pub fn take(&mut self, into: &mut Vec<(RecordKey, Newest)>) {
         into.clear();
         let Some(hash) = self.peek() else { return };
         let count = self.marks[self.next..].iter().take_while(|mark| mark.hash == hash).count();
         let marks = &self.marks[self.next..self.next + count];
         self.next += count;
-        let is_of = |key: &Bytes| marks[..count - 1].iter().all(|mark| self.key(mark) == key);
-        match self.change(&marks[count - 1]) {
-            Change::Put(key, value) if is_of(&key) => into.push((key, Newest::Value(value))),
-            Change::Delete(key) if is_of(&key) => into.push((key, Newest::Gone)),
+        let is_of = |key: &RecordKey| marks[..count - 1].iter().all(|mark| self.is_of(mark, key));
+        match effect(self.change(&marks[count - 1])) {
+            Some((key, newest @ (Newest::Value(..) | Newest::Gone))) if is_of(&key) => into.push((key, newest)),
             _ => {
                 let mut latest = Latest::default();
                 marks.iter().for_each(|mark| latest.hear(self.change(mark)));
@@ -91,9 +90,10 @@ impl Heard {
         Reader::at(text, mark.place as usize).change().expect("it was heard")
     }
 
-    fn key(&self, mark: &Mark) -> &[u8] {
+    fn is_of(&self, mark: &Mark, key: &RecordKey) -> bool {
         let text = &self.texts[mark.text as usize][..];
-        &text[Reader::at(text, mark.place as usize).key().expect("it was heard")]
+        let change = Reader::at(text, mark.place as usize).change_here().expect("it was parsed before");
+        change.key() == Some(&key.bytes) && change.is_element() == key.is_element
     }
 }
 

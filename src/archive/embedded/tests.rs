@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use redb::{ReadableTable, TableDefinition};
 
-use super::super::tests::{A, B, Content, any_change, copy, put, read, record};
+use super::super::tests::{A, B, Content, any_change, copy, put, read, record, string};
 use super::super::{Memory, piece};
 use super::*;
 use crate::io::disk::Disk;
@@ -495,7 +495,7 @@ fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
 fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
     let files = Files::default();
     let (held, pad) = (noted(&files), files.pad.bytes());
-    assert_eq!((held[&A].0, &held[&A].1[&b"a"[..]].data[..]), (copy(1, 5), &b"new"[..]));
+    assert_eq!((held[&A].0, &string(&held[&A].1, "a")[..]), (copy(1, 5), &b"new"[..]));
     let open = |pad: Vec<u8>| Files { pad: Disk::with(pad), ..files.copied() }.open();
     let written: Vec<usize> = (0..pad.len()).filter(|place| pad[*place] != 0).collect();
     let (mut last, mut lost) = (0, 0);
@@ -567,5 +567,5 @@ fn where_nothing_can_be_noted_it_is_appended() {
     assert_eq!((append(5), append(6)), (Ok(()), Ok(())));
     drop(archive);
     let (found, content) = read(&files.open().expect("opens again"), A).expect("whole");
-    assert_eq!((found, &content[&b"a"[..]].data[..]), (copy(1, 6), &b"6"[..]));
+    assert_eq!((found, &string(&content, "a")[..]), (copy(1, 6), &b"6"[..]));
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use postgres::Client;
 
-use super::super::tests::{A, B, Content, copy, put, read, record};
+use super::super::tests::{A, B, Content, copy, put, read, record, string};
 use super::server::Server;
 use super::*;
 
@@ -62,7 +62,7 @@ fn any_node_reads_the_newest_copy_that_is_whole() {
     let half = Archived { whole: false, ..copy(2, 9) };
     new.append(&[record(range, half, &[put("a", "half")])]).unwrap();
     let (found, content) = newest(&new, range).expect("two have it");
-    assert_eq!((found, &content[&b"a"[..]].data[..]), (copy(1, 5), &b"new"[..]));
+    assert_eq!((found, &string(&content, "a")[..]), (copy(1, 5), &b"new"[..]));
     assert_eq!(newer(&new, range, Some(copy(1, 4).applied)).expect("one has it").0, copy(1, 5));
     assert_eq!(newer(&new, range, Some(copy(1, 5).applied)), Err(ArchiveError::Missing(range)));
 

@@ -276,8 +276,9 @@ impl<'a> Keys<'a> {
     /// `is_anew`: there is no key yet that could be deleted, or given another end.
     fn push_all(&mut self, copy: i64, latest: &'a Latest, is_anew: bool) {
         for (key, newest) in &latest.keys {
+            let key = &key.bytes;
             let rows = match newest {
-                Newest::Value(value) => {
+                Newest::Value(_, value) => {
                     let expires = value.expires_ms.map(signed);
                     self.put.values.push(&value.data);
                     self.put.ends.push(expires);

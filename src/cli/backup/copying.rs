@@ -354,7 +354,7 @@ mod tests {
                 Followed {
                     anew,
                     changes,
-                    place: Place { applied: self.stamp(), after: after.map(Bytes::from) },
+                    place: Place { applied: self.stamp(), after: after.map(Bytes::from), in_elements: false },
                     behind: 0,
                 }
             };

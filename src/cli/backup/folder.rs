@@ -462,7 +462,7 @@ mod tests {
     fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
         let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
         let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };
-        let place = Place { applied, after: None };
+        let place = Place { applied, after: None, in_elements: false };
         Followed { anew, changes: vec![Change::Put(Bytes::from_static(key.as_bytes()), value)], place, behind: 0 }
     }
 

@@ -178,6 +178,7 @@ impl Keyspace {
             ChangeRef::Delete(key) => self.delete(key),
             ChangeRef::Expire(key, expires_ms) => self.expire(key, expires_ms),
             ChangeRef::Clear => self.clear(),
+            ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => unreachable!(),
         }
     }
 

@@ -17,10 +17,25 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
         (Reply::Integer(number), _) => head(b':', *number, out),
         (Reply::Bulk(bytes), _) => bulk(b'$', bytes, out),
         (Reply::Null, Protocol::Resp2) => out.put_slice(b"$-1\r\n"),
-        (Reply::Null, Protocol::Resp3) => out.put_slice(b"_\r\n"),
+        (Reply::NullArray, Protocol::Resp2) => out.put_slice(b"*-1\r\n"),
+        (Reply::Null | Reply::NullArray, Protocol::Resp3) => out.put_slice(b"_\r\n"),
         (Reply::Array(items), _) | (Reply::Set(items), Protocol::Resp2) => all(b'*', items, protocol, out),
         (Reply::Set(items), Protocol::Resp3) => all(b'~', items, protocol, out),
-        (Reply::Map(pairs), _) => map(pairs, protocol, out),
+        (Reply::Map(pairs), _)
+        | (Reply::Pairs(pairs), Protocol::Resp2)
+        | (Reply::NestedMap(pairs), Protocol::Resp3) => {
+            map(pairs, protocol, out);
+        }
+        (Reply::Pairs(pairs), Protocol::Resp3) | (Reply::NestedMap(pairs), Protocol::Resp2) => {
+            head(b'*', pairs.len() as i64, out);
+            for (first, second) in pairs {
+                head(b'*', 2, out);
+                encode(first, protocol, out);
+                encode(second, protocol, out);
+            }
+        }
+        (Reply::Decimal(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
+        (Reply::Decimal(text), Protocol::Resp3) => line(b',', text, out),
         (Reply::Double(number), Protocol::Resp2) => bulk(b'$', double(*number).as_bytes(), out),
         (Reply::Double(number), Protocol::Resp3) => line(b',', &double(*number), out),
         (Reply::Boolean(truth), Protocol::Resp2) => head(b':', i64::from(*truth), out),

@@ -45,7 +45,7 @@ impl RangeReplica {
 
     fn followed(&self, place: Option<Place>, last: Sequence, limit: usize) -> Followed {
         let Some(place) = place.filter(|place| self.backlog.knows(place.applied)) else {
-            let place = Place { applied: self.applied, after: None };
+            let place = Place { applied: self.applied, after: None, in_elements: false };
             return self.with_keys(Followed { anew: true, changes: Vec::new(), place, behind: 0 }, limit);
         };
         let run = self.backlog.batch_after(place.applied, limit, &mut Pool::new(0));
@@ -106,5 +106,5 @@ fn read(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
         [word, last] if word.eq_ignore_ascii_case(b"until") => (None, Sequence(number(last)?)),
         _ => return Err(errors::syntax()),
     };
-    Ok((Some(Place { applied, after }), last))
+    Ok((Some(Place { applied, after, in_elements: false }), last))
 }

@@ -404,6 +404,7 @@ impl RangeReplica {
                 let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size };
                 self.on_piece(streaming, part, piece, ctx);
             }
+            ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
             ChainMessage::Streamed { streaming, part, previous, writes } => {
                 self.on_streamed(streaming, part, (previous, writes), ctx);
             }
@@ -421,6 +422,7 @@ impl RangeReplica {
             ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
             // These are said to a successor only.
             ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
+            ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
             ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
         }
     }

@@ -62,5 +62,8 @@ fn digest<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> u64 {
         ChangeRef::Delete(key) => hash(seed ^ 2, key),
         ChangeRef::Expire(key, expires_ms) => hash(hash(seed ^ 3, key), &expiry(expires_ms)),
         ChangeRef::Clear => hash(seed ^ 4, &[]),
+        ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => {
+            unreachable!("changes to collections are replicated as values")
+        }
     })
 }

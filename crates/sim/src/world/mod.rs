@@ -559,13 +559,13 @@ pub fn words(reply: &Reply) -> String {
         Reply::Error(text) => format!("({text})"),
         Reply::Integer(number) => number.to_string(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Reply::Null => "nothing".into(),
+        Reply::Null | Reply::NullArray => "nothing".into(),
         Reply::Array(all) | Reply::Set(all) => all.iter().map(words).collect::<Vec<_>>().join(", "),
-        Reply::Map(pairs) => {
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
             pairs.iter().map(|(key, value)| format!("{} {}", words(key), words(value))).collect::<Vec<_>>().join(", ")
         }
         Reply::Double(number) => number.to_string(),
         Reply::Boolean(yes) => yes.to_string(),
-        Reply::Verbatim(text) => text.clone(),
+        Reply::Verbatim(text) | Reply::Decimal(text) => text.clone(),
     }
 }

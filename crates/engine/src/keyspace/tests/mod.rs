@@ -23,6 +23,7 @@ fn change(model: &mut Model, change: &Change) {
     match change {
         Change::Put(key, value) => drop(model.insert(key.clone(), value.clone())),
         Change::Delete(key) => drop(model.remove(key)),
+        Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_) => panic!("only strings"),
         Change::Expire(key, end) => {
             if let Some(value) = model.get_mut(key) {
                 value.expires_ms = *end;
