@@ -6,3 +6,4 @@ pub mod limits;
 pub mod output;
 pub mod parent;
 pub mod signals;
+pub mod text;
