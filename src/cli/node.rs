@@ -80,7 +80,10 @@ fn start(arguments: &Arguments) -> Result<ExitCode, String> {
     if let Some(parent) = arguments.parent {
         parent::end_with(parent)?;
     }
-    let settings = Settings::load(&arguments.sources()).map_err(|error| error.to_string())?;
+    let mut warnings = Vec::new();
+    let settings = Settings::load_with_warnings(&arguments.sources(), &mut warnings);
+    warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
+    let settings = settings.map_err(|error| error.to_string())?;
     let filter = filter(&settings.log)?;
     if arguments.check {
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));

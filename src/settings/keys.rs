@@ -1,7 +1,8 @@
 //! The one table of keys: name, where its value stands, how it is read and shown.
 
-use super::Settings;
-use super::text::{Bytes, Drift, Text};
+use super::log_level::LogLevel;
+use super::text::{self, Bytes, Drift, Text};
+use super::{Settings, redis_conf};
 
 /// A key as it is written in a file, `section.name`.
 pub struct Key {
@@ -38,14 +39,14 @@ macro_rules! keys {
             secret: keys!(@secret $($place).+),
             list: keys!(@list $($place).+),
             read: |settings, text| {
-                settings.$($place).+ = keys!(@read text $(, $wrap)?)?;
+                settings.$($place).+ = keys!(@read settings.$($place).+, text $(, $wrap)?)?;
                 Ok(())
             },
             show: |settings| keys!(@show settings.$($place).+ $(, $wrap)?),
         }),*];
     };
-    (@read $text:ident) => { Text::read($text) };
-    (@read $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };
+    (@read $default:expr, $text:ident) => { Text::read_with_default($text, &$default) };
+    (@read $default:expr, $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };
     (@show $value:expr) => { Text::show(&$value) };
     (@show $value:expr, $wrap:ident) => { $wrap::from($value.clone()).show() };
     (@secret client.password) => { true };
@@ -104,7 +105,7 @@ keys! {
     Node "placement.budget" placement.budget as Bytes,
     Mesh "election.voters" election.voters,
     Node "chaos.commander_max_beacons" chaos.commander_max_beacons,
-    Node "log.level" log.level,
+    Node "log.level" log.level as LogLevel,
     Node "log.format" log.format,
 }
 
@@ -113,10 +114,28 @@ pub fn keys() -> &'static [Key] {
     KEYS
 }
 
-/// The key that is spelled most like this one, if it is near enough to be meant.
+/// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.
+pub(crate) fn normalize(name: &str, value: &str) -> String {
+    let is_valid = KEYS.iter().any(|key| key.name == name && (key.read)(&mut Settings::default(), value).is_ok());
+    if is_valid { text::clean(value).to_lowercase() } else { value.to_owned() }
+}
+
+/// The key that an unknown name probably means: by its name in Redis, by a similar spelling, or in another section.
 pub(super) fn near(name: &str) -> Option<&'static str> {
-    let (distance, key) = KEYS.iter().map(|key| (edits(name, key.name), key.name)).min()?;
-    (distance <= 1 + key.len() / 5).then_some(key)
+    let name = name.to_lowercase();
+    let last = name.rsplit('.').next()?;
+    let similar = || {
+        let (distance, key) = KEYS.iter().map(|key| (edits(&name, key.name), key.name)).min()?;
+        (distance <= 1 + key.len() / 5).then_some(key)
+    };
+    let elsewhere = || {
+        let mut found = KEYS.iter().map(|key| key.name).filter(|key| key.rsplit('.').next() == Some(last));
+        found.next().filter(|_| found.next().is_none())
+    };
+    redis_conf::matching_setting(&name)
+        .or_else(similar)
+        .or_else(elsewhere)
+        .or_else(|| redis_conf::matching_setting(last))
 }
 
 /// How many letters must be put in, taken out or changed to make one of the other (Levenshtein, 1966).

@@ -2,7 +2,7 @@
 //!
 //! `config/default.toml` explains every key at its default and is the reference. A key that does not exist, a value that
 //! cannot be read, and a set that contradicts itself end the start, with one message that names the key and where it came
-//! from. `keys` is the one table of keys, `text` how a value of each kind is written, `check` what must fit together,
+//! from. `file` and `environment` read those sources, `keys` is the one table of keys, `text` how a value of each kind is written, `check` what must fit together,
 //! `address` how a node finds the address that it tells others.
 //!
 //! Some settings belong to the mesh rather than to a node: those of the founder travel in the dictionary
@@ -10,20 +10,27 @@
 
 mod address;
 mod check;
+mod environment;
+mod file;
 mod keys;
+mod log_level;
+mod redis_conf;
 mod text;
+mod units;
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use config::{Config, Environment, File, FileFormat, Map, Value, ValueKind};
+use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
 use crate::messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
 use crate::types::{Eviction, Incarnation, NodeId, Timing, Version};
 
+pub(crate) use keys::normalize;
 pub use keys::{Key, Scope, keys};
+pub(crate) use units::parse_size;
 
 /// What the names of the environment begin with: `KEYVAL__NODE__NAME` is `node.name`.
 pub const PREFIX: &str = "KEYVAL";
@@ -292,9 +299,14 @@ impl Settings {
     /// # Errors
     /// When a source cannot be read, or says what cannot be meant.
     pub fn load(sources: &Sources) -> Result<Self, SettingsError> {
+        Self::load_with_warnings(sources, &mut Vec::new())
+    }
+
+    /// Like [`Self::load`], and reports input that is valid but probably not what the user meant.
+    pub(crate) fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         let mut said = Vec::new();
-        for (name, text) in collect(sources)? {
+        for (name, text) in collect(sources, warnings)? {
             let key = keys().iter().find(|key| key.name == name).ok_or_else(|| SettingsError::UnknownKey {
                 near: keys::near(&name),
                 key: name.clone(),
@@ -307,7 +319,12 @@ impl Settings {
             if text.is_list && !key.list {
                 return Err(bad("expected one value, not a list".into()));
             }
-            (key.read)(&mut settings, &text.written).map_err(bad)?;
+            // Unlike a password, a URL cannot begin or end with white space.
+            let written = if key.name == "archive.url" { text::clean(&text.written) } else { &text.written };
+            if key.secret && written.ends_with(['\r', '\n']) {
+                warnings.push(format!("{name} ({}) ends with a line break, which counts as part of it", text.origin));
+            }
+            (key.read)(&mut settings, written).map_err(bad)?;
             said.push(key.name);
         }
         check::check(&settings, &said)?;
@@ -436,15 +453,27 @@ struct Written {
     origin: String,
 }
 
-/// All that the sources say, by key; what a later source says has replaced the earlier.
-fn collect(sources: &Sources) -> Result<Vec<(String, Written)>, SettingsError> {
+/// The values of one source, by their dotted names.
+#[derive(Clone, Debug)]
+struct Layer(Map<String, Value>);
+
+impl Source for Layer {
+    fn clone_into_box(&self) -> Box<dyn Source + Send + Sync> {
+        Box::new(self.clone())
+    }
+
+    fn collect(&self) -> Result<Map<String, Value>, ConfigError> {
+        Ok(self.0.clone())
+    }
+}
+
+/// The values of all sources, by key. A later source overrides an earlier one.
+fn collect(sources: &Sources, warnings: &mut Vec<String>) -> Result<Vec<(String, Written)>, SettingsError> {
     let mut builder = Config::builder();
     if let Some(path) = &sources.file {
-        builder = builder.add_source(File::from(path.as_path()).format(FileFormat::Toml));
+        builder = builder.add_source(Layer(file::read(path)?));
     }
-    let environment: Option<Map<String, String>> = sources.environment.clone().map(|pairs| pairs.into_iter().collect());
-    builder =
-        builder.add_source(Environment::with_prefix(PREFIX).prefix_separator("__").separator("__").source(environment));
+    builder = builder.add_source(Layer(environment::read(sources.environment.as_deref(), warnings)?));
     for (key, value) in &sources.flags {
         builder = builder.set_override(key, value.as_str()).map_err(|_| SettingsError::UnknownKey {
             key: key.clone(),
@@ -452,7 +481,8 @@ fn collect(sources: &Sources) -> Result<Vec<(String, Written)>, SettingsError> {
             near: keys::near(key),
         })?;
     }
-    let config = builder.build().map_err(|error| file_error(sources, &error))?;
+    let config =
+        builder.build().map_err(|error| SettingsError::File { path: "settings".into(), why: error.to_string() })?;
     let mut found = Vec::new();
     flatten(String::new(), config.cache, &mut found);
     found.sort_by(|a, b| a.0.cmp(&b.0));
@@ -475,17 +505,6 @@ fn flatten(name: String, value: Value, found: &mut Vec<(String, Written)>) {
         kind => (kind.to_string(), false),
     };
     found.push((name, Written { written, is_list, origin }));
-}
-
-fn file_error(sources: &Sources, error: &config::ConfigError) -> SettingsError {
-    let path = sources.file.as_ref().map_or_else(|| "environment".into(), |path| path.display().to_string());
-    let why = match error {
-        config::ConfigError::FileParse { cause, .. } => cause.to_string(),
-        other => other.to_string(),
-    };
-    // A parse error comes with a drawing of the line, marked by bars, and that line may hold a password.
-    let told = why.lines().map(str::trim).filter(|line| !line.is_empty() && !line.contains('|'));
-    SettingsError::File { path, why: told.collect::<Vec<_>>().join(": ") }
 }
 
 impl Default for Settings {

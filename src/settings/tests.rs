@@ -4,6 +4,8 @@ use std::io::Write;
 
 use super::*;
 
+mod spellings;
+
 const DEFAULTS: &str = include_str!("../../config/default.toml");
 
 fn file(text: &str) -> tempfile::NamedTempFile {
@@ -47,11 +49,9 @@ fn the_file_of_defaults_is_the_defaults() {
 
 #[test]
 fn the_file_of_defaults_mentions_every_key_and_explains_it() {
-    let parsed = Config::builder().add_source(File::from_str(DEFAULTS, FileFormat::Toml)).build().unwrap();
-    let mut found = Vec::new();
-    flatten(String::new(), parsed.cache, &mut found);
+    let found = file::read(file(DEFAULTS).path()).unwrap();
     for key in keys() {
-        assert!(found.iter().any(|(name, _)| name == key.name), "{} is not in config/default.toml", key.name);
+        assert!(found.contains_key(key.name), "{} is not in config/default.toml", key.name);
         let marked = match key.scope {
             Scope::Node => continue,
             Scope::Mesh => "(mesh)",

@@ -1,10 +1,10 @@
 //! How a value of each kind is written: once, for files, environment and flags alike.
 
-use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{ArchiveMode, LogFormat, OnTerm, Secret};
+use super::{ArchiveMode, LogFormat, OnTerm, Secret, units};
 use crate::messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use crate::types::Eviction;
 
@@ -16,8 +16,37 @@ pub(super) trait Text: Sized {
     /// The value of a text; what is wanted, where it is none.
     fn read(text: &str) -> Result<Self, String>;
 
+    /// Like [`Self::read`], for a value that takes its missing parts from the setting's default.
+    fn read_with_default(text: &str, _default: &Self) -> Result<Self, String> {
+        Self::read(text)
+    }
+
     /// The text of a value, which gives the same value when it is read.
     fn show(&self) -> String;
+}
+
+/// Removes what environment files leave around a value: white space, a carriage return, quotes.
+pub(super) fn clean(text: &str) -> &str {
+    let text = text.trim();
+    ['"', '\''].iter().find_map(|quote| text.strip_prefix(*quote)?.strip_suffix(*quote)).unwrap_or(text).trim()
+}
+
+/// Whether a text is this name, ignoring case and taking `_` for `-`.
+pub(super) fn is_same_name(text: &str, name: &str) -> bool {
+    clean(text).replace('_', "-").eq_ignore_ascii_case(name)
+}
+
+/// Replaces a leading `~` or `$HOME` with the home directory.
+pub(super) fn expand_home(text: &str) -> Result<PathBuf, String> {
+    let (first, rest) = text.split_once('/').unwrap_or((text, ""));
+    match first {
+        "~" | "$HOME" | "${HOME}" => {
+            let home = std::env::home_dir().ok_or("the home directory is unknown; write the full path")?;
+            Ok(home.join(rest.trim_start_matches('/')))
+        }
+        _ if first.starts_with(['~', '$']) => Err(format!("{first} is not expanded; write the full path")),
+        _ => Ok(text.into()),
+    }
 }
 
 /// A number of bytes.
@@ -30,7 +59,7 @@ pub(super) struct Drift(u32);
 
 impl Text for String {
     fn read(text: &str) -> Result<Self, String> {
-        Ok(text.trim().to_owned())
+        Ok(clean(text).to_owned())
     }
 
     fn show(&self) -> String {
@@ -50,7 +79,11 @@ impl Text for Secret {
 
 impl Text for PathBuf {
     fn read(text: &str) -> Result<Self, String> {
-        if text.is_empty() { Err("expected a path".into()) } else { Ok(text.into()) }
+        // Version 0.1.0 took the text literally, so a node's data may be in a directory named `~`.
+        if Path::new(text).is_dir() {
+            return Ok(text.into());
+        }
+        if clean(text).is_empty() { Err("expected a path".into()) } else { expand_home(clean(text)) }
     }
 
     fn show(&self) -> String {
@@ -60,7 +93,7 @@ impl Text for PathBuf {
 
 impl Text for bool {
     fn read(text: &str) -> Result<Self, String> {
-        match text.to_ascii_lowercase().as_str() {
+        match clean(text).to_ascii_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => Ok(true),
             "false" | "no" | "off" | "0" => Ok(false),
             _ => Err("expected true or false".into()),
@@ -76,7 +109,7 @@ macro_rules! whole_numbers {
     ($($kind:ty),*) => {$(
         impl Text for $kind {
             fn read(text: &str) -> Result<Self, String> {
-                let digits: String = text.trim().chars().filter(|letter| *letter != '_').collect();
+                let digits: String = clean(text).chars().filter(|letter| *letter != '_').collect();
                 digits.parse().map_err(|_| format!("expected an integer from 0 to {}", <$kind>::MAX))
             }
 
@@ -92,7 +125,7 @@ whole_numbers!(u8, u16, u32, usize);
 /// A number, or `auto` for none.
 impl Text for Option<usize> {
     fn read(text: &str) -> Result<Self, String> {
-        if text.trim() == "auto" {
+        if is_same_name(text, "auto") {
             return Ok(None);
         }
         usize::read(text).map(Some).map_err(|_| "expected an integer or \"auto\"".into())
@@ -105,9 +138,7 @@ impl Text for Option<usize> {
 
 impl Text for Duration {
     fn read(text: &str) -> Result<Self, String> {
-        humantime::parse_duration(text.trim())
-            .map_err(|_| "expected a duration with a unit, as in \"500ms\", \"1.5s\" or \"15min\"".to_owned())
-            .or_else(|error| read_decimal(text.trim()).ok_or(error))
+        units::parse_duration(clean(text))
     }
 
     fn show(&self) -> String {
@@ -115,18 +146,10 @@ impl Text for Duration {
     }
 }
 
-/// A span as `1.5s`, which people write and humantime does not read.
-fn read_decimal(text: &str) -> Option<Duration> {
-    let unit = text.find(|letter: char| letter.is_ascii_alphabetic())?;
-    let number: f64 = text[..unit].trim().parse().ok()?;
-    let one = humantime::parse_duration(&format!("1{}", text[unit..].trim())).ok()?;
-    Duration::try_from_secs_f64(number * one.as_secs_f64()).ok()
-}
-
 /// A span, or `never` for none.
 impl Text for Option<Duration> {
     fn read(text: &str) -> Result<Self, String> {
-        if text.trim() == "never" {
+        if is_same_name(text, "never") {
             return Ok(None);
         }
         Duration::read(text).map(Some).map_err(|error| format!("{error}, or \"never\""))
@@ -139,13 +162,11 @@ impl Text for Option<Duration> {
 
 impl Text for GiveUp {
     fn read(text: &str) -> Result<Self, String> {
-        match text.trim() {
-            "auto" => Ok(Self::ByCopies),
-            "never" => Ok(Self::Never),
-            span => Duration::read(span)
-                .map(Self::After)
-                .map_err(|_| "expected \"auto\", \"never\", or a duration with a unit".into()),
+        if is_same_name(text, "auto") {
+            return Ok(Self::ByCopies);
         }
+        let span = Option::<Duration>::read(text).map_err(|error| format!("{error}, or \"auto\""))?;
+        Ok(span.map_or(Self::Never, Self::After))
     }
 
     fn show(&self) -> String {
@@ -161,8 +182,8 @@ macro_rules! words {
     ($kind:ty: $($word:literal => $value:path),*) => {
         impl Text for $kind {
             fn read(text: &str) -> Result<Self, String> {
-                match text.trim() {
-                    $($word => Ok($value),)*
+                match text {
+                    $(text if is_same_name(text, $word) => Ok($value),)*
                     _ => Err(format!("expected one of {}", [$($word),*].join(", "))),
                 }
             }
@@ -185,7 +206,7 @@ words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain);
 
 impl Text for Eviction {
     fn read(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|(name, _)| *name == text.trim());
+        let found = Self::ALL.into_iter().find(|(name, _)| is_same_name(text, name));
         let names = || Self::ALL.map(|(name, _)| name).join(", ");
         found.map(|(_, policy)| policy).ok_or_else(|| format!("expected one of {}", names()))
     }
@@ -195,16 +216,26 @@ impl Text for Eviction {
     }
 }
 
-/// Where to listen: `ip:port`, or `:port` for all addresses of the host.
+/// Where to listen: `ip:port`, `ip` for the default port, or `:port` for all addresses of the host.
 impl Text for SocketAddr {
     fn read(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let wanted = "expected an address, as in \"0.0.0.0:6234\", \"[::1]:6234\" or \":6234\"";
-        if let Some(port) = text.strip_prefix(':') {
-            let port: u16 = port.parse().map_err(|_| wanted)?;
+        let text = clean(text).trim_start_matches('*');
+        if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u16>() {
             return Ok((Ipv4Addr::UNSPECIFIED, port).into());
         }
-        text.replace("localhost:", "127.0.0.1:").parse().map_err(|_| wanted.into())
+        let address = text.to_ascii_lowercase().replace("localhost:", "127.0.0.1:").parse();
+        address.map_err(|_| {
+            "expected an address, as in \"0.0.0.0:6234\", \"127.0.0.1\", \"[::1]:6234\" or \":6234\"".into()
+        })
+    }
+
+    fn read_with_default(text: &str, default: &Self) -> Result<Self, String> {
+        let ip: Option<IpAddr> = match clean(text) {
+            "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+            host if is_same_name(host, "localhost") => Some(Ipv4Addr::LOCALHOST.into()),
+            host => host.trim_matches(['[', ']']).parse().ok(),
+        };
+        ip.map_or_else(|| Self::read(text), |ip| Ok((ip, default.port()).into()))
     }
 
     fn show(&self) -> String {
@@ -215,7 +246,7 @@ impl Text for SocketAddr {
 /// Addresses, each `host:port`, `host` or `[ipv6]:port`, separated by commas.
 impl Text for Vec<String> {
     fn read(text: &str) -> Result<Self, String> {
-        text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(read_address).collect()
+        clean(text).split(',').map(str::trim).filter(|part| !part.is_empty()).map(read_address).collect()
     }
 
     fn show(&self) -> String {
@@ -224,29 +255,16 @@ impl Text for Vec<String> {
 }
 
 fn read_address(text: &str) -> Result<String, String> {
-    let wrong = || format!("{text:?} is not an address: expected host:port, or a comma-separated list of them");
-    let (host, port) = match text.rsplit_once(':') {
-        // More colons without brackets: an IPv6 address alone.
-        Some((host, _)) if host.contains(':') && !host.ends_with(']') => return Err(wrong()),
-        Some((host, port)) => (host, port.parse().map_err(|_| wrong())?),
-        None => (text, PEER_PORT),
-    };
-    let sound = !host.is_empty() && port != 0 && !host.contains(|letter: char| letter.is_whitespace() || letter == '/');
-    if sound { Ok(format!("{host}:{port}")) } else { Err(wrong()) }
+    keyval_client::with_default_port(text, PEER_PORT).ok_or_else(|| {
+        format!("{text:?} is not an address: expected host or host:port, or a comma-separated list of them")
+    })
 }
 
 const UNITS: &[(&str, usize)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
 impl Text for Bytes {
     fn read(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let (number, unit) = UNITS
-            .iter()
-            .find_map(|(name, unit)| text.strip_suffix(name).map(|number| (number.trim_end(), *unit)))
-            .unwrap_or((text, 1));
-        let number: Option<usize> = number.parse().ok();
-        let bytes = number.and_then(|number| number.checked_mul(unit));
-        bytes.map(Self).ok_or_else(|| "expected a size in bytes, as in \"64MiB\" or \"1GiB\"".into())
+        units::parse_size(clean(text)).map(Self)
     }
 
     fn show(&self) -> String {
@@ -270,7 +288,7 @@ impl From<Bytes> for usize {
 
 impl Text for Drift {
     fn read(text: &str) -> Result<Self, String> {
-        let text = text.trim();
+        let text = clean(text);
         let (number, scale) = match text.strip_suffix('%') {
             Some(number) => (number.trim_end(), 1e4),
             None => (text, 1e6),

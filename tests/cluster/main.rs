@@ -17,6 +17,7 @@ mod failover;
 mod fixture;
 mod front_door;
 mod growth;
+mod import;
 mod kill_all_holders;
 #[path = "../../examples/leader.rs"]
 #[allow(dead_code, reason = "the example has a main of its own")]
@@ -37,6 +38,7 @@ mod refusals;
 mod repair;
 mod roster;
 mod ruler;
+mod s3;
 mod shared;
 mod shift;
 mod siege;

@@ -62,6 +62,7 @@ impl Store {
         let mut command = Command::new(binary());
         command
             .args(words)
+            .env_clear()
             .env("AWS_ENDPOINT_URL", format!("http://{}", self.address))
             .env("AWS_ACCESS_KEY_ID", "anybody")
             .env("AWS_SECRET_ACCESS_KEY", "anything")

@@ -94,7 +94,7 @@ pub struct Arguments {
     #[arg(long)]
     json: bool,
     /// The client password, if one is set.
-    #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true)]
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
 }
 
@@ -181,7 +181,10 @@ impl Arguments {
     fn target(&self, name: &str, faults: &[Fault], seed: u64, stop: &Stop) -> Result<Target, String> {
         match (&self.dir, &self.at) {
             (Some(dir), _) => Target::of_dir(dir, self.password.clone(), faults, stop),
-            (_, Some(at)) => Target::at(at, self.password.clone()),
+            (_, Some(at)) => {
+                let endpoint = keyval_client::Endpoint::parse(at, self.password.as_deref())?;
+                Target::at(&endpoint.address, endpoint.password)
+            }
             _ => {
                 let folder = std::env::temp_dir().join(format!("keyval-chaos-{name}"));
                 Target::own(self.nodes, self.copies, folder, seed, stop)

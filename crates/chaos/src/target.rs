@@ -70,7 +70,7 @@ impl Target {
         let running = nodes::start(&nodes, Some(copies))?;
         let described = running.described();
         // The nodes have it from the environment.
-        let password = std::env::var("KEYVAL__CLIENT__PASSWORD").ok();
+        let password = std::env::var(keyval_client::password_variable()).ok();
         let own = Own { nodes, running, copies, proxy, dir };
         let mut target = Self { nodes: described, manners: near(password), keeper: Keeper::Own(Box::new(own)) };
         target

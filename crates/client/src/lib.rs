@@ -2,8 +2,10 @@
 //!
 //! [`Client`] is one connection to one node. [`SlotMap`] makes a set of such connections cluster-aware.
 
+mod address;
 mod connection;
 mod slot_map;
 
+pub use address::{Endpoint, password_variable, with_default_port};
 pub use connection::{Client, ClientError, command};
 pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses};

@@ -36,7 +36,7 @@ pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
 
 fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
     // The nodes have these from the environment too, so the password is the same.
-    let password = std::env::var("KEYVAL__CLIENT__PASSWORD").ok();
+    let password = std::env::var(keyval_client::password_variable()).ok();
     let (mut late, mut known) = (Instant::now() + LATE, false);
     loop {
         let missing = missing(&mut nodes, password.as_deref());

@@ -5,17 +5,18 @@
 //! how it lies on a disk, `objects` how it comes into an object store, `writing` brings keys into a mesh, `lines` and `items` are keys for people
 //! and for programs, `outlet` writes them to a file, `door` asks, again if need be.
 
+mod aws;
 mod copying;
 mod door;
 mod folder;
+mod import;
 mod items;
 mod lines;
 mod objects;
 mod outlet;
 mod writing;
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -28,6 +29,8 @@ use serde::Serialize;
 use self::copying::{Copying, Progress};
 use self::door::Door;
 use self::folder::{Data, FolderError, Manifest, Sum};
+use self::import::ImportStopped;
+pub use self::import::{ImportFile, import};
 pub use self::objects::Target;
 use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
@@ -39,7 +42,7 @@ use crate::messages::client::Reply;
 use crate::messages::follow::{Followed, question};
 use crate::messages::status::{Map, Status};
 use crate::types::{MeshId, RangeId};
-use keyval_client::ClientError;
+use keyval_client::{ClientError, Endpoint};
 
 /// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
 const FRESH: Duration = Duration::from_secs(3600);
@@ -75,19 +78,34 @@ pub enum Failure {
     /// Where a file or a line is wrong.
     #[error("{0}")]
     Input(String),
+    /// An import stopped part of the way through its file.
+    #[error(transparent)]
+    Import(#[from] ImportStopped),
+}
+
+impl Failure {
+    /// The error as `--json` prints it.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut json = match self {
+            Self::Import(stopped) => serde_json::json!(stopped),
+            _ => serde_json::json!({}),
+        };
+        json["error"] = self.to_string().into();
+        json
+    }
 }
 
 /// Arguments of `keyval restore`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct Arguments {
     /// The backup's directory, or `s3://BUCKET/NAME`.
     #[arg(value_name = "TARGET", value_parser = target())]
     target: Target,
-    /// Client address of any node of the mesh to restore into.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT")]
+    /// Client address of any node of the mesh to restore into, or a redis:// URL.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
     /// The client password, if one is set.
-    #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true)]
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
     /// Restore even if the mesh is not empty, overwriting keys of the same name.
     #[arg(long)]
@@ -176,7 +194,10 @@ impl Drop for Line {
 
 /// `keyval restore`.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    match restore(arguments) {
+    let endpoint = Endpoint::parse(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
+    let resolved =
+        endpoint.map(|Endpoint { address, password }| Arguments { at: address, password, ..arguments.clone() });
+    match resolved.and_then(|arguments| restore(&arguments)) {
         Ok(done) => {
             done.tell(arguments.json, &mut io::stdout());
             ExitCode::SUCCESS
@@ -252,7 +273,7 @@ fn copy(door: &mut Door, (mesh, ranges): (MeshId, usize), folder: &Path) -> Resu
 /// The same into an object store, by way of a folder.
 fn send(door: &mut Door, known: (MeshId, usize), place: &Place) -> Result<Made, Failure> {
     let objects = Objects::new(place)?;
-    objects.expect()?;
+    let mode = objects.check_writable()?;
     let folder = place.folder(known.0)?;
     let made = match copy(door, known, &folder) {
         // An earlier call made it, and did not come to its end.
@@ -268,9 +289,12 @@ fn send(door: &mut Door, known: (MeshId, usize), place: &Place) -> Result<Made, 
         },
         made => made?,
     };
-    objects.send(&folder, &made.0, Line::of_bytes("sending"))?;
-    remove(&folder)?;
-    Ok(made)
+    let sent = objects.send(&folder, &made.0, mode, Line::of_bytes("sending"));
+    // After other failures, the staged copy is kept for the next attempt.
+    if matches!(sent, Ok(()) | Err(Failure::Folder(FolderError::Exists(_)))) {
+        remove(&folder)?;
+    }
+    sent.map(|()| made)
 }
 
 fn remove(folder: &Path) -> Result<(), FolderError> {
@@ -283,8 +307,13 @@ pub(super) fn export(
     password: Option<&str>,
     file: &Path,
     cbor: bool,
+    json: bool,
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
+    let is_stdout = file == Path::new("-") || file == Path::new("/dev/stdout");
+    if cbor && is_stdout && io::stdout().is_terminal() {
+        return Err(Failure::Input("CBOR is binary; redirect the output or name a file".into()));
+    }
     let mut door = Door::new(at, password);
     let (_, ranges) = known(&mut door)?;
     let (mut outlet, line) = (Outlet::open(file, cbor, output)?, Line::new(ranges, "exporting"));
@@ -293,27 +322,12 @@ pub(super) fn export(
         line.copied(range + 1, outlet.sum.bytes);
     }
     let sum = outlet.end()?;
-    complain(format_args!("exported {sum}"));
-    Ok(())
-}
-
-/// `keyval ctl import`.
-pub(super) fn import(at: &str, password: Option<&str>, file: &Path, cbor: bool) -> Result<(), Failure> {
-    let wrong = |what: &dyn std::fmt::Display| Failure::Input(format!("{}: {what}", file.display()));
-    let input: Box<dyn BufRead> = match file {
-        file if file == Path::new("-") => Box::new(io::stdin().lock()),
-        file => Box::new(BufReader::new(File::open(file).map_err(|error| wrong(&error))?)),
-    };
-    let mut door = Door::new(at, password);
-    let mut writer = Writer::new(&mut door);
-    let keys: Box<dyn Iterator<Item = Result<_, String>>> =
-        if cbor { Box::new(items::Items::new(input)) } else { Box::new(lines::read_all(input)) };
-    for key in keys {
-        let (key, value) = key.map_err(|what| wrong(&what))?;
-        writer.put(key, value)?;
+    drop(line);
+    match (json, is_stdout) {
+        (true, false) => say_to(output, serde_json::json!(sum)),
+        (true, true) => say_to(&mut io::stderr(), serde_json::json!(sum)),
+        (false, _) => complain(format_args!("exported {sum}")),
     }
-    writer.flush()?;
-    complain(format_args!("imported {} keys; {} more had already expired", writer.written, writer.over));
     Ok(())
 }
 

@@ -8,16 +8,21 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path as Name;
-use object_store::{ClientConfigKey, Error, MultipartUpload, ObjectStoreExt, RetryConfig, WriteMultipart};
+use object_store::{
+    ClientConfigKey, Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart,
+};
 use tokio::runtime::{Builder, Runtime};
 use twox_hash::XxHash3_64;
 
 use super::Failure;
+use super::aws::{Config, Variables};
 use super::folder::{self, DATA, Data, FolderError, MANIFEST, Manifest};
+use crate::cli::output::complain;
 use crate::types::MeshId;
 
 const SCHEME: &str = "s3://";
@@ -28,8 +33,8 @@ const PARTS: u64 = 9_000;
 const AT_ONCE: usize = 4;
 /// How long a request may take: for a part on a slow line, and for a store that puts thousands of them together.
 const PATIENCE: &str = "5m";
-/// How often a request is made again, and until when.
-const TRIES: (usize, Duration) = (5, Duration::from_secs(300));
+/// Retries when fetching credentials and on first contact, where a failure usually means a wrong configuration.
+const QUICK_RETRIES: usize = 3;
 
 /// Where a backup lies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +70,18 @@ impl Target {
 }
 
 impl Place {
+    /// The prefixes that a backup here may have. New backups use the first: the name as typed, if S3 can address it.
+    /// Version 0.1.0 percent-encoded characters like `~`, and its backups must still be found.
+    fn prefixes(&self) -> Vec<Name> {
+        let encoded = Name::from(self.name.as_str());
+        let literal = Name::parse(&self.name).ok().filter(|literal| *literal != encoded);
+        literal.into_iter().chain([encoded]).collect()
+    }
+
+    fn object(&self, file: &str) -> Name {
+        self.prefixes().swap_remove(0).join(file)
+    }
+
     /// A folder for a backup of this mesh that is on its way there. It is this user's alone: whoever else could write there might lay a link
     /// to one of his files.
     ///
@@ -102,32 +119,28 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// Nothing is asked of it yet. How it is reached, and by whose word, stands in the environment, by the names that all clients of S3 know.
+    /// Obtains credentials and checks that the store can be reached.
     ///
     /// # Errors
-    /// When the environment contradicts itself.
+    /// When the AWS configuration is unusable, there are no credentials, or no connection can be made.
     pub fn new(place: &Place) -> Result<Self, Failure> {
         // The library below encrypts with what the process has chosen; it may have done so before.
         #[expect(deprecated, reason = "the other one takes minutes to build: docs/decisions/0002-dependencies.md")]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let retry = RetryConfig { max_retries: TRIES.0, retry_timeout: TRIES.1, ..RetryConfig::default() };
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(&place.bucket).with_retry(retry);
-        // Who names such an endpoint has chosen it.
-        let endpoints = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
-        if endpoints.iter().filter_map(|key| builder.get_config_value(key)).any(|it| it.starts_with("http:")) {
-            builder = builder.with_allow_http(true);
-        }
-        if env::var_os("AWS_TIMEOUT").is_none() {
-            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE);
-        }
-        let store = builder.build().map_err(|error| failure(place, &error))?;
+        let variables = Variables::of_process();
+        let Config { builder, retry, is_signed } =
+            Config::load(&variables).map_err(|why| Failure::Input(format!("{place}: {why}")))?;
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| Failure::Input(format!("cannot start the network runtime: {error}")))?;
-        Ok(Self { store, place: place.clone(), runtime })
-    }
-
-    fn name(&self, file: &str) -> Name {
-        Name::from(format!("{}/{file}", self.place.name))
+        let mut builder = builder.with_bucket_name(&place.bucket);
+        let quick = RetryConfig { max_retries: retry.max_retries.min(QUICK_RETRIES), ..retry.clone() };
+        let probe = builder.clone().with_retry(quick).build().map_err(|error| failure(place, &error))?;
+        runtime.block_on(first_contact(&probe, place, is_signed))?;
+        if variables.get("AWS_TIMEOUT").is_none() {
+            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE);
+        }
+        let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
+        Ok(Self { store: store.map_err(|error| failure(place, &error))?, place: place.clone(), runtime })
     }
 
     /// None: there is no such object.
@@ -139,24 +152,63 @@ impl Objects {
         }
     }
 
-    /// Sees that a backup can be sent there, before much is done for it.
+    /// Checks that a backup can be uploaded, before the mesh is copied. Returns how the manifest must be written.
     ///
     /// # Errors
-    /// When there is one already, or the store takes nothing.
-    pub fn expect(&self) -> Result<(), Failure> {
-        if self.ask(self.store.head(&self.name(MANIFEST)))?.is_some() {
-            return Err(FolderError::Exists(self.place.to_string().into()).into());
+    /// When there is a backup already, or the store refuses uploads.
+    pub fn check_writable(&self) -> Result<PutMode, Failure> {
+        let mut mode = PutMode::Overwrite;
+        for prefix in self.place.prefixes() {
+            match self.runtime.block_on(self.store.head(&prefix.join(MANIFEST))) {
+                Ok(_) => return Err(self.exists()),
+                Err(Error::NotFound { .. }) => {}
+                // Without s3:ListBucket, a missing object gives 403. So does an existing one without s3:GetObject, which
+                // a conditional write then protects.
+                Err(Error::PermissionDenied { .. }) => mode = PutMode::Create,
+                Err(error) => return Err(failure(&self.place, &error)),
+            }
         }
-        let name = self.name(DATA);
+        let name = self.place.object(DATA);
         let tried = self.ask(async { self.store.put_multipart(&name).await?.abort().await })?;
-        tried.ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
+        tried.map(|()| mode).ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
+    }
+
+    fn exists(&self) -> Failure {
+        FolderError::Exists(self.place.to_string().into()).into()
+    }
+
+    /// The prefix under which the backup is stored, and its manifest.
+    fn find_manifest(&self) -> Result<(Name, Bytes), Failure> {
+        let mut why = "no complete backup found";
+        for prefix in self.place.prefixes() {
+            match self.runtime.block_on(self.get(&prefix.clone().join(MANIFEST))) {
+                Ok(text) => return Ok((prefix, text)),
+                Err(Error::NotFound { .. }) => {}
+                Err(Error::PermissionDenied { .. }) => {
+                    why = "403 Forbidden: either there is no complete backup (S3 says so only with s3:ListBucket), or the \
+                           credentials are wrong or lack s3:GetObject";
+                }
+                Err(error) => return Err(failure(&self.place, &error)),
+            }
+        }
+        Err(Failure::Input(format!("{}: {why}", self.place)))
+    }
+
+    async fn get(&self, name: &Name) -> Result<Bytes, Error> {
+        self.store.get(name).await?.bytes().await
     }
 
     /// Sends the whole backup of a folder, and says how much is on its way.
     ///
     /// # Errors
     /// When not all of it has come there. Then the store has no backup.
-    pub fn send(&self, folder: &Path, manifest: &Manifest, told: impl Fn(u64, u64)) -> Result<(), Failure> {
+    pub fn send(
+        &self,
+        folder: &Path,
+        manifest: &Manifest,
+        mode: PutMode,
+        told: impl Fn(u64, u64),
+    ) -> Result<(), Failure> {
         let path = folder.join(DATA);
         let unread = |error| Failure::from(FolderError::Io { path: path.clone(), error });
         let file = File::open(&path).map_err(unread)?;
@@ -170,7 +222,7 @@ impl Objects {
             ))
         };
         self.runtime.block_on(async {
-            let upload = self.store.put_multipart(&self.name(&manifest.name_of_data())).await.map_err(lost)?;
+            let upload = self.store.put_multipart(&self.place.object(&manifest.name_of_data())).await.map_err(lost)?;
             let mut upload = WriteMultipart::new_with_chunk_size(upload, part as usize);
             for at in (0..length).step_by(part as usize) {
                 let mut bytes = Vec::new();
@@ -185,8 +237,13 @@ impl Objects {
                 told(at, length);
             }
             upload.finish().await.map_err(lost)?;
-            self.store.put(&self.name(MANIFEST), manifest.written().into()).await.map_err(lost)?;
-            Ok(())
+            let (name, text) = (self.place.object(MANIFEST), manifest.written());
+            match self.store.put_opts(&name, text.clone().into(), mode.into()).await {
+                // A retry finds the manifest of its own first attempt, if only the reply to that was lost.
+                Err(Error::AlreadyExists { .. }) if self.get(&name).await.is_ok_and(|found| found == text) => Ok(()),
+                Err(Error::AlreadyExists { .. }) => Err(self.exists()),
+                written => written.map(drop).map_err(lost),
+            }
         })
     }
 
@@ -195,13 +252,11 @@ impl Objects {
     /// # Errors
     /// When there is none, or it is not what was sent.
     pub fn fetch(&self, told: impl Fn(u64, u64)) -> Result<(Data, Manifest), Failure> {
-        let name = self.name(MANIFEST);
-        let text = self.ask(async { self.store.get(&name).await?.bytes().await })?;
-        let text = text.ok_or_else(|| Failure::Input(format!("{}: no complete backup found", self.place)))?;
+        let (prefix, text) = self.find_manifest()?;
         let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
         let (file, length) = (nameless()?, manifest.length());
         let unwritten = |error| FolderError::Io { path: on_the_way(), error };
-        let name = self.name(&manifest.name_of_data());
+        let name = prefix.join(manifest.name_of_data());
         for at in (0..length).step_by(PART as usize) {
             let part = self.ask(self.store.get_range(&name, at..length.min(at + PART)))?;
             let part = part.ok_or_else(|| Failure::Input(format!("{}: {name} is missing", self.place)))?;
@@ -220,10 +275,30 @@ fn nameless() -> Result<File, FolderError> {
     made.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| FolderError::Io { path, error })
 }
 
+/// Fails quickly without credentials or a connection. Any other failure is left to the requests that follow, which retry for long.
+async fn first_contact(store: &AmazonS3, place: &Place, is_signed: bool) -> Result<(), Failure> {
+    if is_signed && let Err(error) = store.credentials().get_credential().await {
+        let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE";
+        return Err(Failure::Input(format!("{place}: cannot obtain credentials ({hint}): {error}")));
+    }
+    let Err(error @ Error::Generic { .. }) = store.head(&place.object(MANIFEST)).await else { return Ok(()) };
+    let first: &(dyn std::error::Error + 'static) = &error;
+    let causes = || std::iter::successors(Some(first), |error| error.source());
+    if causes().filter_map(|cause| cause.downcast_ref::<HttpError>()).any(|http| http.kind() == HttpErrorKind::Connect)
+    {
+        return Err(Failure::Input(format!("{place}: {error}: {}", causes().last().unwrap_or(first))));
+    }
+    complain(format_args!("{place}: {error}; retrying"));
+    Ok(())
+}
+
 fn failure(place: &Place, error: &Error) -> Failure {
-    let keys = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
-    let missing: Vec<_> = keys.into_iter().filter(|key| env::var_os(key).is_none()).collect();
-    let hint = if missing.is_empty() { String::new() } else { format!(" ({} not set)", missing.join(" and ")) };
+    let hint = match error.to_string().contains("403 Forbidden") {
+        true => {
+            " (check the credentials; a backup needs s3:PutObject and s3:AbortMultipartUpload, a restore s3:GetObject)"
+        }
+        false => "",
+    };
     Failure::Input(format!("{place}: {error}{hint}"))
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use super::folder::{self, Sum};
+use super::import::EARLIEST_EXPIRY_MS;
 use super::{Failure, each, items, lines};
 use crate::keyspace::Keyspace;
 
@@ -36,7 +37,9 @@ impl<'a> Outlet<'a> {
     pub fn put(&mut self, keyspace: &Keyspace) -> Result<(), Failure> {
         self.sum.add(keyspace);
         let Self { file, cbor, out, .. } = self;
-        each(keyspace, |key, value| {
+        each(keyspace, |key, mut value| {
+            // A key that `SET ... PXAT 1` has expired may not be removed yet, and an import refuses such a time.
+            value.expires_ms = value.expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
             let written = match cbor {
                 true => out.write_all(&items::item(&key, &value)),
                 false => writeln!(out, "{}", lines::line(&key, &value)),

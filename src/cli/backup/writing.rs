@@ -58,6 +58,11 @@ impl<'a> Writer<'a> {
         if self.waiting.len() >= KEYS || self.bytes >= BYTES { self.flush() } else { Ok(()) }
     }
 
+    /// Whether no key is waiting to be sent.
+    pub fn is_flushed(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// All that was put is in the mesh.
     ///
     /// # Errors
@@ -73,7 +78,6 @@ impl<'a> Writer<'a> {
             let (before, edition) = (left.len(), self.route.door(0).0);
             let mut cause = None;
             left = self.send(left, &mut cause)?;
-            self.written += (before - left.len()) as u64;
             if left.len() < before {
                 self.door.goes_on();
             }
@@ -99,10 +103,12 @@ impl<'a> Writer<'a> {
             }
         }
         let mut left = Vec::new();
+        // Replies are read even after a refusal, so that `written` counts every acknowledged key.
+        let mut outcome = Ok(());
         for (door, part) in parts {
-            self.hear(&door, part, &mut left, cause)?;
+            outcome = outcome.and(self.hear(&door, part, &mut left, cause));
         }
-        Ok(left)
+        outcome.map(|()| left)
     }
 
     fn say(&mut self, door: &str, part: &[Entry]) -> Result<(), ClientError> {
@@ -120,6 +126,7 @@ impl<'a> Writer<'a> {
         left: &mut Vec<Entry>,
         cause: &mut Option<ClientError>,
     ) -> Result<(), Failure> {
+        let mut refusal = None;
         for entry in part {
             let Some(client) = self.clients.get_mut(door) else {
                 left.push(entry);
@@ -133,8 +140,8 @@ impl<'a> Writer<'a> {
                     }
                     left.push(entry);
                 }
-                Ok(Reply::Error(why)) => return Err(ClientError::Refused(why.into_owned()).into()),
-                Ok(_) => {}
+                Ok(Reply::Error(why)) => refusal = refusal.or(Some(why)),
+                Ok(_) => self.written += 1,
                 Err(error) => {
                     self.clients.remove(door);
                     *cause = Some(error);
@@ -142,7 +149,7 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        Ok(())
+        refusal.map_or(Ok(()), |why| Err(ClientError::Refused(why.into_owned()).into()))
     }
 }
 

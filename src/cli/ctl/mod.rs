@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 use super::backup::{self, Failure, Target};
 use super::output::{complain, say, say_to};
 use crate::messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
-use keyval_client::{Client, ClientError};
+use crate::settings;
+use keyval_client::{Client, ClientError, Endpoint};
 
 /// Longer than any order takes to reach the commander and to be agreed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -34,14 +35,21 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Arguments of `keyval ctl`.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// Client address of any node.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", global = true)]
+    /// Client address of any node, or a redis:// URL. The port defaults to 6234.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        default_value = "127.0.0.1:6234",
+        env = "KEYVAL_AT",
+        hide_env_values = true,
+        global = true
+    )]
     at: String,
     /// Print the node's reply as JSON.
     #[arg(long, global = true)]
     json: bool,
     /// The client password, if one is set.
-    #[arg(long, env = "KEYVAL__CLIENT__PASSWORD", hide_env_values = true, global = true)]
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true, global = true)]
     password: Option<String>,
     #[command(subcommand)]
     verb: Verb,
@@ -170,8 +178,8 @@ enum Verb {
     /// Take a point-in-time backup of all keys; writes pause briefly. Run the same command again to resume an interrupted
     /// backup.
     Backup {
-        /// A directory for this backup alone, or `s3://BUCKET/NAME` in an S3-compatible store. S3 is configured by the environment
-        /// (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL) and needs room for the whole backup in TMPDIR (or /var/tmp).
+        /// A directory for this backup alone, or `s3://BUCKET/NAME` in an S3-compatible store. S3 is configured as for the AWS CLI
+        /// (AWS_PROFILE, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL) and needs room for the whole backup in TMPDIR (or /var/tmp).
         #[arg(value_parser = backup::target())]
         target: Target,
     },
@@ -190,6 +198,9 @@ enum Verb {
         /// Read a CBOR sequence, as written by export --cbor.
         #[arg(long)]
         cbor: bool,
+        /// Refuse a line or CBOR item that is longer than this. The default fits the largest value in hexadecimal.
+        #[arg(long, value_name = "SIZE", default_value = "1025MiB", value_parser = settings::parse_size)]
+        max_line: usize,
     },
     /// Print the node's recent events, then follow new ones.
     Watch {
@@ -210,7 +221,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
             if arguments.json {
-                say(serde_json::json!({ "error": error.to_string() }));
+                say(error.to_json());
             }
             complain(error);
             ExitCode::FAILURE
@@ -220,7 +231,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 /// Whether nothing is wrong.
 fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
-    let (at, password, json) = (arguments.at.as_str(), arguments.password.as_deref(), arguments.json);
+    let endpoint = Endpoint::parse(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
+    let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
     let patience = if let Verb::Verify { .. } = arguments.verb { COMPARING } else { PATIENCE };
     let mut client = Client::connect(at, password, patience)?;
     let mut asked = Asked { client: &mut client, json, output };
@@ -252,7 +264,9 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Demote { node } => asked.order(&["DEMOTE", node], false),
         Verb::Weight { node, weight } => asked.order(&["WEIGHT", node, weight], false),
         Verb::Zone { node, zone } => asked.order(&["ZONE", node, zone], false),
-        Verb::Config(Config::Set { key, value }) => asked.order(&["CONFIGURE", key, value], false),
+        Verb::Config(Config::Set { key, value }) => {
+            asked.order(&["CONFIGURE", key, &settings::normalize(key, value)], false)
+        }
         Verb::Rebalance { dry_run } => asked.order(&["REBALANCE"], *dry_run),
         Verb::Recover { known: None, .. } => {
             let survivors = recover::list(asked.client, password)?;
@@ -272,8 +286,13 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
-        Verb::Export { file, cbor } => return backup::export(at, password, file, *cbor, asked.output).map(|()| true),
-        Verb::Import { file, cbor } => return backup::import(at, password, file, *cbor).map(|()| true),
+        Verb::Export { file, cbor } => {
+            return backup::export(at, password, file, *cbor, json, asked.output).map(|()| true);
+        }
+        Verb::Import { file, cbor, max_line } => {
+            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line };
+            return backup::import(at, password, &file, json, asked.output).map(|()| true);
+        }
     };
     Ok(is_well?)
 }

@@ -160,7 +160,7 @@ pub(super) fn location(location: &Location) -> String {
     };
     format!(
         "key       {}\nslot      {}\nrange     {}, epoch {}, generation {}\nhead      {head}\nreplicas  {}",
-        location.key,
+        keyval_os::output::escape_field(&location.key),
         location.slot,
         location.range,
         location.epoch,

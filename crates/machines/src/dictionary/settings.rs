@@ -34,7 +34,13 @@ impl Dictionary {
     /// # Errors
     /// Why it cannot be so, in words for the operator.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
-        Ok(with(&self.settings, self.version.next(), key, value)? != self.settings)
+        let changed = with(&self.settings, self.version.next(), key, value)?;
+        // Refused here and not in `with`, because a command that is already in the log must apply as it did on every node.
+        if value.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+            let (minutes, months) = (value.replace('M', "m"), value.replace('M', "month"));
+            return Err(format!("{key}: the unit M is ambiguous: write {minutes} for minutes or {months} for months"));
+        }
+        Ok(changed != self.settings)
     }
 
     /// Whether this would change anything. A pause begins once: who gave it, and when, stays as it was; but one that would end by

@@ -1,0 +1,120 @@
+//! A node's address and password, as users give them to the tools.
+
+use std::env;
+use std::net::Ipv6Addr;
+
+use percent_encoding::percent_decode_str;
+
+/// The client port of a node with default settings.
+const CLIENT_PORT: u16 = 6234;
+
+/// The name of the environment variable that holds the client password. Like a node, the tools accept single underscores.
+pub fn password_variable() -> &'static str {
+    let names = ["KEYVAL__CLIENT__PASSWORD", "KEYVAL_CLIENT_PASSWORD"];
+    names.into_iter().find(|name| env::var_os(name).is_some()).unwrap_or(names[0])
+}
+
+/// Completes `host`, `host:port`, `[ipv6]:port` or an IPv6 address to `host:port`. `None` if the text is none of these.
+pub fn with_default_port(text: &str, default: u16) -> Option<String> {
+    if text.parse::<Ipv6Addr>().is_ok() {
+        return Some(format!("[{text}]:{default}"));
+    }
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if !text.ends_with(']') => (host, port.parse().ok()?),
+        _ => (text, default),
+    };
+    let is_bracketed = host.starts_with('[') && host.ends_with(']');
+    let is_foreign = |letter: char| letter.is_whitespace() || "/@".contains(letter) || letter == ':' && !is_bracketed;
+    (!host.is_empty() && port != 0 && !host.contains(is_foreign)).then(|| format!("{host}:{port}"))
+}
+
+/// The node that `--at` names.
+#[derive(PartialEq, Eq)]
+pub struct Endpoint {
+    /// `host:port`.
+    pub address: String,
+    /// The client password, if there is one.
+    pub password: Option<String>,
+}
+
+impl Endpoint {
+    /// Parses an address or a `redis://` URL. A password in the URL overrides `password`.
+    ///
+    /// # Errors
+    /// What is wrong with the text. The message does not repeat it, because it may hold a password.
+    pub fn parse(text: &str, password: Option<&str>) -> Result<Self, String> {
+        let (host, from_url) = match text.trim().split_once("://") {
+            Some((scheme, rest)) => split_url(scheme, rest).map_err(|why| format!("--at: {why}"))?,
+            None => (text.trim(), None),
+        };
+        let host = match host.strip_prefix(':').unwrap_or(host).parse::<u16>() {
+            Ok(port) => format!("127.0.0.1:{port}"),
+            Err(_) => host.to_owned(),
+        };
+        let address = with_default_port(&host, CLIENT_PORT)
+            .ok_or("--at: expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT]")?;
+        Ok(Self { address, password: from_url.or(password.map(str::to_owned)) })
+    }
+}
+
+/// The host (with its port, if any) and the password of a URL.
+fn split_url<'a>(scheme: &str, rest: &'a str) -> Result<(&'a str, Option<String>), &'static str> {
+    match scheme.to_ascii_lowercase().as_str() {
+        "redis" | "valkey" => {}
+        "rediss" | "valkeys" => return Err("keyval's client port has no TLS; use redis://"),
+        _ => return Err("a URL must start with redis:// or valkey://"),
+    }
+    let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
+    if !matches!(database, "" | "0") {
+        return Err("keyval has only database 0, and its URLs take no options");
+    }
+    // As in redis-cli, credentials without a colon are the password.
+    let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+    if !matches!(user, "" | "default") {
+        return Err("keyval has only the user \"default\"");
+    }
+    let password = percent_decode_str(password).decode_utf8().map_err(|_| "the password is not valid UTF-8")?;
+    Ok((host, (!password.is_empty()).then(|| password.into_owned())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_and_urls_name_a_host_a_port_and_a_password() {
+        for (text, address, password) in [
+            ("db:7", "db:7", "flag"),
+            ("db\r", "db:6234", "flag"),
+            (":7", "127.0.0.1:7", "flag"),
+            ("7", "127.0.0.1:7", "flag"),
+            ("::1", "[::1]:6234", "flag"),
+            ("[::1]", "[::1]:6234", "flag"),
+            ("[::1]:7", "[::1]:7", "flag"),
+            ("redis://db", "db:6234", "flag"),
+            ("redis://:p%40ss@db:7/0", "db:7", "p@ss"),
+            ("valkey://default:a:b@[::1]:7/", "[::1]:7", "a:b"),
+            ("redis://secret@db", "db:6234", "secret"),
+        ] {
+            let endpoint = Endpoint::parse(text, Some("flag")).unwrap();
+            assert_eq!((endpoint.address.as_str(), endpoint.password.as_deref()), (address, Some(password)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_cause_and_not_the_password() {
+        for (text, why) in [
+            ("rediss://:hunter2@db", "TLS"),
+            ("http://db", "redis://"),
+            ("redis://:hunter2@db/3", "database 0"),
+            ("redis://bob:hunter2@db", "default"),
+            ("hunter2@db", "HOST:PORT"),
+            ("db:port", "HOST:PORT"),
+            ("", "HOST:PORT"),
+        ] {
+            let error = Endpoint::parse(text, None).err().expect(text);
+            assert!(error.contains(why) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! S3 backups follow the AWS conventions.
+//!
+//! Every command runs with an empty environment, in which both S3 and the instance metadata service are the mock on loopback.
+
+mod mock;
+
+use std::fs;
+use std::process::Command;
+
+use self::mock::Mock;
+use crate::mesh::{Mesh, Plan, binary};
+
+const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+struct Setup {
+    mesh: Mesh,
+    mock: Mock,
+}
+
+impl Setup {
+    fn new() -> Self {
+        let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+        mesh.ask(0, &["SET", "color", "blue"]).expect("a reply");
+        Self { mesh, mock: Mock::start() }
+    }
+
+    /// The error is the command's standard error.
+    fn keyval(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Result<(), String> {
+        let endpoints = ["AWS_ENDPOINT_URL", "AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_METADATA_ENDPOINT"];
+        let output = Command::new(binary())
+            .args(arguments)
+            .args(["--at", &self.mesh.nodes[0].client])
+            .env_clear()
+            .envs(endpoints.map(|name| (name, &self.mock.url)))
+            .envs(["HOME", "TMPDIR"].map(|name| (name, self.mesh.folder())))
+            .envs(variables.iter().copied())
+            .output()
+            .expect("it starts");
+        if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+    }
+
+    fn back_up(&self, name: &str, variables: &[(&str, &str)]) -> Result<(), String> {
+        self.keyval(&["ctl", "backup", &format!("s3://bucket/{name}")], variables)
+    }
+
+    fn restore(&self, name: &str) -> Result<(), String> {
+        self.keyval(&["restore", "--over", &format!("s3://bucket/{name}")], &KEYS)
+    }
+
+    #[track_caller]
+    fn assert_signed_with(&self, part: &str) {
+        let authorization = self.mock.state().authorization.clone();
+        assert!(authorization.contains(part), "{authorization}");
+    }
+}
+
+#[track_caller]
+fn assert_fails(outcome: Result<(), String>, why: &str) {
+    assert!(outcome.as_ref().is_err_and(|error| error.contains(why)), "{outcome:?}");
+}
+
+#[test]
+fn a_backup_outlasts_a_run_of_503s() {
+    let setup = Setup::new();
+    setup.mock.state().unavailable = 8;
+    assert_eq!(setup.back_up("a", &KEYS), Ok(()));
+    setup.mock.state().unavailable = 8;
+    assert_fails(setup.back_up("b", &[KEYS[0], KEYS[1], ("AWS_MAX_ATTEMPTS", "2")]), "503");
+}
+
+#[test]
+fn a_backup_needs_no_list_permission_and_never_replaces_another() {
+    let setup = Setup::new();
+    setup.mock.state().denies_list = true;
+    assert_fails(setup.restore("a"), "no complete backup");
+    assert_eq!((setup.back_up("a", &KEYS), setup.restore("a")), (Ok(()), Ok(())));
+    let manifest = || setup.mock.state().objects["/bucket/a/manifest.json"].clone();
+    let first = manifest();
+    for denies_get in [false, true] {
+        setup.mock.state().denies_get = denies_get;
+        assert_fails(setup.back_up("a", &KEYS), "BackupExists");
+        assert_eq!(manifest(), first);
+    }
+}
+
+#[test]
+fn object_names_are_as_typed_and_percent_encoded_backups_are_still_found() {
+    let setup = Setup::new();
+    assert_eq!((setup.back_up("~/ü", &KEYS), setup.restore("~/ü")), (Ok(()), Ok(())));
+    let objects = std::mem::take(&mut setup.mock.state().objects);
+    assert!(objects.contains_key("/bucket/~/%C3%BC/manifest.json"), "{:?}", objects.keys());
+
+    // The names that version 0.1.0 gave the same backup.
+    let encoded = objects.into_iter().map(|(path, object)| (path.replace("~/%C3%BC", "%257E/%25C3%25BC"), object));
+    setup.mock.state().objects = encoded.collect();
+    setup.mesh.ask(0, &["FLUSHALL"]).expect("a reply");
+    assert_eq!(setup.restore("~/ü"), Ok(()));
+    assert_eq!(setup.mesh.ask(0, &["GET", "color"]).expect("a reply").text().as_deref(), Some("blue"));
+    assert_fails(setup.back_up("~/ü", &KEYS), "BackupExists");
+}
+
+#[test]
+fn the_metadata_service_is_asked_for_another_store_only_on_request() {
+    let setup = Setup::new();
+    assert_fails(setup.back_up("a", &[]), "no credentials");
+    assert_fails(setup.back_up("a", &[("AWS_EC2_METADATA_DISABLED", "true")]), "no credentials");
+    assert_eq!(setup.mock.state().metadata_requests, 0);
+    assert_eq!(setup.back_up("a", &[("AWS_EC2_METADATA_DISABLED", "false")]), Ok(()));
+    setup.assert_signed_with("Credential=instance/");
+}
+
+#[test]
+fn credentials_and_region_come_from_the_profile() {
+    let setup = Setup::new();
+    let folder = setup.mesh.folder().join(".aws");
+    fs::create_dir(&folder).expect("a folder");
+    let program = r#"echo '{"Version":1,"AccessKeyId":"printed","SecretAccessKey":"s"}'"#;
+    let config = format!("[profile work]\nregion = eu-north-1\n[profile vault]\ncredential_process = {program}\n");
+    fs::write(folder.join("config"), config).expect("written");
+    fs::write(folder.join("credentials"), "[work]\naws_access_key_id = stored\naws_secret_access_key = s\n")
+        .expect("written");
+    assert_eq!(setup.back_up("a", &[("AWS_PROFILE", "work")]), Ok(()));
+    setup.assert_signed_with("Credential=stored/");
+    setup.assert_signed_with("/eu-north-1/s3/");
+    assert_eq!(setup.back_up("b", &[("AWS_PROFILE", "vault")]), Ok(()));
+    setup.assert_signed_with("Credential=printed/");
+    assert_eq!(setup.mock.state().metadata_requests, 0);
+}
