@@ -4,8 +4,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Lowest first. A module may import only those before it.
-const LAYERS: &[&str] =
-    &["runtime", "state", "archive", "store", "peer", "control", "client", "console", "supervisor", "process"];
+const LAYERS: &[&str] = &[
+    "runtime",
+    "state",
+    "archive",
+    "store",
+    "peer",
+    "control",
+    "client",
+    "console",
+    "supervisor",
+    "rejoin",
+    "process",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("src/actors")

@@ -24,6 +24,7 @@ checks = {
     "the service's ports are the pods'": {port["name"]: port["port"] for port in service["spec"]["ports"]} == ports,
     "what is mounted is claimed": mounted == {it["metadata"]["name"] for it in pods["spec"]["volumeClaimTemplates"]},
     "a probe names a port that is there": container["livenessProbe"]["tcpSocket"]["port"] in ports,
+    "a dropped pod can return": {"name": "KEYVAL__NODE__REJOIN_AFTER_DROP", "value": "true"} in container["env"],
     "settings are in sections that are there": all(
         name.split("__")[1].lower() in known for name in variables if name.startswith("KEYVAL__")
     ),

@@ -69,6 +69,7 @@ spec:
             - {name: KEYVAL__CLUSTER__ANNOUNCE, value: "$(POD).keyval:7234"}
             - {name: KEYVAL__PEER__ANNOUNCE, value: "$(POD).keyval:16234"}
             - {name: KEYVAL__NODE__GRACE, value: 27s} # less than terminationGracePeriodSeconds
+            - {name: KEYVAL__NODE__REJOIN_AFTER_DROP, value: "true"} # a volume outlives a scale-down
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}

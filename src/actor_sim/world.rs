@@ -182,7 +182,9 @@ impl World {
             Termination::Exited(reason, Exit::Error) if !may_fail => {
                 return Err(format!("{}: server {index} failed without a fault: {reason}", self.history.now()));
             }
-            Termination::Exited(_, Exit::Left | Exit::Dropped | Exit::Removed) => self.servers[index].lose_disk(),
+            Termination::Exited(_, Exit::Left | Exit::Dropped | Exit::Removed | Exit::Rejoin) => {
+                self.servers[index].lose_disk()
+            }
             _ => {}
         }
         self.endings.push((Host(index), termination));

@@ -37,6 +37,7 @@ mod console;
 pub(crate) mod control;
 mod peer;
 mod process;
+mod rejoin;
 pub(crate) mod runtime;
 pub(crate) mod state;
 mod store;

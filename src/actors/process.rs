@@ -9,8 +9,10 @@ use actix::System;
 
 use crate::actors::archive::directory;
 use crate::actors::control::recovery;
+use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
-use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
+use crate::actors::state::node::Node;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor};
 use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
@@ -35,12 +37,13 @@ pub fn run(settings: Settings) -> ExitCode {
     allocator::keep_giving_back().expect("a thread can be spawned at startup");
     let data_dir = resources.settings.node.data_dir.clone();
     let system = System::new();
-    system.block_on(async { drop(Supervisor::launch(resources)) });
+    let node = system.block_on(async { Supervisor::launch(resources) });
     match system.run_with_code().map(Exit::from_code) {
         Ok(Exit::Clean) => ExitCode::SUCCESS,
         Ok(exit @ (Exit::Left | Exit::Dropped | Exit::Removed)) => discard_identity(&data_dir, exit),
         Ok(Exit::Error) => ExitCode::FAILURE,
         Ok(Exit::Restart) => restart(),
+        Ok(Exit::Rejoin) => restart_as_new_node(&node),
         Err(error) => {
             tracing::error!("exiting: {error}");
             ExitCode::FAILURE
@@ -49,7 +52,8 @@ pub fn run(settings: Settings) -> ExitCode {
 }
 
 /// Binds the ports first, because a port in use means that another node may be using the data directory.
-fn open(settings: Settings) -> Result<Resources, String> {
+fn open(mut settings: Settings) -> Result<Resources, String> {
+    settings.peer.listen = settings.peer_listen_address();
     let listeners = Listeners {
         client: bind("client.listen", settings.client.listen)?,
         cluster: bind("cluster.listen", settings.cluster.listen)?,
@@ -57,6 +61,10 @@ fn open(settings: Settings) -> Result<Resources, String> {
         console: bind("console.listen", settings.console.listen)?,
     };
     let journal = Journal::open(&settings.node.data_dir).map_err(|error| error.to_string())?;
+    match journal.mesh() {
+        Some(_) => rejoin::finish(&settings.node.data_dir),
+        None => rejoin::adjust_settings(&mut settings)?,
+    }
     if settings.is_out_of_reach() && settings.has_others(&recovery::peer_addresses(&journal)?) {
         // With a loopback address on the roster, the peers would drop their connections and dial themselves.
         return Err(
@@ -92,6 +100,7 @@ fn abort_on_panic() {
 
 /// Makes the next process in this data directory a new node. Data that was not handed over is kept for the operator.
 fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
+    rejoin::finish(data_dir);
     directory::retire(data_dir, exit == Exit::Left);
     match journal::forget(data_dir) {
         // The node was not asked to leave, so its service manager should restart it.
@@ -104,10 +113,35 @@ fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
     }
 }
 
+/// Keeps the files of a removed node for the operator, and restarts without them.
+fn restart_as_new_node(node: &Node) -> ExitCode {
+    let data_dir = &node.settings.node.data_dir;
+    let published = node.published();
+    let members = published.iter().flat_map(|published| published.dictionary.roster.values());
+    let peers = members.filter(|member| member.node.id != node.me.id).map(|member| &member.node.addresses.peer);
+    let peers: Vec<String> = peers.chain(&node.settings.mesh.join).cloned().collect();
+    match rejoin::set_aside(data_dir, node.me.id, &peers) {
+        Ok(aside) => {
+            tracing::warn!(
+                "moved this node's old files to {}; delete them when they are no longer needed",
+                aside.display()
+            );
+            restart()
+        }
+        Err(error) => {
+            tracing::error!(
+                "cannot set the old files in {} aside: {error}; move them away and start again",
+                data_dir.display()
+            );
+            ExitCode::FAILURE
+        }
+    }
+}
+
 /// Executes the same program again under the same process id, which releases threads, sockets and the directory lock.
 fn restart() -> ExitCode {
     let error = match std::env::current_exe() {
-        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).env(RESTARTED_IN_PLACE, "1").exec(),
         Err(error) => error,
     };
     tracing::error!("cannot restart in place: {error}; start this node again");

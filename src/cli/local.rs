@@ -1,6 +1,6 @@
 //! `keyval local`: a mesh of several nodes on this machine, each a process of its own.
 //!
-//! Starts them, waits until all are on the roster and every range is served, says `mesh ready`, and waits for Ctrl-C or SIGTERM
+//! Starts them, waits until the mesh is healthy and its ranges are spread evenly, says `mesh ready`, and waits for Ctrl-C or SIGTERM
 //! to stop them. It looks after nobody: a node that is killed stays dead, so that people and tests can see what the mesh makes
 //! of it, until SIGUSR1 asks for all that have ended to be started again; when none is left, this ends too. A folder that was
 //! used before holds the same mesh, which goes on.
@@ -27,6 +27,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
 
 const ABOUT: &str = "\
+Prints \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
 A killed node is not restarted automatically, so that you can watch the mesh react. SIGUSR1 restarts all stopped nodes with \
 the same directories and ports. Ctrl-C or SIGTERM stops all nodes.";
 
@@ -64,13 +65,19 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 }
 
 async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
-    let nodes = lay_out(arguments.nodes, arguments.port, &arguments.dir)?;
+    let mut nodes = lay_out(arguments.nodes, arguments.port, &arguments.dir)?;
+    // All nodes are started together, so one that was dropped would otherwise keep the mesh from ever starting again.
+    if ["KEYVAL__NODE__REJOIN_AFTER_DROP", "KEYVAL_NODE_REJOIN_AFTER_DROP"]
+        .iter()
+        .all(|name| std::env::var_os(name).is_none())
+    {
+        nodes.iter_mut().for_each(|node| node.settings.push(("node.rejoin_after_drop".into(), "true".into())));
+    }
     let mut stop = Signals::new().map_err(|error| format!("cannot wait for signals: {error}"))?;
     let mut wanted_back =
         signal(SignalKind::user_defined1()).map_err(|error| format!("cannot wait for signals: {error}"))?;
     let mut running = nodes::start(&nodes, arguments.copies)?;
-    let (tell, mut news) = mpsc::unbounded_channel();
-    ready::watch(running.described(), tell);
+    let mut news = watch(&running);
     let mut is_ready = false;
     let mut known: Vec<NodeInfo> = Vec::new();
     let mut look = tokio::time::interval(LOOK);
@@ -95,13 +102,18 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
                     say(format_args!("{name} was restarted"));
                 }
                 tell_where(&arguments.dir, &running, &mut known)?;
+                // A restarted node may have a new id.
+                news = watch(&running);
             }
             Some(heard) = news.recv() => match heard {
+                News::Known(described) if described.iter().all(|node| known.contains(node)) => {}
                 News::Known(described) => {
                     known = described;
+                    known.sort_by_key(|known| nodes.iter().position(|node| node.name == known.name));
                     tell_where(&arguments.dir, &running, &mut known)?;
                     say(layout::table_of(&known));
                 }
+                News::Ready | News::Late(_) if is_ready => {}
                 News::Ready => {
                     is_ready = true;
                     say("mesh ready");
@@ -112,6 +124,13 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
     }
     finish(running, &mut stop).await;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Watches the running nodes until they are ready or the receiver is dropped.
+fn watch(running: &Running) -> mpsc::UnboundedReceiver<News> {
+    let (sender, receiver) = mpsc::unbounded_channel();
+    ready::watch(running.described(), sender);
+    receiver
 }
 
 /// Writes nodes.json, once there is something to write.

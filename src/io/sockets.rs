@@ -5,10 +5,11 @@
 //! must get its port back at once (reuse of the address). Nothing here knows what the bytes mean.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::time::Duration;
 
 pub use keyval_os::limits::raise_open_file_limit as allow_many;
+use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 /// Connections that wait to be accepted while a storm of clients comes back.
@@ -20,7 +21,8 @@ const CLIENT_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duratio
 /// The same between nodes. Beacons notice sooner; this closes what nobody waits for any more.
 const PEER_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(2));
 
-/// A listener at `address` (`host:port`; the first address that a name stands for), ready for an asynchronous runtime.
+/// A listener at `address` (`host:port`; the first address that a name stands for), ready for an asynchronous runtime. `[::]` accepts
+/// both IPv4 and IPv6, or only IPv4 on a system without IPv6.
 ///
 /// # Errors
 /// When the address has no meaning, is in use, or may not be used.
@@ -36,12 +38,29 @@ pub fn listen(address: &str) -> io::Result<TcpListener> {
 }
 
 fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    let lacks_ipv6 = |error: &io::Error| {
+        matches!(Errno::from_io_error(error), Some(Errno::AFNOSUPPORT | Errno::PROTONOSUPPORT | Errno::ADDRNOTAVAIL))
+    };
+    let socket = match bind(address) {
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6(&error) => {
+            bind((Ipv4Addr::UNSPECIFIED, address.port()).into())?
+        }
+        bound => bound?,
+    };
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if address.is_ipv6() {
+        // The system's default depends on net.ipv6.bindv6only.
+        socket.set_only_v6(false)?;
+    }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// Sets up a client's connection.

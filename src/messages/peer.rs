@@ -140,9 +140,23 @@ pub enum PeerRefusal {
     Malformed(String),
     /// A message that may not be said now, as anything but the handshake before it has succeeded.
     Unexpected,
+    /// The mesh removed the caller because it was absent, so it may join again as a new node. Sent only to callers that support
+    /// [`FeatureLevel::DATA_TYPES`]; older ones get `NotOnRoster`.
+    Expired {
+        /// The dictionary version of the refusing side.
+        version: Version,
+    },
 }
 
 impl PeerRefusal {
+    /// The refusing side's dictionary version, if the caller was refused because it was removed from the roster.
+    pub fn removed_as_of(&self) -> Option<Version> {
+        match self {
+            Self::NotOnRoster { version, removed: true } | Self::Expired { version } => Some(*version),
+            _ => None,
+        }
+    }
+
     /// The stable name, as logs and docs/errors.md have it.
     pub fn code(&self) -> &'static str {
         match self {
@@ -151,7 +165,7 @@ impl PeerRefusal {
             Self::WrongMesh { .. } => "WrongMesh",
             Self::WrongNode { .. } => "WrongNode",
             Self::NodeIdInUse => "NodeIdInUse",
-            Self::NotOnRoster { .. } => "NotOnRoster",
+            Self::NotOnRoster { .. } | Self::Expired { .. } => "NotOnRoster",
             Self::BadSecret => "BadSecret",
             Self::Malformed(_) => "Malformed",
             Self::Unexpected => "Unexpected",
@@ -184,8 +198,14 @@ impl fmt::Display for PeerRefusal {
             }
             Self::NotOnRoster { version, removed: true } => write!(
                 f,
-                "{code}: this node was removed from the mesh (dictionary version {version}); start it with an empty data directory to join as a new one"
+                "{code}: this node was removed from the mesh (dictionary version {version}); to join as a new node, start it with node.rejoin_after_drop = true or with an empty data directory"
             ),
+            Self::Expired { version } => {
+                write!(
+                    f,
+                    "{code}: this node was removed from the mesh while it was absent (dictionary version {version})"
+                )
+            }
             Self::NotOnRoster { version, removed: false } => {
                 write!(f, "{code}: not on the roster of dictionary version {version}")
             }

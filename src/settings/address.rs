@@ -5,19 +5,35 @@
 //! documentation (RFC 5737, RFC 3849) shows it, and sends nothing. Where there is no way out, as in a network of its own, the same is asked
 //! for those whom this node is to join; then the host's own name is looked up, as container engines write it into the hosts file; where that
 //! fails too, only this host is left. A host with several addresses, or behind a port mapping, sets `announce`.
+//!
+//! A port on `[::]` accepts both IPv4 and IPv6. It announces an address of the peer port's family, if the host has one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
 /// What others are told, as host:port: as set, with the listening port where none is set; else the listening address.
-pub(super) fn announced(listen: SocketAddr, announce: &str, others: &[String]) -> String {
+pub(super) fn announced(listen: SocketAddr, announce: &str, others: &[String], prefer_ipv6: bool) -> String {
     match (announce, port_of(announce)) {
         ("", _) if listen.ip().is_unspecified() => {
-            SocketAddr::new(own_address(listen.ip(), others), listen.port()).to_string()
+            SocketAddr::new(own_address(listen.ip(), others, prefer_ipv6), listen.port()).to_string()
         }
         ("", _) => listen.to_string(),
         (host_and_port, Some(_)) => host_and_port.to_owned(),
         (host, None) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{}", listen.port()),
         (host, None) => format!("{host}:{}", listen.port()),
+    }
+}
+
+/// `listen`, or `[::]` in place of `0.0.0.0` if an IPv6 address is announced or the host has no other.
+pub(super) fn widened(listen: SocketAddr, announce: &str, others: &[String]) -> SocketAddr {
+    let announces_ipv6 = announce.starts_with('[') || announce.parse::<Ipv6Addr>().is_ok();
+    let has_only_ipv6 = || find_address(ANY_IPV4, others).is_none() && find_address(ANY_IPV6, others).is_some();
+    if listen.ip() == ANY_IPV4 && (announces_ipv6 || has_only_ipv6()) {
+        SocketAddr::new(ANY_IPV6, listen.port())
+    } else {
+        listen
     }
 }
 
@@ -63,7 +79,22 @@ fn port_of(address: &str) -> Option<u16> {
     port.parse().ok()
 }
 
-fn own_address(listen: IpAddr, others: &[String]) -> IpAddr {
+fn own_address(listen: IpAddr, others: &[String], prefer_ipv6: bool) -> IpAddr {
+    let found = families(listen, prefer_ipv6).iter().find_map(|any| find_address(*any, others));
+    found.unwrap_or(Ipv4Addr::LOCALHOST.into())
+}
+
+/// The wildcard addresses of the families that a port on the wildcard `listen` accepts, the preferred one first.
+fn families(listen: IpAddr, prefer_ipv6: bool) -> &'static [IpAddr] {
+    match listen {
+        IpAddr::V4(_) => &[ANY_IPV4],
+        IpAddr::V6(_) if prefer_ipv6 => &[ANY_IPV6, ANY_IPV4],
+        IpAddr::V6(_) => &[ANY_IPV4, ANY_IPV6],
+    }
+}
+
+/// An address of this host that other hosts can dial, in the family of `listen`.
+fn find_address(listen: IpAddr, others: &[String]) -> Option<IpAddr> {
     let outside = match listen {
         IpAddr::V4(_) => (Ipv4Addr::new(192, 0, 2, 1), 9).into(),
         IpAddr::V6(_) => (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
@@ -74,22 +105,25 @@ fn own_address(listen: IpAddr, others: &[String]) -> IpAddr {
         fit.find_map(|place| route_from(listen, place))
     };
     let by_route = || route_from(listen, outside).or_else(|| others.iter().find_map(towards));
-    by_route().or_else(|| by_host_name(listen)).unwrap_or(match listen {
-        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    })
+    by_route().or_else(|| by_host_name(listen))
+}
+
+/// An IPv6 link-local address means nothing without the name of an interface, which differs from host to host.
+fn is_dialable(address: IpAddr) -> bool {
+    let is_link_local = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
+    !address.is_unspecified() && !address.is_loopback() && !is_link_local
 }
 
 fn route_from(any: IpAddr, other: SocketAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(other).ok()?;
     let address = socket.local_addr().ok()?.ip();
-    (!address.is_unspecified()).then_some(address)
+    is_dialable(address).then_some(address)
 }
 
 fn by_host_name(listen: IpAddr) -> Option<IpAddr> {
     let mut addresses = (host_name()?.as_str(), 0).to_socket_addrs().ok()?.map(|address| address.ip());
-    addresses.find(|address| address.is_ipv4() == listen.is_ipv4() && !address.is_loopback())
+    addresses.find(|address| address.is_ipv4() == listen.is_ipv4() && is_dialable(*address))
 }
 
 #[cfg(test)]
@@ -97,7 +131,7 @@ mod tests {
     use super::*;
 
     fn announce(listen: &str, announce: &str) -> String {
-        announced(listen.parse().unwrap(), announce, &[])
+        announced(listen.parse().unwrap(), announce, &[], false)
     }
 
     #[test]
@@ -108,6 +142,22 @@ mod tests {
         assert_eq!(announce("[::]:6234", "2001:db8::1"), "[2001:db8::1]:6234");
         assert_eq!(announce("[::]:6234", "[2001:db8::1]:7"), "[2001:db8::1]:7");
         assert_eq!(announce("[::1]:6234", ""), "[::1]:6234");
+    }
+
+    #[test]
+    fn a_dual_stack_port_announces_the_family_of_the_peer_port() {
+        assert_eq!(families(ANY_IPV6, false), [ANY_IPV4, ANY_IPV6]);
+        assert_eq!(families(ANY_IPV6, true), [ANY_IPV6, ANY_IPV4]);
+        assert_eq!(families(ANY_IPV4, true), [ANY_IPV4]);
+        assert!(!is_dialable("fe80::1".parse().unwrap()) && is_dialable("fd00::1".parse().unwrap()));
+    }
+
+    #[test]
+    fn the_peer_port_accepts_ipv6_if_it_announces_an_ipv6_address() {
+        let widened = |listen: &str, announce| widened(listen.parse().unwrap(), announce, &[]).to_string();
+        assert_eq!(widened("0.0.0.0:1", "2001:db8::1"), "[::]:1");
+        assert_eq!(widened("0.0.0.0:1", "[2001:db8::1]:7"), "[::]:1");
+        assert_eq!(widened("10.0.0.7:1", "2001:db8::1"), "10.0.0.7:1");
     }
 
     #[test]

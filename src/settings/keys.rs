@@ -69,6 +69,7 @@ keys! {
     Node "node.workers" node.workers,
     Node "node.on_term" node.on_term,
     Node "node.grace" node.grace,
+    Node "node.rejoin_after_drop" node.rejoin_after_drop,
     Node "client.listen" client.listen,
     Node "client.announce" client.announce,
     Node "client.park" client.park,

@@ -19,7 +19,7 @@ mod text;
 mod units;
 
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -69,6 +69,7 @@ pub struct NodeSettings {
     pub workers: Option<usize>,
     pub on_term: OnTerm,
     pub grace: Duration,
+    pub rejoin_after_drop: bool,
 }
 
 /// `[client]`: the plain door, and what holds for clients of both doors.
@@ -423,12 +424,19 @@ impl Settings {
     /// Where others reach this node's doors: as announced, else where it listens, and where that is every address of the
     /// host, the address from which the host would speak to others.
     pub fn addresses(&self) -> Addresses {
+        let peer = self.peer_listen_address();
+        let announced = |listen, announce| address::announced(listen, announce, &self.mesh.join, peer.is_ipv6());
         Addresses {
-            peer: address::announced(self.peer.listen, &self.peer.announce, &self.mesh.join),
-            client: address::announced(self.client.listen, &self.client.announce, &self.mesh.join),
-            cluster: address::announced(self.cluster.listen, &self.cluster.announce, &self.mesh.join),
-            console: address::announced(self.console.listen, &self.console.announce, &self.mesh.join),
+            peer: announced(peer, &self.peer.announce),
+            client: announced(self.client.listen, &self.client.announce),
+            cluster: announced(self.cluster.listen, &self.cluster.announce),
+            console: announced(self.console.listen, &self.console.announce),
         }
+    }
+
+    /// `peer.listen`, with `0.0.0.0` widened to `[::]` if peers can reach this node only over IPv6.
+    pub(crate) fn peer_listen_address(&self) -> SocketAddr {
+        address::widened(self.peer.listen, &self.peer.announce, &self.mesh.join)
     }
 
     /// How many worker threads: as set, else one for each processor but one, which the control plane, the disk and the
@@ -515,7 +523,8 @@ impl Default for Settings {
             client: ClientSettings::default(),
             cluster: door(7234),
             console: door(8234),
-            peer: door(16234),
+            // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
+            peer: DoorSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
             mesh: MeshDoor::default(),
             times: TimeSettings::default(),
             replication: ReplicationSettings::default(),
@@ -540,6 +549,7 @@ impl Default for NodeSettings {
             workers: None,
             on_term: OnTerm::Restart,
             grace: Duration::from_secs(8),
+            rejoin_after_drop: false,
         }
     }
 }
@@ -609,7 +619,7 @@ impl Default for LogSettings {
 }
 
 fn on_all(port: u16) -> SocketAddr {
-    (Ipv4Addr::UNSPECIFIED, port).into()
+    (Ipv6Addr::UNSPECIFIED, port).into()
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ fn values_are_written_as_people_write_them() {
     assert_eq!(settings.client.park, Duration::from_millis(1500));
     assert_eq!(settings.client.idle_timeout, Some(Duration::from_secs(300)));
     assert_eq!(settings.client.output_limit, 64 << 20);
-    assert_eq!(settings.peer.listen, on_all(7));
+    assert_eq!(settings.peer.listen.to_string(), "0.0.0.0:7");
     assert_eq!(settings.workers(), 3);
     assert!(settings.mesh.found);
     assert_eq!(settings.replication.give_up, GiveUp::After(Duration::from_secs(120)));

@@ -230,6 +230,9 @@ impl Text for SocketAddr {
     }
 
     fn read_with_default(text: &str, default: &Self) -> Result<Self, String> {
+        if let Ok(port) = clean(text).strip_prefix(':').unwrap_or(clean(text)).parse::<u16>() {
+            return Ok((default.ip(), port).into());
+        }
         let ip: Option<IpAddr> = match clean(text) {
             "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
             host if is_same_name(host, "localhost") => Some(Ipv4Addr::LOCALHOST.into()),

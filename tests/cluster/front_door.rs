@@ -77,8 +77,9 @@ fn cluster_door_moves_and_pipelines_keep_their_order() {
     mesh.until_spread(0, Duration::from_secs(30));
     // The cluster door answers for what its node heads, and names the right door for the rest.
     let (mut answered, mut moved) = (0, 0);
-    let mut door = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a door");
     for key in 0..60 {
+        // For a second after a range has moved, its commands are forwarded on a connection that was just redirected.
+        let mut door = Client::connect(&mesh.nodes[0].cluster, Duration::from_secs(3)).expect("a door");
         let name = format!("key:{key}");
         match door.ask(&["SET", &name, "x"]).expect("a reply") {
             Reply::Simple(_) => answered += 1,

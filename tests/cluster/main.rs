@@ -18,6 +18,7 @@ mod fixture;
 mod front_door;
 mod growth;
 mod import;
+mod ipv6;
 mod kill_all_holders;
 #[path = "../../examples/leader.rs"]
 #[allow(dead_code, reason = "the example has a main of its own")]
@@ -28,6 +29,7 @@ mod memory;
 mod mesh;
 mod objects;
 mod orders;
+mod outage;
 mod paused_holder;
 mod pipelines;
 mod places;
@@ -35,6 +37,7 @@ mod places;
 mod postgres;
 mod recovery;
 mod refusals;
+mod rejoin;
 mod repair;
 mod roster;
 mod ruler;

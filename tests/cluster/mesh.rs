@@ -108,6 +108,8 @@ pub enum Share {
 pub struct Mesh {
     /// The executable of nodes that are added or restarted from now on.
     pub binary: PathBuf,
+    /// The loopback address of nodes that are added from now on.
+    pub host: &'static str,
     /// `keyval local`; nobody where the story has put something between the nodes.
     local: Option<Child>,
     /// On the peer links.
@@ -152,6 +154,7 @@ impl Mesh {
         let (proxy, complaint) = (plan.faults.map(Proxy::new), Mutex::default());
         Self {
             binary: binary().into(),
+            host: "127.0.0.1",
             local: None,
             proxy,
             nodes: Vec::new(),
@@ -338,7 +341,7 @@ impl Mesh {
     pub fn add_with(&mut self, at: usize, settings: &[(&str, &str)]) -> usize {
         let place = self.nodes.len();
         let (offset, name) = (place as u16, format!("node-{}", place + 1));
-        let door = |base: u16| format!("127.0.0.1:{}", self.port + base + offset);
+        let door = |base: u16| format!("{}:{}", self.host, self.port + base + offset);
         let mut node = Node {
             pid: 0,
             client: door(0),
@@ -448,8 +451,12 @@ impl Mesh {
             let former = self.nodes[place].former;
             former.is_none() || self.incarnation(node, place) != former
         };
+        let are_all_up = || self.ctl(node, &["status"]).is_some_and(|status| status["nodes"]["up"] == roster);
         until_every(GLANCE, &format!("{roster} nodes, and all is well"), within, || {
-            self.roster_size(node) == Some(roster) && (0..self.nodes.len()).all(is_listed) && self.is_well(node)
+            self.roster_size(node) == Some(roster)
+                && (0..self.nodes.len()).all(is_listed)
+                && are_all_up()
+                && self.is_well(node)
         });
     }
 

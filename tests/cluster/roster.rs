@@ -1,9 +1,52 @@
 //! Nodes that come and go: many at once, growing, shrinking, dropped.
 
+use std::io::Write;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::client::Reply;
-use crate::mesh::{Mesh, Plan, until};
+use crate::mesh::{Mesh, Plan, binary, until};
+
+#[test]
+fn a_local_mesh_is_healthy_and_even_when_it_reports_ready() {
+    let mesh = Mesh::of(Plan::of(3, 2).beside_others());
+    let roster = mesh.ctl(0, &["nodes"]).expect("the roster");
+    let heads: Vec<u64> =
+        roster["nodes"].as_array().expect("a list").iter().filter_map(|node| node["heads"].as_u64()).collect();
+    assert!(heads.len() == 3 && heads.iter().all(|heads| (341..=342).contains(heads)), "{heads:?}");
+    assert!((0..3).all(|node| mesh.is_well(node)));
+}
+
+/// Runs `keyval ctl drop` on a pseudo-terminal on which `typed` is entered. Returns whether it succeeded, and the screen.
+fn drop_on_a_terminal(mesh: &Mesh, arguments: &str, typed: &str) -> (bool, String) {
+    let command = format!("'{}' ctl --at {} drop {arguments}", binary(), mesh.nodes[0].client);
+    let mut script = Command::new("script");
+    script
+        .args(["--quiet", "--return", "--command", &command, "/dev/null"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut script = script.spawn().expect("script, from util-linux, is installed");
+    script.stdin.take().expect("piped").write_all(typed.as_bytes()).expect("typed");
+    let output = script.wait_with_output().expect("it ends");
+    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[test]
+fn on_a_terminal_a_live_node_is_dropped_only_after_confirmation() {
+    let mesh = Mesh::of(Plan::of(4, 3).beside_others().with("KEYVAL__MESH__RANGES", "16"));
+    mesh.until_spread(0, Duration::from_secs(30));
+    for declined in ["\n", "n\n"] {
+        let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", declined);
+        assert!(!succeeded && screen.contains("is up and holds") && screen.contains("[y/N]"), "{screen}");
+        assert_eq!(mesh.roster_size(0), Some(4));
+    }
+    let (succeeded, screen) = drop_on_a_terminal(&mesh, "node-4", "y\n");
+    assert!(succeeded, "{screen}");
+    mesh.until_well(0, 3, Duration::from_secs(30));
+    until("the dropped node has exited", Duration::from_secs(30), || mesh.is_gone(3));
+    let (succeeded, screen) = drop_on_a_terminal(&mesh, "--yes node-3", "");
+    assert!(succeeded && !screen.contains("[y/N]"), "{screen}");
+}
 
 #[test]
 #[ignore = "slow: make test-long"]
@@ -108,9 +151,6 @@ fn who_was_away_for_too_long_comes_back_as_a_new_node() {
     mesh.until_well(0, 3, Duration::from_secs(30));
     mesh.kill(away);
     until("the mesh does without it", Duration::from_secs(40), || mesh.roster_size(0) == Some(2));
-    // Whatever looks after it starts it again as long as it ends by an error.
-    mesh.restart(away);
-    assert_eq!(mesh.ended(away), Some(1));
     mesh.restart(away);
     mesh.until_well(0, 3, Duration::from_secs(30));
 }

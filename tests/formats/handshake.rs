@@ -21,6 +21,7 @@ fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> Known 
         version: VERSION,
         roster: None,
         gone: BTreeSet::new(),
+        expired: BTreeSet::new(),
         living: BTreeMap::new(),
     }
 }
@@ -60,6 +61,7 @@ fn handshakes_keep_their_bytes() {
         BadSecret,
         Malformed("why".into()),
         Unexpected,
+        Expired { version: VERSION },
     );
     let answers = variants!(Answer:
         Challenge { version: 3, mesh: None, node: A, incarnation: LIFE, nonce: [1; 16], proof: [2; 32] },

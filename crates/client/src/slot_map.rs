@@ -73,7 +73,7 @@ impl SlotMap {
     pub fn moved(&self, slot: u16, to: &str) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(head) = known.heads.get_mut(usize::from(slot)) {
-            *head = Some(to.into());
+            *head = Some(with_brackets(to));
         }
     }
 
@@ -119,9 +119,17 @@ fn ask_for_heads(door: &str, manners: &ConnectOptions) -> Result<Heads, ClientEr
         let Reply::Array(run) = run else { continue };
         let [Reply::Integer(first), Reply::Integer(last), Reply::Array(head), ..] = run.as_slice() else { continue };
         let [Reply::Bulk(host), Reply::Integer(port), ..] = head.as_slice() else { continue };
-        let address: Arc<str> = format!("{}:{port}", String::from_utf8_lossy(host)).into();
+        let address = with_brackets(&format!("{}:{port}", String::from_utf8_lossy(host)));
         let slots = *first as usize..=*last as usize;
         heads.get_mut(slots).into_iter().flatten().for_each(|head| *head = Some(Arc::clone(&address)));
     }
     Ok(heads)
+}
+
+/// An address from `MOVED` or `CLUSTER SLOTS` as the roster spells it, with an IPv6 host in brackets.
+fn with_brackets(address: &str) -> Arc<str> {
+    match address.rsplit_once(':') {
+        Some((host, port)) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}").into(),
+        _ => address.into(),
+    }
 }

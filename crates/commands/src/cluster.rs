@@ -14,9 +14,10 @@ use super::connection::{Ran, ran};
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
 use super::view::View;
+use keyval_machines::availability::Availability;
 use keyval_machines::election::Published;
 use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Member, OnTotalLoss, Role, Standing};
+use keyval_messages::ownership::{Member, Role, Standing};
 use keyval_types::{MeshId, NodeId, SLOTS, Slot};
 
 const CLUSTER: Spec = Spec { group: "cluster", since: "3.0.0", flags: Flags::STALE, ..DEFAULTS };
@@ -265,21 +266,26 @@ fn config_epoch(published: &Published, node: NodeId) -> u64 {
     headed.map(|(_, chain)| chain.changed.0).max().unwrap_or(0)
 }
 
+/// A slot that is failing over counts as `pfail`. Any other slot that is not served counts as `fail`, and fails the cluster.
 fn info(view: &View) -> String {
     let Some(published) = view.published.as_deref() else { return info_lines("fail", 0, 0, 0, 1, 0, 0) };
     let dictionary = &published.dictionary;
+    let availability =
+        Availability::new(published, view.facts.as_ref().is_some_and(|facts| facts.commander_lease_expired));
     let width = usize::from(SLOTS) / dictionary.chains.len();
-    let is_suspect = |node| dictionary.roster.get(&node).is_some_and(|member| member.standing == Standing::Suspect);
-    let heads = || dictionary.ranges().filter_map(|(_, chain)| chain.head());
-    let served = heads().count() * width;
-    let suspect = heads().filter(|head| is_suspect(head.node)).count() * width;
-    let unserved = usize::from(SLOTS) - served;
-    // The commander gives a range without a head to somebody at once, unless it must wait for an operator's word.
-    let decides = published.commander.is_some() && dictionary.settings.on_total_loss == OnTotalLoss::Recover;
-    let state = if unserved == 0 || decides { "ok" } else { "fail" };
+    let (mut ok, mut pfail, mut fail) = (0, 0, 0);
+    for chain in &dictionary.chains {
+        if availability.is_served(chain) {
+            ok += width;
+        } else if availability.can_fail_over(chain) {
+            pfail += width;
+        } else {
+            fail += width;
+        }
+    }
+    let state = if fail == 0 { "ok" } else { "fail" };
     let size = runs_by_node(published).len();
-    let nodes = dictionary.roster.len();
-    info_lines(state, served - suspect, suspect, unserved, nodes, size, dictionary.version.0)
+    info_lines(state, ok, pfail, fail, dictionary.roster.len(), size, dictionary.version.0)
 }
 
 fn info_lines(state: &str, ok: usize, suspect: usize, fail: usize, nodes: usize, size: usize, epoch: u64) -> String {
@@ -288,7 +294,7 @@ fn info_lines(state: &str, ok: usize, suspect: usize, fail: usize, nodes: usize,
          cluster_slots_fail:{fail}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{size}\r\ncluster_current_epoch:{epoch}\r\n\
          cluster_my_epoch:{epoch}\r\ncluster_stats_messages_sent:0\r\ncluster_stats_messages_received:0\r\n\
          total_cluster_links_buffer_limit_exceeded:0\r\n",
-        ok + suspect,
+        ok + suspect + fail,
     )
 }
 

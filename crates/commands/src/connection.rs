@@ -223,7 +223,7 @@ pub fn need(spec: &Spec) -> Option<Need> {
     match spec.name {
         "client|list" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
-        "info" | "memory|stats" => Some(Need::Facts),
+        "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
         "config|get" => Some(Need::Settings),
         _ => None,
     }

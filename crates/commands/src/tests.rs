@@ -23,9 +23,7 @@ use keyval_machines::election::Published;
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::election::Seats;
-use keyval_messages::ownership::{
-    Addresses, Candidate, Chain, Holder, HolderState, MeshSettings, OnTotalLoss, Role, Standing,
-};
+use keyval_messages::ownership::{Addresses, Candidate, Chain, Holder, HolderState, MeshSettings, Role, Standing};
 use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId, Slot, Term, Version};
 
 const RANGES: usize = 64;
@@ -426,7 +424,8 @@ fn map_replies_name_only_who_can_be_reached() {
         )
     );
     let Reply::Verbatim(info) = said(&mut state, &view, "CLUSTER INFO") else { panic!("text") };
-    assert!(info.contains("cluster_state:ok\r\n") && info.contains("cluster_slots_fail:2048\r\n"), "{info}");
+    assert!(info.contains("cluster_state:fail\r\n"), "{info}");
+    assert!(info.contains("cluster_slots_pfail:1024\r\ncluster_slots_fail:3072\r\n"), "{info}");
 
     let address =
         |slot| cluster::head_address(view.published.as_ref().expect("set above"), Slot(slot)).map(str::to_owned);
@@ -434,29 +433,32 @@ fn map_replies_name_only_who_can_be_reached() {
 }
 
 #[test]
-fn the_mesh_is_well_while_every_slot_is_served_or_soon_will_be() {
-    let lose = |dictionary: &mut Dictionary| {
-        dictionary.chains[0] = Arc::new(Chain { holders: vec![], ..(*dictionary.chains[0]).clone() });
-    };
-    let is_ok = |published| {
-        let view = View { published, ..view() };
+fn the_cluster_is_ok_while_every_slot_is_served_or_failing_over() {
+    // Node 2 is suspect. These nodes hold the first range, and node 1 alone holds all others.
+    let is_ok = |holders: &[u64], has_commander: bool, commander_lease_expired: bool| {
+        let published = published(|published, dictionary| {
+            published.commander = published.commander.filter(|_| has_commander);
+            let suspect = keyval_messages::ownership::Member::new(1, candidate(2, "two"), Standing::Suspect);
+            dictionary.roster.insert(NodeId(2), suspect);
+            let holder =
+                |node: &u64| Holder { node: NodeId(*node), incarnation: Incarnation(1), state: HolderState::Serving };
+            let holders = holders.iter().map(holder).collect();
+            dictionary.chains[0] = Arc::new(Chain { holders, ..(*dictionary.chains[0]).clone() });
+        });
+        let facts = Some(Arc::new(view::Facts { commander_lease_expired, ..Default::default() }));
+        let view = View { published, facts, ..view() };
         let Reply::Verbatim(text) = said(&mut ConnectionState::new(1, false), &view, "CLUSTER INFO") else {
             panic!("text")
         };
         text.starts_with("cluster_state:ok")
     };
-    assert!(!is_ok(None));
-    assert!(is_ok(published(|_, _| {})));
-    assert!(is_ok(published(|published, _| published.commander = None)), "every slot has a head");
-    assert!(is_ok(published(|_, dictionary| lose(dictionary))), "the commander decides");
-    assert!(!is_ok(published(|published, dictionary| {
-        published.commander = None;
-        lose(dictionary);
-    })));
-    assert!(!is_ok(published(|_, dictionary| {
-        dictionary.settings.on_total_loss = OnTotalLoss::Wait;
-        lose(dictionary);
-    })));
+    assert!(is_ok(&[1], true, false));
+    assert!(is_ok(&[1], false, false), "leases outlast an election");
+    assert!(!is_ok(&[1], false, true), "a sole replica needs a commander's lease");
+    assert!(is_ok(&[2, 1], true, false), "the commander fails over");
+    assert!(!is_ok(&[2, 1], false, false), "no commander can fail over");
+    assert!(!is_ok(&[1, 2], false, false), "the head needs a lease from the other replica");
+    assert!(!is_ok(&[2], true, false), "no replica is left");
 }
 
 #[test]
@@ -465,6 +467,8 @@ fn before_a_mesh_is_known_maps_say_so() {
     for text in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
         assert_eq!(said(&mut state, &view(), text), errors::joining(), "{text}");
     }
+    let Reply::Verbatim(info) = said(&mut state, &view(), "CLUSTER INFO") else { panic!("text") };
+    assert!(info.starts_with("cluster_state:fail"), "{info}");
     let Reply::Verbatim(info) = said(&mut state, &view(), "INFO persistence") else { panic!("text") };
     assert!(info.contains("loading:1\r\n"), "{info}");
 }
@@ -477,7 +481,7 @@ fn few_commands_need_more_than_is_at_hand() {
         .filter(|spec| need(spec).is_some())
         .map(|spec| spec.name)
         .collect();
-    assert_eq!(needing, vec!["client|info", "client|list", "config|get", "info", "memory|stats"]);
+    assert_eq!(needing, vec!["client|info", "client|list", "config|get", "info", "cluster|info", "memory|stats"]);
 }
 
 proptest! {

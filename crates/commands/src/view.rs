@@ -78,7 +78,7 @@ pub struct Identity {
 pub struct View {
     /// Who we are.
     pub me: Arc<Identity>,
-    /// What is agreed; none before a mesh is known.
+    /// The committed state, corrected by what this node observes; none before a mesh is known.
     pub published: Option<Arc<Published>>,
     /// By which listener this client came in.
     pub door: Door,
@@ -172,6 +172,8 @@ pub struct Facts {
     pub recipes_sent: u64,
     /// Commands of others that would have made something else here: another version runs there, or a copy is damaged.
     pub recipes_refused: u64,
+    /// Whether the node holds no lease from a commander.
+    pub commander_lease_expired: bool,
     /// Error replies, by their code.
     pub errors: BTreeMap<String, u64>,
     /// Commands, by their names in the table: how many, and their time in microseconds.

@@ -8,7 +8,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::layout::NodeInfo;
 use keyval_client::{Client, ClientError};
-use keyval_messages::status::{Nodes, Status};
+use keyval_messages::status::{Nodes, OrderDone, Status};
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
@@ -19,11 +19,17 @@ const PATIENCE: Duration = Duration::from_millis(1_000);
 /// After so long, and again after as long, it is said what is missing.
 const LATE: Duration = Duration::from_secs(15);
 
+/// Once moves have streamed this many bytes they are paced and may take minutes, so they are not waited for.
+const LONG_MOVE_BYTES: u64 = 16 << 20;
+
+/// The reply to `MESH REBALANCE DRYRUN` when every range is where it belongs.
+const BALANCED: &str = "nothing would move";
+
 /// A progress report from [`watch`].
 pub enum News {
-    /// All nodes have said their ids.
+    /// All nodes have reported their ids. Sent again if a node rejoins under a new id.
     Known(Vec<NodeInfo>),
-    /// Every node knows all others as up, a commander, and nobody's range unserved.
+    /// Every node sees all others as up and passes `keyval ctl status`, and the ranges are spread evenly.
     Ready,
     /// Not yet; what is missing.
     Late(String),
@@ -37,11 +43,14 @@ pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
 fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
     // The nodes have these from the environment too, so the password is the same.
     let password = std::env::var(keyval_client::password_variable()).ok();
-    let (mut late, mut known) = (Instant::now() + LATE, false);
+    let password = password.as_deref();
+    let (mut late, mut known) = (Instant::now() + LATE, Vec::new());
     loop {
-        let missing = missing(&mut nodes, password.as_deref());
-        if !known && nodes.iter().all(|node| !node.id.is_empty()) {
-            known = true;
+        let missing = missing(&mut nodes, password)
+            .or_else(|| ask_each(&nodes[..1], password, pending_moves))
+            .or_else(|| ask_each(&nodes, password, serious_problem));
+        if known != nodes && nodes.iter().all(|node| !node.id.is_empty()) {
+            known.clone_from(&nodes);
             if tell.send(News::Known(nodes.clone())).is_err() {
                 return;
             }
@@ -63,7 +72,35 @@ fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
     }
 }
 
-/// Returns why the mesh is not ready, or `None` if it is. Fills in the ids that the nodes report.
+/// Returns the first complaint that `check` has about a node.
+fn ask_each(
+    nodes: &[NodeInfo],
+    password: Option<&str>,
+    check: fn(&mut Client) -> Result<Option<String>, ClientError>,
+) -> Option<String> {
+    nodes.iter().find_map(|node| {
+        let checked = Client::connect(&node.client, password, PATIENCE).and_then(|mut client| check(&mut client));
+        let complaint = checked.unwrap_or_else(|error| Some(error.to_string()))?;
+        Some(format!("{}: {complaint}", node.name))
+    })
+}
+
+/// Why `keyval ctl status` would fail at this node.
+fn serious_problem(client: &mut Client) -> Result<Option<String>, ClientError> {
+    let status: Status = client.json(&["MESH", "STATUS"])?;
+    Ok(status.problems.into_iter().find(|problem| problem.grave).map(|problem| problem.what))
+}
+
+/// The moves that are worth waiting for. The commander is asked too, because progress is reported only with the next heartbeat.
+fn pending_moves(client: &mut Client) -> Result<Option<String>, ClientError> {
+    if let Some(progress) = client.json::<Status>(&["MESH", "STATUS"])?.progress {
+        return Ok((progress.bytes < LONG_MOVE_BYTES).then(|| progress.moved()));
+    }
+    let planned: OrderDone = client.json(&["MESH", "REBALANCE", "DRYRUN"])?;
+    Ok(planned.lines.into_iter().next().filter(|summary| summary != BALANCED))
+}
+
+/// Returns why the nodes do not yet form one mesh that serves every range, or `None` if they do. Fills in the ids that the nodes report.
 pub fn missing(nodes: &mut [NodeInfo], password: Option<&str>) -> Option<String> {
     let mut seen = Vec::new();
     let mut missing = Vec::new();

@@ -7,6 +7,7 @@
 
 use keyval_types::{Instant, Now};
 
+pub mod availability;
 pub mod chain;
 pub mod chronicle;
 pub mod dictionary;

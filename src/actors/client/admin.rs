@@ -41,14 +41,14 @@ pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
 
 /// Calls `read` with this node's view of the mesh.
 pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
-    let published = node.adopted();
+    let published = node.observed();
     let chronicle = lock(&node.events);
     let asking: &[String] = if node.mesh().is_none() { &node.settings.mesh.join } else { &[] };
     read(&mesh::View {
         now: node.now(),
         me: &node.me,
         published: published.as_deref(),
-        leases: None,
+        leases: Some(&node.health.leases.get()),
         ailing: &node.health.problems.get(),
         progress: node.health.progress.get(),
         full: &node.health.full.get(),

@@ -2,12 +2,14 @@
 
 use std::fmt::Write;
 
+use keyval_machines::availability::Availability;
+
 use crate::actors::state::info::facts;
 use crate::actors::state::node::Node;
 
 pub fn render(node: &Node) -> String {
     let facts = facts(node);
-    let published = node.adopted();
+    let published = node.observed();
     let mut text = String::new();
     let mut metric = |name: &str, kind: &str, help: &str, value: f64| {
         let _ = write!(text, "# HELP keyval_{name} {help}\n# TYPE keyval_{name} {kind}\nkeyval_{name} {value}\n");
@@ -65,5 +67,13 @@ pub fn render(node: &Node) -> String {
         f64::from(u8::from(published.commanding)),
     );
     metric("ranges_headed", "gauge", "Ranges that this node heads.", headed as f64);
+    let availability = Availability::new(&published, facts.commander_lease_expired);
+    for (name, help, count) in [
+        ("ranges_unserved", "Ranges that no node serves.", availability.unserved_ranges()),
+        ("ranges_under_replicated", "Ranges with too few reachable replicas.", availability.under_replicated_ranges()),
+        ("nodes_unreachable", "Nodes on the roster that do not respond.", availability.unreachable_nodes()),
+    ] {
+        metric(name, "gauge", help, count as f64);
+    }
     text
 }

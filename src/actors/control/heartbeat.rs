@@ -34,10 +34,17 @@ impl Heartbeat {
         Self { node, driver: Driver::new(machine), last_reply, problems: Vec::new() }
     }
 
+    fn update_observed(&self) {
+        if let Some(adopted) = self.node.adopted() {
+            self.node.observe(self.driver.machine().observed(&adopted));
+        }
+    }
+
     /// Reports changes in this node's health to the machine, and sends the next health checks.
     fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
         self.node.clients.measure(now);
+        self.update_observed();
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
         let problems: Vec<String> = self
@@ -109,15 +116,17 @@ impl MachineActor for Heartbeat {
                 for router in &actors.routers {
                     deliver(router, door::Input::Adopt(adoption.clone()));
                 }
-                node.adopt(&adoption);
+                node.adopt(&adoption, self.driver.machine().observed(&adoption.published));
                 deliver(&actors.ownership, ownership::Input::Adopt(adoption));
             }
             Effect::Leases(leases) => {
                 for store in &actors.stores {
                     deliver(store, store::Input::Leases(leases.clone()));
                 }
+                node.health.leases.set(leases);
             }
             Effect::Hears(nodes) => {
+                self.update_observed();
                 if let Some(election) = node.election() {
                     deliver(election, election::Input::Hears(nodes));
                 }

@@ -102,7 +102,13 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
                     Ok(JoinAnswer::NoMesh)
                 }
                 // No other address would give a different answer.
-                Ok(Err(error)) if is_final(&error) => Ok(JoinAnswer::Refused(error.to_string())),
+                Ok(Err(error)) if is_final(&error) => {
+                    // A node can be admitted and later removed without ever having recorded its mesh.
+                    if let Some(refusal) = error.refusal_by_peer() {
+                        node.on_refusal(node.me.id, refusal);
+                    }
+                    Ok(JoinAnswer::Refused(error.to_string()))
+                }
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err(format!("no reply within {JOIN_TIMEOUT:?}")),
             };
@@ -112,10 +118,9 @@ async fn ask_all(node: Arc<Node>, address: String, joining: Addr<Joining>) {
 }
 
 fn is_final(error: &ConnectError) -> bool {
-    matches!(
-        error.refusal_by_peer(),
-        Some(PeerRefusal::NotOnRoster { removed: true, .. } | PeerRefusal::BadSecret | PeerRefusal::BadVersion { .. })
-    )
+    error.refusal_by_peer().is_some_and(|refusal| {
+        refusal.removed_as_of().is_some() || matches!(refusal, PeerRefusal::BadSecret | PeerRefusal::BadVersion { .. })
+    })
 }
 
 async fn ask(node: &Arc<Node>, target: SocketAddr) -> Result<JoinAnswer, ConnectError> {

@@ -152,6 +152,7 @@ impl Environment {
                     Exit::Left | Exit::Dropped => tracing::info!("left the mesh: {reason}"),
                     Exit::Removed => tracing::warn!("exiting: {reason}"),
                     Exit::Error => tracing::error!("exiting: {reason}"),
+                    Exit::Rejoin => tracing::warn!("restarting as a new node: {reason}"),
                     Exit::Restart => tracing::warn!("restarting: {reason}"),
                 }
                 System::current().stop_with_code(exit.code());

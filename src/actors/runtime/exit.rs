@@ -1,5 +1,8 @@
 //! The ways in which a node's process exits.
 
+/// Set in the environment of a process that has restarted itself.
+pub const RESTARTED_IN_PLACE: &str = "_KEYVAL_RESTARTED_IN_PLACE";
+
 /// How a process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
@@ -9,12 +12,14 @@ pub enum Exit {
     Left,
     /// Like `Left`, but the node could not hand over all of its ranges.
     Dropped,
-    /// The mesh removed the node during a long absence. The process should be restarted, as a new node.
+    /// The node was dropped while it was down. The process should be restarted, as a new node.
     Removed,
     /// A fatal error.
     Error,
     /// The mesh has given up on this incarnation. The process restarts in place, with empty memory.
     Restart,
+    /// The mesh has removed the node, and it may come back. The process restarts in place, as a new node.
+    Rejoin,
 }
 
 impl Exit {
@@ -24,7 +29,7 @@ impl Exit {
     }
 
     pub fn from_code(code: i32) -> Self {
-        [Self::Clean, Self::Left, Self::Dropped, Self::Removed, Self::Restart]
+        [Self::Clean, Self::Left, Self::Dropped, Self::Removed, Self::Restart, Self::Rejoin]
             .into_iter()
             .find(|exit| exit.code() == code)
             .unwrap_or(Self::Error)

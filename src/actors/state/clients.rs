@@ -83,6 +83,8 @@ impl Client {
 
 impl Clients {
     pub fn register(&self, from: SocketAddr, local: SocketAddr, door: Door, since_ms: u64) -> Arc<Client> {
+        // A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`.
+        let [from, local] = [from, local].map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let latest = Mutex::new((ConnectionState::new(id, false), ""));
         let (active_ms, deadline) = (AtomicU64::new(since_ms), AtomicU64::new(0));

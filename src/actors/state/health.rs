@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::actors::runtime::sync::lock;
+use crate::machines::heartbeat::Leases;
 use crate::messages::heartbeat::{Full, Progress};
 use crate::types::{Instant, NodeId};
 
@@ -26,6 +27,8 @@ impl<T: Clone> Latest<T> {
 pub struct Health {
     /// The problems of each node, including this one.
     pub problems: Latest<BTreeMap<NodeId, Vec<String>>>,
+    /// The leases that this node holds.
+    pub leases: Latest<Arc<Leases>>,
     /// The progress of range moves, if any are known to be under way.
     pub progress: Latest<Option<Progress>>,
     /// The nodes that are out of memory, with their fill level in thousandths.

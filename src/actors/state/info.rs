@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use keyval_machines::availability::commander_lease_expired;
+
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Facts;
@@ -43,6 +45,7 @@ pub fn facts(node: &Node) -> Facts {
         recipes_sent: sum(|stats| &stats.recipes_sent),
         recipes_refused: sum(|stats| &stats.recipes_refused),
         errors: node.clients.errors(),
+        commander_lease_expired: commander_lease_expired(&node.health.leases.get(), node.now().instant),
         ..Facts::default()
     }
 }

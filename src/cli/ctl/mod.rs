@@ -4,10 +4,11 @@
 //! people read the answers (`render`), and the code with which it ends: 1 where something is wrong.
 
 mod archives;
+mod confirm;
 mod recover;
 mod render;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
@@ -100,10 +101,14 @@ enum Verb {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Remove a permanently stopped node from the roster immediately.
+    /// Remove a permanently stopped node from the roster immediately. On a terminal, asks first if the node is running or ranges
+    /// wait for its data.
     Drop {
         /// The node's name or id.
         node: String,
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Move all ranges off a node without blocking clients. The node then leaves the mesh and exits.
     Drain {
@@ -257,7 +262,11 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         }
         Verb::StepDown { to: None } => asked.order(&["STEPDOWN"], false),
         Verb::StepDown { to: Some(to) } => asked.order(&["STEPDOWN", to], false),
-        Verb::Drop { node } => asked.order(&["DROP", node], false),
+        Verb::Drop { node, yes } if *yes || !io::stdin().is_terminal() => asked.order(&["DROP", node], false),
+        Verb::Drop { node, .. } => match confirm::node_to_drop(asked.client, node)? {
+            Some(node) => asked.order(&["DROP", &node], false),
+            None => Err(ClientError::Refused("cancelled; nothing was dropped".into())),
+        },
         Verb::Drain { node, dry_run } => asked.order(&["DRAIN", node], *dry_run),
         Verb::Abort { node } => asked.order(&["ABORT", node], false),
         Verb::Promote { node } => asked.order(&["PROMOTE", node], false),
@@ -415,7 +424,7 @@ mod tests {
 
     #[test]
     fn orders_are_mesh_commands() {
-        let (heard, said) = order(Verb::Drop { node: "node-2".into() }, bulk(r#"{"lines":["dropped"]}"#));
+        let (heard, said) = order(Verb::Drop { node: "node-2".into(), yes: true }, bulk(r#"{"lines":["dropped"]}"#));
         assert!(heard.unwrap());
         assert_eq!(said, "*3\r\n$4\r\nMESH\r\n$4\r\nDROP\r\n$6\r\nnode-2\r\n");
         let (heard, said) = order(Verb::StepDown { to: None }, "-REFUSED nobody else votes\r\n");

@@ -140,7 +140,9 @@ fn an_address_without_a_port_has_the_default_port() {
         ("cluster.listen", "localhost", "127.0.0.1:7234"),
         ("console.listen", "::1", "[::1]:8234"),
         ("peer.listen", "[::]", "[::]:16234"),
-        ("client.listen", "7000", "0.0.0.0:7000"),
+        ("client.listen", "7000", "[::]:7000"),
+        ("client.listen", ":7000", "[::]:7000"),
+        ("client.listen", "0.0.0.0:7000", "0.0.0.0:7000"),
         ("mesh.join", "a, ::1, [::2]", "a:16234,[::1]:16234,[::2]:16234"),
     ] {
         assert_eq!(shown(key, text), expected);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::View;
+use keyval_machines::availability::{Availability, commander_lease_expired};
 use keyval_machines::chronicle::Recorded;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
@@ -17,11 +18,8 @@ use keyval_types::{FeatureLevel, NodeId, RangeId, Slot};
 /// Before a node knows a dictionary there is nothing to tell.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
 
-/// The member that serves a range: listed as head in its present life, and heard by the commander.
-pub(super) fn served_by<'a>(dictionary: &'a Dictionary, chain: &Chain) -> Option<&'a Member> {
-    let head = chain.head()?;
-    let member = dictionary.roster.get(&head.node)?;
-    (member.serves() && !dictionary.is_dead(head.node, head.incarnation)).then_some(member)
+pub(super) fn availability<'a>(view: &View<'_>, agreed: &'a Published) -> Availability<'a> {
+    Availability::new(agreed, view.leases.is_some_and(|leases| commander_lease_expired(leases, view.now.instant)))
 }
 
 /// This node's id and name.
@@ -74,19 +72,20 @@ pub(super) fn commander(agreed: &Published) -> Option<Commander> {
     })
 }
 
-pub(super) fn count_nodes(agreed: &Published) -> NodeCounts {
+pub(super) fn count_nodes(view: &View<'_>, agreed: &Published) -> NodeCounts {
     let roster = &agreed.dictionary.roster;
     NodeCounts {
         roster: roster.len(),
-        up: roster.values().filter(|member| member.standing == Standing::Up).count(),
+        up: roster.values().filter(|member| member.standing == Standing::Up && !is_of_before(view, member)).count(),
         drones: roster.values().filter(|member| member.node.role == Role::Drone).count(),
         voters: agreed.seats.voters.len(),
         learners: agreed.seats.learners.len(),
     }
 }
 
-pub(super) fn count_ranges(dictionary: &Dictionary) -> RangeCounts {
-    let (total, unserved) = (dictionary.chains.len(), dictionary.unserved());
+pub(super) fn count_ranges(view: &View<'_>, agreed: &Published) -> RangeCounts {
+    let dictionary = &agreed.dictionary;
+    let (total, unserved) = (dictionary.chains.len(), availability(view, agreed).unserved_ranges());
     let mut counts = RangeCounts { total, unserved, served: total - unserved, ..RangeCounts::default() };
     for (_, chain) in dictionary.ranges() {
         counts.loading += usize::from(has(chain, HolderState::Loading));
@@ -201,12 +200,13 @@ pub(super) fn role(role: Role) -> &'static str {
 /// # Errors
 /// Before this node knows a dictionary.
 pub fn map(view: &View<'_>) -> Result<Map, String> {
-    let dictionary = &view.published.ok_or(NO_MESH)?.dictionary;
+    let agreed = view.published.ok_or(NO_MESH)?;
+    let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
     let total = dictionary.chains.len();
     let mut runs: Vec<Run> = Vec::new();
     for (range, chain) in dictionary.ranges() {
         let (first, last) = range.slots(total);
-        let (holders, served) = (holders(dictionary, chain), served_by(dictionary, chain).is_some());
+        let (holders, served) = (holders(dictionary, chain), availability.is_served(chain));
         match runs.last_mut() {
             Some(run) if run.holders == holders && run.served == served => {
                 run.slots.1 = last.0;
@@ -223,7 +223,8 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
 /// # Errors
 /// Before this node knows a dictionary.
 pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
-    let dictionary = &view.published.ok_or(NO_MESH)?.dictionary;
+    let agreed = view.published.ok_or(NO_MESH)?;
+    let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
     let slot = Slot::of_key(key);
     let range = slot.range(dictionary.chains.len());
     let chain = dictionary.chain(range);
@@ -239,7 +240,7 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
         range: range.0,
         epoch: chain.epoch.0,
         generation: chain.generation.0,
-        served: served_by(dictionary, chain).is_some(),
+        served: availability.is_served(chain),
         head,
         holders: holders(dictionary, chain),
     })

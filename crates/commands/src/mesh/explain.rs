@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::View;
-use super::describe::{self, NO_MESH, role, served_by, standing};
+use super::describe::{self, NO_MESH, availability, role, standing};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_messages::events::{Event, EventKind};
@@ -87,7 +87,7 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
             former.until
         ));
     }
-    now.push(match served_by(dictionary, chain) {
+    now.push(match dictionary.head_of(range).filter(|_| availability(view, agreed).is_served(chain)) {
         Some(member) => format!("served by {} ({})", member.node.name, member.node.addresses.client),
         None => "not served; MESH STATUS shows what the mesh is doing about it".to_owned(),
     });

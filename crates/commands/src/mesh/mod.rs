@@ -39,7 +39,7 @@ pub struct View<'a> {
     pub now: Now,
     /// This node as it presents itself.
     pub me: &'a Candidate,
-    /// What is agreed; none before this node knows a dictionary.
+    /// The committed state, corrected by what this node observes; none before this node knows a dictionary.
     pub published: Option<&'a Published>,
     /// The leases it holds, if it keeps them.
     pub leases: Option<&'a Leases>,
@@ -205,8 +205,8 @@ pub fn status(view: &View<'_>) -> Status {
         term,
         version,
         commander: view.published.and_then(describe::commander),
-        nodes: view.published.map(describe::count_nodes).unwrap_or_default(),
-        ranges: view.published.map(|agreed| describe::count_ranges(&agreed.dictionary)).unwrap_or_default(),
+        nodes: view.published.map(|agreed| describe::count_nodes(view, agreed)).unwrap_or_default(),
+        ranges: view.published.map(|agreed| describe::count_ranges(view, agreed)).unwrap_or_default(),
         progress: view.progress,
         well: !problems.iter().any(|problem| problem.grave),
         problems,

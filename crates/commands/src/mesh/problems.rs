@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use super::View;
-use super::describe::{has, is_of_before, runs, served_by};
+use super::describe::{availability, has, is_of_before, runs};
+use keyval_machines::availability::Availability;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_messages::heartbeat::Progress;
@@ -26,8 +27,9 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             found.extend(silenced(view, agreed));
             found.extend(paused(&agreed.dictionary));
             nodes(agreed, &mut found);
-            unserved(agreed, &mut found);
-            few_copies(agreed, &mut found);
+            let availability = availability(view, agreed);
+            unserved(agreed, availability, &mut found);
+            few_copies(agreed, availability, &mut found);
             found.extend(view.progress.map(moving));
             under_way(&agreed.dictionary, &mut found);
             seats(agreed, &mut found);
@@ -131,6 +133,16 @@ fn nodes(agreed: &Published, found: &mut Vec<Problem>) {
 }
 
 fn suspect_doing(agreed: &Published, member: &Member) -> String {
+    if agreed.commander.is_none() {
+        return "nothing until a commander is elected; restart the node or restore its network".into();
+    }
+    if let Some(successor) = agreed.dictionary.successor(member) {
+        return format!(
+            "{} has its address and replaces it once every range has its replicas again; if ranges wait for its data and that is \
+             lost, run `keyval ctl drop {}`",
+            successor.node.name, member.node.id
+        );
+    }
     let settings = &agreed.dictionary.settings;
     let mut doing = Vec::new();
     if agreed.seats.votes(member.node.id) {
@@ -143,12 +155,12 @@ fn suspect_doing(agreed: &Published, member: &Member) -> String {
     doing.join("; ")
 }
 
-fn unserved(agreed: &Published, found: &mut Vec<Problem>) {
+fn unserved(agreed: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
     let dictionary = &agreed.dictionary;
     // Ranges that wait for the same node are one problem.
     let mut waiting: BTreeMap<Option<NodeId>, Vec<RangeId>> = BTreeMap::new();
     for (range, chain) in dictionary.ranges() {
-        if served_by(dictionary, chain).is_none() {
+        if !availability.is_served(chain) {
             waiting.entry(chain.head().map(|head| head.node)).or_default().push(range);
         }
     }
@@ -183,7 +195,7 @@ fn unserved_doing(agreed: &Published, head: Option<NodeId>) -> String {
     }
 }
 
-fn few_copies(agreed: &Published, found: &mut Vec<Problem>) {
+fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Vec<Problem>) {
     let dictionary = &agreed.dictionary;
     let settings = &dictionary.settings;
     let drones =
@@ -193,7 +205,7 @@ fn few_copies(agreed: &Published, found: &mut Vec<Problem>) {
     let mut few = Vec::new();
     let mut waiting = Vec::new();
     for (range, chain) in dictionary.ranges() {
-        if served_by(dictionary, chain).is_none() {
+        if !availability.is_served(chain) {
             continue;
         }
         if serving(chain) < usize::from(settings.min_copies) {
@@ -310,7 +322,7 @@ fn addresses(view: &View<'_>, dictionary: &Dictionary, found: &mut Vec<Problem>)
     }
     for (address, names) in by_address.into_iter().filter(|(_, names)| names.len() > 1) {
         let what = format!("{} announce the same peer address, {address}", names.join(" and "));
-        found.push(problem(false, "address-shared", what, "drop the one that is gone, or correct peer.announce"));
+        found.push(problem(false, "address-shared", what, "a new node replaces a silent one of the same name; otherwise drop the one that is gone, or correct peer.announce"));
     }
 }
 

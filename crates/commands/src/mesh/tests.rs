@@ -198,7 +198,8 @@ fn a_lost_drone_is_named_with_its_ranges_and_what_becomes_of_them() {
     assert!(world.doing("ranges-unserved").contains("keyval ctl drop"));
     // No promise is made while nobody commands.
     world.agreed().commander = None;
-    assert_eq!(world.codes(), "no-commander node-suspect ranges-unserved | ");
+    assert_eq!(world.codes(), "no-commander node-suspect ranges-unserved ranges-unserved ranges-unserved | ");
+    assert_eq!(world.json::<Status>("MESH STATUS").ranges.served, 0, "sole replicas need a commander's lease");
     assert_eq!(world.doing("ranges-unserved"), "nothing until a commander is elected");
     assert!(world.doing("no-commander").contains("2 of 3 must reach each other"));
 }

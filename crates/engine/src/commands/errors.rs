@@ -93,9 +93,9 @@ pub fn max_clients() -> Reply {
     Reply::error("ERR max number of clients reached")
 }
 
-/// Another node heads the slot. `host_port` is spelled as in `CLUSTER SLOTS`.
+/// Another node heads the slot. An IPv6 host is sent without brackets, as in `CLUSTER SLOTS`: clients split at the last colon.
 pub fn moved(slot: Slot, host_port: &str) -> Reply {
-    Reply::error(format!("MOVED {slot} {host_port}"))
+    Reply::error(format!("MOVED {slot} {}", host_port.replace(['[', ']'], "")))
 }
 
 /// Keys of several slots in a command that cannot be split.

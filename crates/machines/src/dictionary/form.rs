@@ -3,7 +3,7 @@
 //! Lives of nodes and causes are listed once and named by their place in the list, so that a chain takes some twenty
 //! bytes, whatever it says. What follows from the chains (the counts) is not written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub(super) struct Form {
     /// Present above the base feature level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     raised: Option<(FeatureLevel, MeshId)>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    expired: BTreeSet<NodeId>,
 }
 
 /// The first field of a snapshot.
@@ -83,6 +85,7 @@ impl From<Dictionary> for Form {
             settings: dictionary.settings,
             roster: dictionary.roster.into_values().collect(),
             gone: dictionary.gone.into_iter().collect(),
+            expired: dictionary.expired,
             lives: lives.list,
             causes,
             chains,
@@ -124,6 +127,7 @@ impl TryFrom<Form> for Dictionary {
             chains,
             paused: form.paused,
             gone: form.gone.into_iter().collect(),
+            expired: form.expired,
         })
     }
 }

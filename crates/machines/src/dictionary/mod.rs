@@ -14,6 +14,7 @@ mod feature_level;
 mod form;
 mod roster;
 mod settings;
+mod successor;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
 pub use roster::{may_assign, part_words};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub struct Dictionary {
     pub paused: Option<Pause>,
     /// Nodes that were removed: never admitted again under the same id. The latest thousand are remembered.
     pub gone: BTreeMap<NodeId, Gone>,
+    /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
+    expired: BTreeSet<NodeId>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
     counts: Counts,
     feature_level: FeatureLevel,
@@ -139,6 +142,7 @@ impl Dictionary {
             chains,
             paused: None,
             gone: BTreeMap::new(),
+            expired: BTreeSet::new(),
             feature_level,
             reported: ReportedLevels::default(),
         }
@@ -155,7 +159,8 @@ impl Dictionary {
     ) -> Self {
         let (counts, paused, gone) = (Counts::of(&chains), None, BTreeMap::new());
         let (feature_level, reported) = (FeatureLevel::HIGHEST, ReportedLevels::default());
-        Self { mesh, version, settings, roster, counts, chains, paused, gone, feature_level, reported }
+        let expired = BTreeSet::new();
+        Self { mesh, version, settings, roster, counts, chains, paused, gone, expired, feature_level, reported }
     }
 
     /// Applies a committed command. Version rises by one with each command that changes anything. The events tell people

@@ -3,6 +3,9 @@
 //! A node's life is its incarnation. One that comes back with a higher one proves that the former is over (G22), so its
 //! admission buries the former. A life that was buried is never admitted again (G24), nor is a node that was removed.
 
+use std::collections::BTreeSet;
+
+use super::successor::name_suffixes;
 use crate::dictionary::{Dictionary, Gone};
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Candidate, Cause, Franchise, Member, Part, Role, Standing};
@@ -52,6 +55,11 @@ impl Dictionary {
             return Err(format!("node {id} was given up (incarnation {}); it must restart", candidate.incarnation));
         }
         Ok(())
+    }
+
+    /// The removed nodes that the mesh gave up by itself, after `node_expiry` or for a successor. They may join again as new nodes.
+    pub fn expired(&self) -> &BTreeSet<NodeId> {
+        &self.expired
     }
 
     /// Whether the roster shows a node just as it presents itself.
@@ -158,14 +166,20 @@ impl Dictionary {
         let text = match cause {
             Cause::Dropped(_) => format!("{name} is off the roster: dropped by the operator"),
             Cause::Drained(_) => format!("{name} is off the roster: it has finished draining"),
+            Cause::Restarted(_) => format!("{name} is off the roster: a new node has its name and address"),
             _ => format!("{name} is off the roster: absent for longer than node_expiry"),
         };
         let event = self.event(EventKind::NodeRemoved, Some(id), Vec::new(), text);
+        self.pass_name_to_successor(id);
         self.roster.remove(&id);
+        if matches!(cause, Cause::Expired(_) | Cause::Restarted(_)) {
+            self.expired.insert(id);
+        }
         self.gone.insert(id, Gone { incarnation: life, version: self.version.next() });
         if self.gone.len() > MAX_GONE {
-            let (oldest, _) = self.gone.iter().min_by_key(|(_, gone)| gone.version).expect("there are many");
-            self.gone.remove(&oldest.clone());
+            let (&oldest, _) = self.gone.iter().min_by_key(|(_, gone)| gone.version).expect("there are many");
+            self.gone.remove(&oldest);
+            self.expired.remove(&oldest);
         }
         Ok(vec![event])
     }
@@ -221,8 +235,7 @@ impl Dictionary {
     fn named(&self, candidate: &Candidate) -> Candidate {
         let mut node = candidate.clone();
         let taken = |name: &str| self.roster.values().any(|m| m.node.id != candidate.id && m.node.name == name);
-        let hex = candidate.id.to_string();
-        let longer = [&hex[hex.len() - 4..], &hex[..]].map(|end| format!("{}-{end}", candidate.name));
+        let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
         let given = self.roster.get(&candidate.id).map(|member| &member.node.name);
         if let Some(kept) = longer.iter().find(|name| given == Some(name)) {
             // Once told apart by its id, a node keeps that name, though the other may have left meanwhile.

@@ -4,6 +4,7 @@
 //! happened. `UNCERTAIN` is known to none and so resent by none.
 
 use super::{Door, Effect, Route, Which};
+use keyval_engine::commands::errors;
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId, Slot};
 
@@ -110,7 +111,7 @@ impl Door {
         let slot = entry.and_then(|entry| entry.request.as_ref()).map_or(Slot(0), |request| self.slot(request));
         let roster = self.adoption.as_ref().map(|adoption| &adoption.published.dictionary.roster);
         match roster.and_then(|roster| roster.get(&node)) {
-            Some(member) => Reply::error(format!("MOVED {slot} {}", member.node.addresses.cluster)),
+            Some(member) => errors::moved(slot, &member.node.addresses.cluster),
             None => Reply::error("TRYAGAIN the head of the slot is unknown; nothing was applied"),
         }
     }

@@ -31,6 +31,7 @@ use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
 mod ailing;
+mod contact;
 mod facts;
 mod filled;
 mod giving;
@@ -332,6 +333,7 @@ impl Heartbeat {
         let next = self.beat + timing.beat();
         self.beat = if next <= now { now + timing.beat() } else { next };
         self.reckon(now, effects);
+        self.review_contact(now, timing);
         if !sites::fires(Site::NoBeacon) {
             let targets = self.targets.clone();
             self.send_beacons(now, &targets, effects);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::contact::Contact;
 use super::facts::Tally;
 use super::watch::Suspicion;
 use super::{Effect, Heartbeat, SMALL_MESH};
@@ -38,6 +39,8 @@ pub(super) struct Peer {
     pub gone: bool,
     /// What is thought of its silence.
     pub suspicion: Suspicion,
+    /// Whether its heartbeats reach this node, for status replies.
+    pub contact: Contact,
 }
 
 impl Peer {
@@ -55,6 +58,7 @@ impl Peer {
             told: None,
             gone: false,
             suspicion: Suspicion::default(),
+            contact: Contact::NotExpected,
         }
     }
 
@@ -131,6 +135,7 @@ impl Heartbeat {
         }
         peer.heard = Some(now);
         peer.gone = false;
+        peer.contact = Contact::ExpectedSince(now);
         true
     }
 

@@ -3,6 +3,8 @@
 //! Each change of a chain holds up its range's clients for some milliseconds, and a move takes three: so what merely moves is
 //! held back, that few of all operations meet a change and their p99 hardly moves. Moves off a node that is to leave go at
 //! twice the pace, for somebody waits for it. Never held back are ranges that have fewer copies than they should, or none on a node that stays.
+//! Empty and tiny ranges are not paced either. The commander learns the size of a range only once it is copied, so each series of moves
+//! begins paced, and speeds up after a run of tiny ones.
 //! Not here: how fast the keys of a range are streamed (`machines::chain::budget`).
 
 use std::time::Duration;
@@ -46,6 +48,12 @@ const MOVING_EACH: usize = 24;
 /// are to be streamed.
 const FREELY_EACH: usize = 64;
 
+/// A range of at most this many bytes is tiny.
+const TINY_BYTES: u64 = 4 << 10;
+
+/// After this many tiny ranges in a row, the next ones are expected to be tiny too.
+const TINY_RUN: u32 = 64;
+
 /// Holds moves back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
@@ -53,6 +61,8 @@ pub(super) struct Pace {
     budget: Option<u64>,
     /// About what ranges took that were copied lately.
     held: u64,
+    /// How many of the latest copies in a row were tiny.
+    tiny_run: u32,
     /// When the next would begin if none had been held back.
     next: Instant,
 }
@@ -66,13 +76,27 @@ impl Default for Pace {
 impl Pace {
     /// The pace of so many bytes a second; none: as fast as may be.
     pub fn of(budget: Option<u64>) -> Self {
-        Self { budget, held: 0, next: Instant(0) }
+        Self { budget, held: 0, tiny_run: 0, next: Instant(0) }
+    }
+
+    /// The budget that applies now.
+    fn limit(&self) -> Option<u64> {
+        self.budget.filter(|_| !self.are_ranges_tiny())
+    }
+
+    fn are_ranges_tiny(&self) -> bool {
+        self.tiny_run >= TINY_RUN
+    }
+
+    /// Nothing is left to move. The ranges may grow before the next move.
+    pub fn finish(&mut self) {
+        self.tiny_run = 0;
     }
 
     /// The time from one move to the next.
     fn step(&self) -> Option<Duration> {
         let each = (u128::from(COST) + u128::from(AT_WORK) * u128::from(self.held)) * 1_000_000_000
-            / u128::from(self.budget?.max(1));
+            / u128::from(self.limit()?.max(1));
         let most = 1_000_000_000 / AT_LEAST_A_SECOND;
         Some(Duration::from_nanos(u64::try_from(each).unwrap_or(most).min(most)))
     }
@@ -80,6 +104,7 @@ impl Pace {
     /// A range was copied, and takes so many bytes.
     pub fn learn(&mut self, bytes: u64) {
         self.held = self.held / 8 * 7 + bytes / 8;
+        self.tiny_run = if bytes <= TINY_BYTES { self.tiny_run.saturating_add(1) } else { 0 };
     }
 
     /// Whether one more range may begin to move now. `leaving`: off a node that is to leave.
@@ -111,13 +136,13 @@ impl Pace {
 
     /// Whether anything is held back at all.
     pub fn is_limited(&self) -> bool {
-        self.budget.is_some()
+        self.limit().is_some()
     }
 
     /// The most ranges that one drone loads at a time. `is_exempt`: those that are never held back.
     pub fn at_a_time(&self, is_exempt: bool) -> usize {
-        match self.budget {
-            _ if is_exempt => LOADING_EACH,
+        match self.limit() {
+            _ if is_exempt && !self.are_ranges_tiny() => LOADING_EACH,
             Some(_) => MOVING_EACH,
             None => FREELY_EACH,
         }
@@ -209,8 +234,22 @@ mod tests {
         assert_eq!(step(&pace), 31);
         (0..50).for_each(|_| pace.learn(1 << 30));
         assert_eq!(step(&pace), 62, "some move all the same");
-        (0..200).for_each(|_| pace.learn(0));
-        assert_eq!(step(&pace), 15);
+        (0..200).for_each(|_| pace.learn(TINY_BYTES + 1));
+        assert_eq!(step(&pace), 17);
+    }
+
+    #[test]
+    fn tiny_ranges_are_not_paced_until_a_larger_one_comes_or_the_moves_end() {
+        let mut pace = Pace::default();
+        let learn_tiny = |pace: &mut Pace| (0..TINY_RUN).for_each(|_| pace.learn(TINY_BYTES));
+        assert!(pace.is_limited());
+        learn_tiny(&mut pace);
+        assert!(!pace.is_limited() && (0..1_000).all(|_| pace.may_begin(Instant(0), false)));
+        pace.learn(TINY_BYTES + 1);
+        assert!(pace.is_limited());
+        learn_tiny(&mut pace);
+        pace.finish();
+        assert!(pace.is_limited());
     }
 
     #[test]

@@ -252,6 +252,9 @@ impl Reign {
 
     fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, numbers: &mut u64, effects: &mut Vec<Effect>) {
         let mut needs = self.gather(now, dictionary);
+        if needs.moving.is_empty() {
+            self.pace.finish();
+        }
         self.moving.tell(std::mem::take(&mut needs.moving), &needs.stuck, effects);
         self.settled = needs.is_empty() && self.chains.is_idle() && self.resting.is_empty();
         self.tell_waiting(dictionary, &needs, effects);

@@ -260,6 +260,7 @@ impl Desk {
             .or_else(|| stand(dictionary, watch, Standing::Up))
             .or_else(|| stand(dictionary, watch, Standing::Draining))
             .or_else(|| remove_absent(now, dictionary, watch))
+            .or_else(|| remove_replaced(dictionary, watch))
             .or_else(|| self.drained.next(now, dictionary))
             .or_else(|| self.raise_feature_level(dictionary))
     }
@@ -355,19 +356,46 @@ fn stand(dictionary: &Dictionary, watch: &Watch, to: Standing) -> Option<Command
     })
 }
 
-/// Who has been absent for longer than node_expiry leaves, unless it is the last that holds something.
+/// Removes a node that has been absent for longer than `node_expiry`.
 fn remove_absent(now: Instant, dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
-    let span = dictionary.settings.node_expiry;
-    let may_go = |member: &&Member| {
-        let (node, life) = (member.node.id, member.node.incarnation);
-        // What it kept where all can read it needs no waiting for.
-        let alone = !member.node.shares;
-        let holds = dictionary.lists(node, life) || alone && is_waited_for(dictionary, node, life);
-        let keeps = alone && member.node.archives && is_awaited(dictionary, node);
-        watch.absent_for(now, member) >= span && !watch.ails(member) && !keeps && (member.is_over() || !holds)
+    let has_expired = |member: &&Member| {
+        watch.absent_for(now, member) >= dictionary.settings.node_expiry && is_expendable(member, dictionary, watch)
     };
-    let node = dictionary.roster.values().find(may_go)?.node.id;
+    let node = dictionary.roster.values().find(has_expired)?.node.id;
     Some(Command::Remove { node, cause: Cause::Expired(node) })
+}
+
+/// Removes a silent node whose name and address a new node has taken. Its disk may only have been unmounted, so it stays until every
+/// range is fully replicated without it.
+fn remove_replaced(dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
+    let is_heard = |member: &Member| watch.has_heard(member.node.id, member.node.incarnation);
+    let is_replaced = |member: &&Member| {
+        member.standing == Standing::Suspect
+            && !is_heard(member)
+            && dictionary.successor(member).is_some_and(is_heard)
+            && is_expendable(member, dictionary, watch)
+            && is_fully_replicated(dictionary, watch)
+    };
+    let node = dictionary.roster.values().find(is_replaced)?.node.id;
+    Some(Command::Remove { node, cause: Cause::Restarted(node) })
+}
+
+/// Whether every range has as many reachable replicas as the reachable drones allow.
+fn is_fully_replicated(dictionary: &Dictionary, watch: &Watch) -> bool {
+    let drones = dictionary.drones().filter(|member| watch.can_be_given(dictionary, member)).count();
+    let wanted = usize::from(dictionary.settings.factor).min(drones);
+    let replicas = |chain: &Chain| chain.serving().filter(|holder| watch.hears_holder(dictionary, holder)).count();
+    dictionary.chains.iter().all(|chain| replicas(chain) >= wanted)
+}
+
+/// Whether an absent node is really silent, and no range waits for its memory or its archive.
+fn is_expendable(member: &Member, dictionary: &Dictionary, watch: &Watch) -> bool {
+    let (node, life) = (member.node.id, member.node.incarnation);
+    // Any drone can read what the node wrote to a shared archive.
+    let is_unshared = !member.node.shares;
+    let holds = dictionary.lists(node, life) || is_unshared && is_waited_for(dictionary, node, life);
+    let has_needed_archive = is_unshared && member.node.archives && is_awaited(dictionary, node);
+    !watch.ails(member) && !has_needed_archive && (member.is_over() || !holds)
 }
 
 /// Whether a range that nobody serves any more waits for this node's archive: then it stays on the roster until an operator drops it.

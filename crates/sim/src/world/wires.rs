@@ -188,7 +188,7 @@ impl World {
                 if lane == Lane::Control && after_break {
                     node.hear(Mail::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
                 }
-                if let Some(PeerRefusal::NotOnRoster { version, removed: true }) = refusal {
+                if let Some(version) = refusal.as_ref().and_then(PeerRefusal::removed_as_of) {
                     let ours = node.published.as_ref().map_or(Version(0), |it| it.dictionary.version);
                     if version >= ours {
                         out.push(crate::node::Out::End("removed from the mesh".into()));
@@ -252,6 +252,7 @@ impl World {
             version: dictionary.as_ref().map_or(Version(0), |dictionary| dictionary.version),
             roster: dictionary.as_ref().map(|it| roster(it)),
             gone: dictionary.as_ref().map(|it| it.gone.keys().copied().collect()).unwrap_or_default(),
+            expired: dictionary.as_ref().map(|it| it.expired().clone()).unwrap_or_default(),
             living: living.map(|(node, (life, _))| (*node, *life)).collect(),
         })
     }
@@ -313,7 +314,7 @@ impl World {
         let answer = match self.known(asked) {
             None => Err("connection refused".to_string()),
             Some(called) => match self.shake(&caller, &called, None, Lane::Control) {
-                Err(PeerRefusal::NotOnRoster { removed: true, .. }) => {
+                Err(refusal) if refusal.removed_as_of().is_some() => {
                     Ok(JoinAnswer::Refused("removed from the mesh".into()))
                 }
                 Err(refusal @ PeerRefusal::BadVersion { .. }) => Ok(JoinAnswer::Refused(refusal.to_string())),
@@ -369,8 +370,7 @@ impl World {
             if self.places[other.0].is_paused() {
                 continue;
             }
-            if let Err(PeerRefusal::NotOnRoster { removed: true, .. }) =
-                self.shake(&caller, &called, None, Lane::Control)
+            if self.shake(&caller, &called, None, Lane::Control).is_err_and(|refusal| refusal.removed_as_of().is_some())
             {
                 return self.on_end(host, "removed from the mesh".into());
             }

@@ -26,7 +26,7 @@ use bytes::{Buf, BytesMut};
 use super::codec;
 use super::frame::{self, Frames, HANDSHAKE_LIMIT};
 use keyval_messages::peer::{Answer, Greeting, Lane, MAGIC, PeerRefusal, Proof};
-use keyval_types::{Incarnation, MeshId, NodeId, Version};
+use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 use proof::{Direction, Said};
 
 /// A handshake that takes longer is ended by the postman, with no word: whoever is there is not one of us, or not well.
@@ -55,6 +55,8 @@ pub struct Known {
     pub roster: Option<BTreeMap<NodeId, Incarnation>>,
     /// Nodes that were removed.
     pub gone: BTreeSet<NodeId>,
+    /// Those of `gone` that were removed because they were absent, and not by an operator.
+    pub expired: BTreeSet<NodeId>,
     /// Nodes that are heard this instant, over a control connection that stands, and in which life. A node goes out of here
     /// as soon as its connection breaks, so that one that was started again quickly is not taken for its own double.
     pub living: BTreeMap<NodeId, Incarnation>,
@@ -307,7 +309,7 @@ impl Known {
         // One that was removed is told so by whomever it meets: those it looks for may all have gone, too.
         let was_ours = greeting.mesh.is_some() && greeting.mesh == self.mesh;
         if !is_self && was_ours && self.gone.contains(&greeting.node) {
-            return Err(self.removed());
+            return Err(self.removed(greeting));
         }
         if is_self || greeting.to.is_some_and(|to| to != self.node) {
             return Err(PeerRefusal::WrongNode { mine: self.node });
@@ -319,13 +321,18 @@ impl Known {
             Some(_) => self.check_listed(greeting)?,
         }
         if self.gone.contains(&greeting.node) {
-            return Err(self.removed());
+            return Err(self.removed(greeting));
         }
         self.check_life(greeting.node, greeting.incarnation)
     }
 
-    fn removed(&self) -> PeerRefusal {
-        PeerRefusal::NotOnRoster { version: self.version, removed: true }
+    fn removed(&self, caller: &Greeting) -> PeerRefusal {
+        let knows_expiry = caller.versions.1 >= FeatureLevel::DATA_TYPES.protocol_version();
+        if knows_expiry && self.expired.contains(&caller.node) {
+            PeerRefusal::Expired { version: self.version }
+        } else {
+            PeerRefusal::NotOnRoster { version: self.version, removed: true }
+        }
     }
 
     fn check_listed(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
@@ -357,6 +364,7 @@ impl fmt::Debug for Known {
             .field("version", &self.version)
             .field("roster", &self.roster)
             .field("gone", &self.gone)
+            .field("expired", &self.expired)
             .field("living", &self.living)
             .finish_non_exhaustive()
     }

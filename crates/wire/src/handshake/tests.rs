@@ -21,6 +21,7 @@ fn known(node: NodeId) -> Known {
         version: Version(9),
         roster: Some(BTreeMap::from([(A, Incarnation(5)), (B, Incarnation(5))])),
         gone: BTreeSet::new(),
+        expired: BTreeSet::new(),
         living: BTreeMap::new(),
     }
 }
@@ -208,6 +209,16 @@ fn not_on_roster() {
     // A node without a dictionary hears whoever is of its mesh.
     let empty = Known { roster: None, version: Version(0), ..known(B) };
     assert!(matches!(talk(&known(c), &empty, Some(B), Lane::Data).called, Ok(Some(_))));
+}
+
+#[test]
+fn an_expired_caller_learns_why_unless_it_could_not_read_that() {
+    let c = NodeId(0xc);
+    let called = Known { gone: BTreeSet::from([c]), expired: BTreeSet::from([c]), ..known(B) };
+    let refusal = |caller: &Known| refused_by_called(talk(caller, &called, Some(B), Lane::Control));
+    assert_eq!(refusal(&known(c)), PeerRefusal::Expired { version: Version(9) });
+    let released = Known { versions: (3, 3), ..known(c) };
+    assert_eq!(refusal(&released), PeerRefusal::NotOnRoster { version: Version(9), removed: true });
 }
 
 #[test]

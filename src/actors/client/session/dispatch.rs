@@ -54,7 +54,7 @@ impl Connection {
 
     /// Takes the current state of the mesh.
     pub fn refresh(&mut self, node: &Node) {
-        self.published = node.adopted();
+        self.published = node.observed();
     }
 
     /// Updates what `CLIENT LIST` shows.

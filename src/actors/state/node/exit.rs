@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::Node;
-use crate::actors::runtime::exit::Exit;
+use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{Close, Shutdown};
@@ -25,6 +25,8 @@ pub(super) struct Lifecycle {
     stopping: AtomicBool,
     /// This node has asked to leave the roster.
     leaving: AtomicBool,
+    /// The roster has listed this incarnation.
+    admitted: AtomicBool,
     /// Whether this node was draining when it was last seen on the roster.
     draining: AtomicBool,
     /// Whether it had handed over all its ranges by then.
@@ -54,8 +56,9 @@ impl Node {
         self.lifecycle.leaving.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn track_drain(&self, dictionary: &Dictionary) {
+    pub(super) fn track_membership(&self, dictionary: &Dictionary) {
         if let Some(member) = dictionary.member(self.me.id) {
+            self.lifecycle.admitted.fetch_or(member.node.incarnation == self.me.incarnation, Ordering::SeqCst);
             self.lifecycle.draining.store(member.drains, Ordering::SeqCst);
             self.lifecycle.drained.store(member.drains && !dictionary.needs(member), Ordering::SeqCst);
         }
@@ -64,10 +67,10 @@ impl Node {
     /// Handles a refused handshake. Exits if this node was removed or its id is in use.
     pub fn on_refusal(&self, peer: NodeId, refusal: &PeerRefusal) {
         match refusal {
-            PeerRefusal::NotOnRoster { version, removed: true } => {
+            PeerRefusal::NotOnRoster { version, removed: true } | PeerRefusal::Expired { version } => {
                 let ours = self.published().map_or(Version(0), |published| published.dictionary.version);
                 if *version >= ours {
-                    self.exit_removed_while_away(refusal.to_string());
+                    self.exit_removed_while_away(refusal);
                 }
             }
             PeerRefusal::WrongMesh { mine: Some(mine) } if self.mesh().is_some_and(|mesh| mesh != *mine) => {
@@ -110,25 +113,51 @@ impl Node {
         if self.lifecycle.drained.load(Ordering::SeqCst) { Exit::Left } else { Exit::Dropped }
     }
 
-    /// Exits after removal from the roster. That is an error unless the node was meant to leave.
+    /// Exits after the log has reported this node's removal.
     pub fn exit_removed(&self, reason: impl Into<String>) {
-        if self.settings.node.on_term == OnTerm::Leave || self.expects_removal() {
+        let has_expired =
+            self.published().is_some_and(|published| published.dictionary.expired().contains(&self.me.id));
+        if self.may_rejoin(has_expired) {
+            self.rejoin(has_expired);
+        } else if self.settings.node.on_term == OnTerm::Leave || self.expects_removal() {
             self.exit("this node was removed from the roster", self.exit_after_leaving());
         } else {
             self.fail(reason);
         }
     }
 
-    /// With `node.on_term = leave`, a node that was removed in its absence comes back as a new node.
-    fn exit_removed_while_away(&self, reason: impl Into<String>) {
-        if self.settings.node.on_term == OnTerm::Leave && !self.expects_removal() {
+    /// Exits after a peer has reported this node's removal.
+    fn exit_removed_while_away(&self, refusal: &PeerRefusal) {
+        let has_expired = matches!(refusal, PeerRefusal::Expired { .. });
+        if self.may_rejoin(has_expired) {
+            self.rejoin(has_expired);
+        } else if self.settings.node.on_term == OnTerm::Leave && !self.expects_removal() {
             self.exit(
                 "this node was removed while it was down; it will join as a new node at the next start",
                 Exit::Removed,
             );
         } else {
-            self.exit_removed(reason);
+            self.exit_removed(refusal.to_string());
         }
+    }
+
+    /// A drop ends a running process, and only a later start may undo it. A restart in place does not count, because the first step of
+    /// a drop causes one.
+    fn may_rejoin(&self, has_expired: bool) -> bool {
+        let was_running =
+            self.lifecycle.admitted.load(Ordering::SeqCst) || std::env::var_os(RESTARTED_IN_PLACE).is_some();
+        let may_undo_drop = self.settings.node.rejoin_after_drop && !was_running;
+        (has_expired || may_undo_drop) && !self.expects_removal()
+    }
+
+    /// A node that is stopping rejoins at its next start instead.
+    fn rejoin(&self, has_expired: bool) {
+        let reason = if has_expired {
+            "the mesh removed this node while it was absent"
+        } else {
+            "this node was dropped, and node.rejoin_after_drop is set"
+        };
+        self.exit(reason, Exit::Rejoin);
     }
 
     fn expects_removal(&self) -> bool {
@@ -138,7 +167,8 @@ impl Node {
     /// Asks the supervisor to exit. A restart is ignored if the node is already stopping or leaving.
     pub fn exit(&self, reason: impl Into<String>, exit: Exit) {
         let Lifecycle { leaving, stopping, .. } = &self.lifecycle;
-        if exit == Exit::Restart && (leaving.load(Ordering::SeqCst) || stopping.load(Ordering::SeqCst)) {
+        let restarts = matches!(exit, Exit::Restart | Exit::Rejoin);
+        if restarts && (leaving.load(Ordering::SeqCst) || stopping.load(Ordering::SeqCst)) {
             return;
         }
         deliver(&self.supervisor, Shutdown { reason: reason.into(), exit });

@@ -19,6 +19,7 @@ pub(super) struct MeshView {
     id: OnceLock<MeshId>,
     published: RwLock<Option<Arc<Published>>>,
     adopted: RwLock<Option<Arc<Published>>>,
+    observed: RwLock<Option<Arc<Published>>>,
     changed: Notify,
 }
 
@@ -33,7 +34,7 @@ impl Node {
     }
 
     pub fn publish(&self, published: &Arc<Published>) {
-        self.track_drain(&published.dictionary);
+        self.track_membership(&published.dictionary);
         let previous = write(&self.view.published).replace(published.clone());
         if previous.is_none() {
             for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {
@@ -50,12 +51,23 @@ impl Node {
         read(&self.view.published).clone()
     }
 
-    pub fn adopt(&self, adoption: &Adoption) {
+    pub fn adopt(&self, adoption: &Adoption, observed: Arc<Published>) {
+        self.observe(observed);
         *write(&self.view.adopted) = Some(adoption.published.clone());
         self.view.changed.notify_waiters();
     }
 
-    /// The state that stores and routers use and that clients see. It may name a commander that this node knows from
+    pub fn observe(&self, observed: Arc<Published>) {
+        *write(&self.view.observed) = Some(observed);
+    }
+
+    /// The state that clients and operators see: the adopted one, corrected by what this node observes of its peers.
+    pub fn observed(&self) -> Option<Arc<Published>> {
+        let observed = read(&self.view.observed).clone();
+        observed.or_else(|| self.published())
+    }
+
+    /// The state that stores and routers use. It may name a commander that this node knows from
     /// heartbeats and not yet from the log.
     pub fn adopted(&self) -> Option<Arc<Published>> {
         let adopted = read(&self.view.adopted).clone();

@@ -57,6 +57,7 @@ impl Node {
                 dictionary.roster.iter().map(|(id, member)| (*id, member.node.incarnation)).collect()
             }),
             gone: dictionary.map(|dictionary| dictionary.gone.keys().copied().collect()).unwrap_or_default(),
+            expired: dictionary.map(|dictionary| dictionary.expired().clone()).unwrap_or_default(),
             living: self.connections.active_since(self.now().instant - self.timing().failure_timeout),
         }
     }

@@ -2,6 +2,7 @@
 
 mod beacons;
 mod clocks;
+mod contact;
 mod leases;
 mod progress;
 mod silence;

@@ -118,6 +118,21 @@ fn what_leavers_alone_hold_is_not_held_back() {
     assert!(left > 512, "the others are held back: {left} copies are left");
 }
 
+#[test]
+fn an_empty_mesh_is_even_within_three_seconds() {
+    for (drones, factor) in [(3, 1), (3, 2), (3, 3), (5, 2)] {
+        let settings = MeshSettings { factor, ..MeshSettings::default() };
+        let mut world = World::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)));
+        world.range_bytes = 0;
+        (2..=drones).for_each(|id| world.join(id));
+        world.run(Duration::from_secs(3));
+        let heads: Vec<usize> = (1..=drones).map(|id| world.headed(id)).collect();
+        assert!(heads.iter().all(|heads| heads.abs_diff(1024 / drones as usize) <= 1), "{factor} replicas: {heads:?}");
+        assert!(world.dictionary.chains.iter().all(|chain| chain.holders.len() == usize::from(factor)));
+        assert_eq!(world.dictionary.short_of_copies(), 0);
+    }
+}
+
 /// What each of three drones holds of 1,024 ranges with two copies, at least.
 const SHARE: usize = 682;
 

@@ -3,6 +3,7 @@
 mod drain;
 mod homes;
 mod large;
+mod successor;
 pub(in crate::ownership) mod world;
 
 use std::sync::Arc;

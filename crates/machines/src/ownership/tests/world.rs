@@ -84,6 +84,8 @@ pub struct World {
     pub never_park: bool,
     /// For so many ranges at most a joiner catches up in one beat.
     pub copies_a_beat: usize,
+    /// The size that stores report for every range.
+    pub range_bytes: u64,
     /// How often a command about chains left a head parked that was so before it.
     pub passed_over: usize,
     /// Two nodes that do not reach each other, lower id first.
@@ -121,6 +123,7 @@ impl World {
             deaf_stores: false,
             never_park: false,
             copies_a_beat: usize::MAX,
+            range_bytes: 8 << 10,
             passed_over: 0,
             cut: BTreeSet::new(),
             orders: 0,
@@ -365,7 +368,7 @@ impl World {
         }
         let epoch = chain.epoch;
         let (joiner, incarnation) = (joiner.node, joiner.incarnation);
-        self.queue.push_back((node, Input::CaughtUp { range, epoch, joiner, incarnation, bytes: 0 }));
+        self.queue.push_back((node, Input::CaughtUp { range, epoch, joiner, incarnation, bytes: self.range_bytes }));
     }
 
     fn drain(&mut self) {

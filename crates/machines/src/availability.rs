@@ -1,0 +1,75 @@
+//! Which ranges are served and fully replicated, as far as one node knows. Every status reply and metric uses these rules.
+
+use crate::dictionary::Dictionary;
+use crate::election::Published;
+use crate::heartbeat::Leases;
+use keyval_messages::ownership::{Chain, Holder, Standing};
+use keyval_types::Instant;
+
+/// One node's knowledge of the mesh.
+#[derive(Clone, Copy, Debug)]
+pub struct Availability<'a> {
+    dictionary: &'a Dictionary,
+    has_commander: bool,
+    /// All nodes lose a commander at about the same time, so this node's lease from it stands for theirs.
+    commander_lease_expired: bool,
+}
+
+/// Whether a node with these leases holds none from a commander at `now`.
+pub fn commander_lease_expired(leases: &Leases, now: Instant) -> bool {
+    leases.commander.is_none_or(|lease| lease.until <= now)
+}
+
+impl<'a> Availability<'a> {
+    /// `observed` is the result of [`Heartbeat::observed`](crate::heartbeat::Heartbeat::observed).
+    pub fn new(observed: &'a Published, commander_lease_expired: bool) -> Self {
+        let dictionary = &*observed.dictionary;
+        let commander = observed.commander.and_then(|node| dictionary.member(node));
+        let has_commander = commander.is_some_and(|member| member.standing != Standing::Suspect);
+        Self { dictionary, has_commander, commander_lease_expired }
+    }
+
+    /// Whether the range's head is reachable and has the leases that it needs.
+    ///
+    /// A commander removes a failed replica from a chain at once. Without one, the head needs a lease from every other replica. It
+    /// also needs the commander's lease if it is the only replica, or if silent nodes are given up.
+    pub fn is_served(&self, chain: &Chain) -> bool {
+        if !chain.head().is_some_and(|head| self.is_reachable(head)) {
+            return false;
+        }
+        let replicas = chain.serving().count();
+        let needs_commander = replicas == 1 || self.dictionary.settings.give_up_after().is_some();
+        self.has_commander
+            || (self.reachable_replicas(chain) == replicas && !(needs_commander && self.commander_lease_expired))
+    }
+
+    /// Whether a commander can make another replica the head of a range that is not served.
+    pub fn can_fail_over(&self, chain: &Chain) -> bool {
+        self.has_commander && self.reachable_replicas(chain) > 0
+    }
+
+    /// The number of ranges that are not served.
+    pub fn unserved_ranges(&self) -> usize {
+        self.dictionary.chains.iter().filter(|chain| !self.is_served(chain)).count()
+    }
+
+    /// The number of ranges with fewer reachable replicas than `replication.factor`, or than the roster has drones if that is less.
+    pub fn under_replicated_ranges(&self) -> usize {
+        let wanted = usize::from(self.dictionary.settings.factor).min(self.dictionary.drones().count());
+        self.dictionary.chains.iter().filter(|chain| self.reachable_replicas(chain) < wanted).count()
+    }
+
+    /// The number of nodes on the roster that this node or the commander has lost contact with.
+    pub fn unreachable_nodes(&self) -> usize {
+        self.dictionary.roster.values().filter(|member| member.standing == Standing::Suspect).count()
+    }
+
+    fn reachable_replicas(&self, chain: &Chain) -> usize {
+        chain.serving().filter(|holder| self.is_reachable(holder)).count()
+    }
+
+    fn is_reachable(&self, holder: &Holder) -> bool {
+        let member = self.dictionary.member(holder.node);
+        member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(holder.node, holder.incarnation)
+    }
+}

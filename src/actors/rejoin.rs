@@ -1,0 +1,92 @@
+//! Lets a node that was removed from the roster come back as a new node.
+//!
+//! Its journal and archive move into a subfolder, because the data directory may be a mount point. A marker file lists its former peers.
+//! A node that starts with the marker and no mesh never founds one, although its settings may be a founder's: it would
+//! serve an empty keyspace beside the real one.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use crate::actors::archive::directory::{self, ARCHIVE_DIR};
+use crate::io::{files, journal};
+use crate::settings::Settings;
+use crate::types::NodeId;
+
+/// Holds one peer address per line.
+const MARKER_FILE: &str = "rejoin";
+
+/// Makes the next process in `data_dir` a new node that joins the mesh of `peers`. Returns the folder with the old files.
+pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<PathBuf> {
+    files::replace(&data_dir.join(MARKER_FILE), peers.join("\n").as_bytes(), files::USUAL)?;
+    let aside = data_dir.join(format!("removed-{node}"));
+    fs::create_dir_all(&aside)?;
+    // The journal goes first. After a crash here, the new node finds another node's archive and moves it away.
+    fs::rename(data_dir.join(journal::FILE), aside.join(journal::FILE))?;
+    if fs::rename(data_dir.join(ARCHIVE_DIR), aside.join(ARCHIVE_DIR)).is_err() {
+        // There is no archive, or it is a mount point of its own.
+        directory::retire(data_dir, false);
+    }
+    File::open(&aside)?.sync_all()?;
+    File::open(data_dir)?.sync_all()?;
+    Ok(aside)
+}
+
+/// Keeps a node that is rejoining from founding a mesh. Its former peers stand in for an empty `mesh.join`.
+pub fn adjust_settings(settings: &mut Settings) -> Result<(), String> {
+    let marker = settings.node.data_dir.join(MARKER_FILE);
+    let peers = match fs::read_to_string(&marker) {
+        Ok(peers) => peers,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(format!("{}: {error}", marker.display())),
+    };
+    settings.mesh.found = false;
+    if settings.mesh.join.is_empty() {
+        settings.mesh.join = peers.split_whitespace().map(str::to_owned).collect();
+    }
+    if settings.mesh.join.is_empty() {
+        return Err(format!(
+            "this node was removed from its mesh and knows no member of it; set mesh.join, or delete {} to found a new mesh",
+            marker.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Removes the marker of a node that has joined again.
+pub fn finish(data_dir: &Path) {
+    let marker = data_dir.join(MARKER_FILE);
+    if let Err(error) = fs::remove_file(&marker)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!("cannot remove {}: {error}", marker.display());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_founder_joins_its_former_peers_and_keeps_its_old_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let data_dir = folder.path();
+        fs::write(data_dir.join(journal::FILE), "journal").unwrap();
+        fs::create_dir(data_dir.join(ARCHIVE_DIR)).unwrap();
+        let aside = set_aside(data_dir, NodeId(7), &["a:1".into(), "b:2".into()]).unwrap();
+        for name in [journal::FILE, ARCHIVE_DIR] {
+            assert!(aside.join(name).exists() && !data_dir.join(name).exists(), "{name}");
+        }
+        let adjusted = |join: &[&str]| {
+            let mut settings = Settings::default();
+            settings.node.data_dir = data_dir.to_owned();
+            (settings.mesh.found, settings.mesh.join) = (true, join.iter().map(ToString::to_string).collect());
+            adjust_settings(&mut settings).unwrap();
+            (settings.mesh.found, settings.mesh.join.join(","))
+        };
+        assert_eq!(adjusted(&[]), (false, "a:1,b:2".into()));
+        assert_eq!(adjusted(&["c:3"]), (false, "c:3".into()));
+        finish(data_dir);
+        assert_eq!(adjusted(&[]), (true, String::new()));
+    }
+}
