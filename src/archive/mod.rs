@@ -15,15 +15,18 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::time::SystemTime;
 
 pub use embedded::Embedded;
 pub use memory::Memory;
 #[cfg(not(fuzzing))]
 pub use postgres::Postgres;
+#[cfg(not(fuzzing))]
+pub(crate) use postgres::{Database, StoredMesh};
 
 use crate::messages::archive::{Archived, Record};
 use crate::messages::chain::Change;
-use crate::types::{Epoch, MeshId, RangeId, Stamp};
+use crate::types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
 
 /// Where copies are kept. Safe to be asked from several threads; one of them writes.
 pub trait Archive: Debug + Send + Sync {
@@ -79,6 +82,22 @@ pub trait Archive: Debug + Send + Sync {
         _each: &mut dyn FnMut(Vec<Change>),
     ) -> Result<Archived, ArchiveError> {
         Err(ArchiveError::Missing(range))
+    }
+
+    /// Reports the feature level that the mesh has committed. Must not block.
+    #[doc(hidden)]
+    fn set_feature_level(&self, _level: FeatureLevel) {}
+
+    /// The ranges whose copy is no longer what this process last wrote, as after the failover of a database.
+    #[doc(hidden)]
+    fn stale_ranges(&self) -> Result<Vec<RangeId>, ArchiveError> {
+        Ok(Vec::new())
+    }
+
+    /// The other meshes that have keys in a shared archive, each with the time of its last write.
+    #[doc(hidden)]
+    fn other_meshes(&self) -> Result<Vec<(MeshId, SystemTime)>, ArchiveError> {
+        Ok(Vec::new())
     }
 
     /// Nothing more is read for a while.

@@ -1,311 +1,186 @@
-//! The archive in a PostgreSQL database that all drones of a mesh share: a row for each copy, and one for each of its keys.
+//! The archive in a PostgreSQL database that all drones of a mesh share.
 //!
-//! A node writes what it holds under its own id, as it would into a directory of its own: nobody has to agree on who writes, and what is
-//! true of the other back ends is true here. What is gained: when all who held a range are gone, and their directories with them, any
-//! drone can read the newest copy that one of them wrote ([`Archive::read_any`]). So the database holds each key once for every copy.
+//! `keyval_copies` has a row for each node's copy of each range, and `keyval_keys` has the copies' records. A node
+//! writes only under its own id, so nodes need not agree on who writes. When all replicas of a range are gone, any
+//! drone can read the newest copy ([`Archive::read_any`]). docs/decisions/0013-shared-archive.md has the reasons.
 //!
-//! Values are handed over as parameters, a whole append at a time: a few statements, however many ranges and keys it speaks of.
-//! Measured, and compared with the embedded one: docs/decisions/0013-shared-archive.md.
+//! From the bottom up: `url`, `tls`, `socket` and `endpoint` reach a server, and `connection` runs transactions with
+//! deadlines. `rows`, `copies` and `schema` define what is stored. `append`, `cleanup` and `writer` write it, and
+//! `reader` and `database` read it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::panic::resume_unwind;
-use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
-
-use bytes::Bytes;
-use postgres::config::{Host, SslMode};
-use postgres::{Client, Config, IsolationLevel, NoTls, Row, Transaction};
-use tokio_postgres_rustls::MakeRustlsConnect;
-use twox_hash::XxHash3_64;
-
-use super::{Archive, ArchiveError};
-use crate::messages::archive::{Archived, Record};
-use crate::messages::chain::{Change, Value};
-use crate::types::{Epoch, Generation, MeshId, NodeId, RangeId, Sequence, Stamp};
-
+mod append;
+mod cleanup;
+mod connection;
+mod copies;
+mod database;
+mod endpoint;
+mod error;
+mod reader;
+mod rows;
+mod schema;
 #[cfg(test)]
 pub mod server;
+mod socket;
 #[cfg(test)]
 pub mod tests;
+mod tls;
+mod url;
 mod writer;
 
-use writer::{Fault, Writer};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
 
-/// How many keys are read at a time.
-const PIECE: i32 = 256;
+use self::append::Batch;
+use self::cleanup::Sweep;
+use self::connection::{Access, Deadline};
+pub use self::database::Database;
+use self::endpoint::Endpoint;
+use self::error::Fault;
+pub use self::reader::StoredMesh;
+use self::reader::{Readers, Selection};
+use self::writer::{Context, Writer};
+use super::{Archive, ArchiveError};
+use crate::messages::archive::{Archived, Record};
+use crate::messages::chain::Change;
+use crate::types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
 
-/// How long a server may take to answer a call, and to acknowledge what it is sent.
-const PATIENCE: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(10));
+/// How often superseded copies and orphaned rows are deleted.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How often copies are looked for that nobody will ask for.
-const TIDY: Duration = Duration::from_secs(3600);
-
-const COPY: &str = "copy, range, epoch, generation, applied_epoch, applied_sequence, whole, keys, checksum";
-
-/// An archive in a database.
+/// One node's archive in a PostgreSQL database.
 pub struct Postgres {
-    config: Config,
-    /// None: connections are not encrypted.
-    encryption: Option<MakeRustlsConnect>,
-    place: String,
-    node: NodeId,
-    mesh: OnceLock<MeshId>,
-    /// None after it failed.
-    writer: Mutex<Option<Writer>>,
-    /// Connections that read before, and may soon do so again.
-    readers: Mutex<Vec<Client>>,
-    /// Set once the tables are there.
-    made: OnceLock<()>,
-    /// The copies that the database has of this node, as far as this process knows.
-    known: Mutex<BTreeSet<RangeId>>,
-    tidied: Mutex<Option<Instant>>,
+    endpoint: Endpoint,
+    node: i64,
+    mesh: OnceLock<String>,
+    may_migrate: AtomicBool,
+    access: Access,
+    writer: Mutex<Writer>,
+    append_deadline: Deadline,
+    /// For all other work of the writer.
+    deadline: Deadline,
+    readers: Readers,
+    has_tables: AtomicBool,
+    cleanup: Mutex<Cleanup>,
+}
+
+#[derive(Default)]
+struct Cleanup {
+    started: Option<Instant>,
+    sweeps: Vec<Sweep>,
 }
 
 impl Postgres {
-    /// The archive of this node at `url` (`postgres://user:password@host/database`, encrypted with `?sslmode=require`). Nothing is
-    /// asked of the server yet.
+    /// The archive of `node` at a libpq URL such as `postgres://user:password@host/database`. Does not connect yet.
     ///
     /// # Errors
-    /// When the address cannot be understood, or nobody could say for the server who it is.
+    /// When the URL is invalid, or the certificates that it needs cannot be read.
     pub fn new(url: &str, node: NodeId) -> Result<Self, String> {
-        // Whoever wants encryption here gets what others call so.
-        let url = url.replace("sslmode=verify-full", "sslmode=require").replace("sslmode=verify-ca", "sslmode=require");
-        let mut config: Config = url.parse().map_err(|error: postgres::Error| cause(&error))?;
-        config.application_name("keyval").tcp_user_timeout(PATIENCE.1);
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(PATIENCE.0);
-        }
-        let host = match config.get_hosts().first() {
-            Some(Host::Tcp(name)) => name.clone(),
-            Some(Host::Unix(path)) => path.display().to_string(),
-            None => return Err("it names no host".into()),
-        };
-        let encryption = (config.get_ssl_mode() == SslMode::Require).then(encryption).transpose()?;
-        let port = config.get_ports().first().filter(|port| **port != 5432).map(|port| format!(":{port}"));
-        let (port, database) =
-            (port.unwrap_or_default(), config.get_dbname().or(config.get_user()).unwrap_or_default());
-        let place = format!("{host}{port}/{database}");
-        let (mesh, writer, readers) = (OnceLock::new(), Mutex::default(), Mutex::default());
-        let (known, tidied) = (Mutex::default(), Mutex::default());
-        Ok(Self { config, encryption, place, node, mesh, writer, readers, made: OnceLock::new(), known, tidied })
-    }
-
-    /// Which server, and which of its databases.
-    pub fn place(&self) -> &str {
-        &self.place
-    }
-
-    /// What the node has there is old, for it has done without for a while: it is not its own any more.
-    ///
-    /// # Errors
-    /// When the server cannot be asked now.
-    pub fn disown(&self) -> Result<(), ArchiveError> {
-        self.with(Writer::disown)
-    }
-
-    fn connect(&self) -> Result<Client, Fault> {
-        let mut client = match &self.encryption {
-            Some(encryption) => self.config.connect(encryption.clone())?,
-            None => self.config.connect(NoTls)?,
-        };
-        // The server may not notice for hours that this end is gone, and keep the locks that the next connection waits for.
-        client.batch_execute("SET idle_in_transaction_session_timeout = '30s'")?;
-        Ok(client)
-    }
-
-    fn known(&self) -> MutexGuard<'_, BTreeSet<RangeId>> {
-        // It is changed by single steps.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Does something with the connection that writes, which is made again if it failed before.
-    fn with<T: Send>(&self, work: impl FnOnce(&mut Writer) -> Result<T, Fault> + Send) -> Result<T, ArchiveError> {
-        let mut held = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let writer = &mut *held;
-        apart(|| {
-            let done = match writer {
-                Some(writer) => work(writer),
-                None => self
-                    .connect()
-                    .and_then(|client| Writer::new(client, self.node))
-                    .and_then(|new| work(writer.insert(new))),
-            };
-            if matches!(done, Err(Fault::Server(_))) {
-                *writer = None;
-            }
-            done.map_err(|fault| self.error(fault))
+        Ok(Self {
+            endpoint: Endpoint::new(url)?,
+            node: node.0.cast_signed(),
+            mesh: OnceLock::new(),
+            may_migrate: AtomicBool::new(false),
+            access: Access::Write,
+            writer: Mutex::default(),
+            append_deadline: Deadline::default(),
+            deadline: Deadline::default(),
+            readers: Readers::default(),
+            has_tables: AtomicBool::new(false),
+            cleanup: Mutex::default(),
         })
     }
 
-    fn error(&self, fault: Fault) -> ArchiveError {
-        match fault {
-            Fault::Refused(error) => error,
-            Fault::OtherFormat(found) => {
-                ArchiveError::OtherFormat { place: self.place.clone(), found, known: writer::FORMAT }
-            }
-            Fault::Server(error) => ArchiveError::Unavailable { place: self.place.clone(), cause: cause(&error) },
-        }
+    /// If `is_required`, commits are synchronous whatever the server's `synchronous_commit` says.
+    pub(crate) fn with_synchronous_commit(self, is_required: bool) -> Self {
+        Self { access: if is_required { Access::SynchronousWrite } else { Access::Write }, ..self }
     }
 
-    fn readers(&self) -> MutexGuard<'_, Vec<Client>> {
-        self.readers.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The server and database, without credentials.
+    pub fn place(&self) -> &str {
+        self.endpoint.place()
     }
 
-    /// Reads a copy by a connection that read another before: for the server a new one is more work than a small range.
-    fn by_reader(&self, range: RangeId, whose: Whose, pieces: &SyncSender<Vec<Change>>) -> Result<Archived, Fault> {
-        let idle = self.readers().pop().filter(|client| !client.is_closed());
-        let mut client = idle.map_or_else(|| self.connect(), Ok)?;
-        let read = self.hand_over(&mut client, range, whose, pieces);
-        if !matches!(read, Err(Fault::Server(_))) {
-            self.readers().push(client);
-        }
-        read
+    /// Marks this node's copies as no longer its own, because it has run without them.
+    ///
+    /// # Errors
+    /// When the server is unavailable.
+    pub fn disown(&self) -> Result<(), ArchiveError> {
+        self.write(&self.deadline, Writer::disown)
     }
 
-    fn stream(
+    fn mesh(&self) -> &str {
+        self.mesh.get().map_or("", String::as_str)
+    }
+
+    fn write<T>(
+        &self,
+        deadline: &Deadline,
+        work: impl FnOnce(&mut Writer, &Context<'_>) -> Result<T, Fault>,
+    ) -> Result<T, ArchiveError> {
+        let mut writer = lock(&self.writer);
+        let Self { ref endpoint, node, access, .. } = *self;
+        let (mesh, may_migrate) = (self.mesh(), self.may_migrate.load(Ordering::Relaxed));
+        let result =
+            deadline.attempt(|limit| work(&mut writer, &Context { endpoint, node, mesh, may_migrate, access, limit }));
+        self.has_tables.fetch_or(result.is_ok(), Ordering::Relaxed);
+        result.map_err(|fault| fault.at(self.place()))
+    }
+
+    fn read_selection(
         &self,
         range: RangeId,
-        whose: Whose,
+        selection: Selection<'_>,
         each: &mut dyn FnMut(Vec<Change>),
     ) -> Result<Archived, ArchiveError> {
-        // Whoever writes has made the tables. Once they are there nobody who reads waits for what is being written.
-        if self.made.get().is_none() {
-            self.with(|_| Ok(()))?;
-            let _ = self.made.set(());
+        // The writer creates the tables. Once they exist, readers do not wait for it.
+        if !self.has_tables.load(Ordering::Relaxed) {
+            self.ranges()?;
         }
-        let (sender, pieces) = sync_channel(1);
-        thread::scope(|scope| {
-            let reader = scope.spawn(move || self.by_reader(range, whose, &sender));
-            pieces.into_iter().for_each(each);
-            reader.join().unwrap_or_else(|panic| resume_unwind(panic)).map_err(|fault| self.error(fault))
-        })
+        Ok(self.readers.snapshot(&self.endpoint, |transaction| reader::read(transaction, range, selection, each))?.copy)
     }
-
-    /// Reads a copy as it is at one instant, whoever writes meanwhile.
-    fn hand_over(
-        &self,
-        client: &mut Client,
-        range: RangeId,
-        whose: Whose,
-        pieces: &SyncSender<Vec<Change>>,
-    ) -> Result<Archived, Fault> {
-        let mut reading =
-            client.build_transaction().isolation_level(IsolationLevel::RepeatableRead).read_only(true).start()?;
-        let place = i32::from(range.0);
-        let copies = match whose {
-            Whose::Own => {
-                let find = format!("SELECT {COPY} FROM keyval_copies WHERE node = $1 AND range = $2 AND current");
-                reading.query(&find, &[&signed(self.node.0), &place])?
-            }
-            Whose::Anybodys { after } => {
-                let [epoch, sequence] = [after.map(|it| signed(it.epoch.0)), after.map(|it| signed(it.sequence.0))];
-                let find = format!(
-                    "SELECT {COPY} FROM keyval_copies WHERE mesh = $1 AND range = $2 AND whole
-                     AND ($3::int8 IS NULL OR (applied_epoch, applied_sequence) > ($3, $4::int8))
-                     ORDER BY applied_epoch DESC, applied_sequence DESC, copy"
-                );
-                reading.query(&find, &[&self.mesh(), &place, &epoch, &sequence])?
-            }
-        };
-        let mut damage = None;
-        for (row, archived) in copies.iter().filter_map(|row| Some((row, archived(row)?))) {
-            let (keys, checksum): (Option<i64>, Option<i64>) = (row.get(7), row.get(8));
-            if checksum.is_some_and(|checksum| checksum != checksum_of_copy(range, archived)) {
-                damage = Some("its metadata does not match its checksum".into());
-                continue;
-            }
-            damage = Some(match (hand_over_keys(&mut reading, row.get(0), pieces)?, keys) {
-                (None, _) => "a key does not match its checksum".into(),
-                (Some(found), Some(keys)) if found != keys => format!("it has {found} keys, but {keys} were written"),
-                (Some(_), _) => return Ok(archived),
-            });
-            // Another node's may be whole.
-            let _ = pieces.send(vec![Change::Clear]);
-        }
-        Err(Fault::Refused(match damage {
-            Some(what) => ArchiveError::Damaged { range, what },
-            None => ArchiveError::Missing(range),
-        }))
-    }
-
-    fn mesh(&self) -> String {
-        self.mesh.get().map_or_else(String::new, MeshId::to_string)
-    }
-}
-
-/// Says how many there are; none if one is not what was written.
-fn hand_over_keys(
-    reading: &mut Transaction<'_>,
-    copy: i64,
-    pieces: &SyncSender<Vec<Change>>,
-) -> Result<Option<i64>, Fault> {
-    let keys = reading.prepare("SELECT key, value, expires, checksum FROM keyval_keys WHERE copy = $1")?;
-    let keys = reading.bind(&keys, &[&copy])?;
-    let mut count = 0;
-    loop {
-        let rows = reading.query_portal(&keys, PIECE)?;
-        let Some(changes) = rows.iter().map(change).collect::<Option<Vec<Change>>>() else { return Ok(None) };
-        count += changes.len() as i64;
-        if changes.is_empty() || pieces.send(changes).is_err() {
-            return Ok(Some(count));
-        }
-    }
-}
-
-/// Whose copy is read.
-#[derive(Clone, Copy)]
-enum Whose {
-    Own,
-    /// If it ends with a later write than this.
-    Anybodys {
-        after: Option<Stamp>,
-    },
 }
 
 impl Archive for Postgres {
     fn append(&self, records: &[Record]) -> Result<(), ArchiveError> {
-        let news = writer::gather(records)?;
-        if news.is_empty() {
+        if records.is_empty() {
             return Ok(());
         }
-        let (mesh, mut known) = (self.mesh(), self.known());
-        self.with(|writer| writer.append(&mesh, &news, &known))?;
-        for (range, news) in &news {
-            let _ = if news.copy.is_some() { known.insert(*range) } else { known.remove(range) };
-        }
-        Ok(())
+        let batch = Batch::new(records)?;
+        self.write(&self.append_deadline, |writer, context| writer.append(context, &batch))
     }
 
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
-        let node = signed(self.node.0);
-        let find = format!("SELECT {COPY} FROM keyval_copies WHERE node = $1 AND current");
-        let rows = self.with(|writer| Ok(writer.client.query(&find, &[&node])?))?;
-        let range = |row: &Row| RangeId(row.get::<_, i32>(1) as u16);
-        let held: BTreeMap<RangeId, Archived> =
-            rows.iter().filter_map(|row| Some((range(row), archived(row)?))).collect();
-        self.known().extend(held.keys());
-        Ok(held)
+        let versions = self.write(&self.deadline, Writer::versions)?;
+        Ok(versions.into_iter().map(|(range, version)| (range, version.copy)).collect())
     }
 
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
-        self.stream(range, Whose::Own, each)
+        self.read_selection(range, Selection::OfNode(self.node), each)
     }
 
     fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError> {
-        let mesh = self.mesh();
-        self.with(|writer| writer.fence(&mesh, range, epoch))
+        self.write(&self.deadline, |writer, context| writer.fence(context, range, epoch))
     }
 
+    /// After a failure the cleanup waits for its next turn, so that it does not delay the retry of an append.
     fn compact(&self, _busy: bool) -> Result<bool, ArchiveError> {
-        let mut tidied = self.tidied.lock().unwrap_or_else(PoisonError::into_inner);
-        if tidied.is_none_or(|tidied| tidied.elapsed() >= TIDY) {
-            self.with(Writer::tidy)?;
-            *tidied = Some(Instant::now());
+        let mut cleanup = lock(&self.cleanup);
+        let mut sweeps = std::mem::take(&mut cleanup.sweeps);
+        if let Some(sweep) = sweeps.pop() {
+            sweeps.extend(self.write(&self.deadline, |writer, context| {
+                writer.transaction(context, |transaction| sweep.step(transaction))
+            })?);
+        } else if self.mesh.get().is_some() && cleanup.started.is_none_or(|at| at.elapsed() >= CLEANUP_INTERVAL) {
+            cleanup.started = Some(Instant::now());
+            sweeps = self.write(&self.deadline, |writer, context| {
+                writer.transaction(context, |transaction| cleanup::start(transaction, context.mesh))
+            })?;
         }
-        Ok(false)
+        cleanup.sweeps = sweeps;
+        Ok(!cleanup.sweeps.is_empty())
     }
 
     fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError> {
@@ -313,7 +188,7 @@ impl Archive for Postgres {
         for range in self.ranges()?.into_keys() {
             match self.read(range, &mut |_| ()) {
                 Err(ArchiveError::Damaged { range, what }) => damaged.push((range, what)),
-                // Given up meanwhile.
+                // A missing range was given up meanwhile.
                 Ok(_) | Err(ArchiveError::Missing(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -322,12 +197,11 @@ impl Archive for Postgres {
     }
 
     fn rest(&self) {
-        let idle = std::mem::take(&mut *self.readers());
-        apart(move || drop(idle));
+        self.readers.close();
     }
 
     fn join(&self, mesh: MeshId) {
-        let _ = self.mesh.set(mesh);
+        let _ = self.mesh.set(mesh.to_string());
     }
 
     fn read_any(
@@ -336,86 +210,31 @@ impl Archive for Postgres {
         after: Option<Stamp>,
         each: &mut dyn FnMut(Vec<Change>),
     ) -> Result<Archived, ArchiveError> {
-        self.stream(range, Whose::Anybodys { after }, each)
+        self.read_selection(range, Selection::OfMesh { mesh: self.mesh(), after }, each)
     }
-}
 
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        self.rest();
-        let writer = self.writer.get_mut().unwrap_or_else(PoisonError::into_inner).take();
-        apart(move || drop(writer));
+    fn set_feature_level(&self, level: FeatureLevel) {
+        self.may_migrate.fetch_or(level >= FeatureLevel::DATA_TYPES, Ordering::Relaxed);
+    }
+
+    fn stale_ranges(&self) -> Result<Vec<RangeId>, ArchiveError> {
+        self.write(&self.deadline, Writer::stale_ranges)
+    }
+
+    fn other_meshes(&self) -> Result<Vec<(MeshId, SystemTime)>, ArchiveError> {
+        let meshes = self.write(&self.deadline, |writer, context| {
+            writer.transaction(context, |transaction| reader::meshes(transaction, context.mesh))
+        })?;
+        Ok(meshes.iter().filter(|mesh| mesh.has_keys).map(|mesh| (mesh.id, mesh.last_write)).collect())
     }
 }
 
 impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Postgres({})", self.place)
+        write!(f, "Postgres({})", self.place())
     }
 }
 
-/// The client waits in a runtime of its own, which must not be begun within another.
-fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| resume_unwind(panic))
-}
-
-/// Connections by which the server proves who it is, to whoever this machine trusts.
-fn encryption() -> Result<MakeRustlsConnect, String> {
-    let (encryption, _) = MakeRustlsConnect::with_native_certs().map_err(|errors| {
-        let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        format!("no trusted CA certificates were found to verify the server (install ca-certificates, or set SSL_CERT_FILE): {}", why.join(", "))
-    })?;
-    Ok(encryption)
-}
-
-/// Why it failed, without what only a programmer would want to know.
-fn cause(error: &postgres::Error) -> String {
-    if let Some(answer) = error.as_db_error() {
-        return answer.message().to_owned();
-    }
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    }
-}
-
-/// What a row says of a copy, if it is there.
-fn archived(row: &Row) -> Option<Archived> {
-    let number = |place: usize| unsigned(row.get(place));
-    Some(Archived {
-        epoch: Epoch(unsigned(row.get::<_, Option<i64>>(2)?)),
-        generation: Generation(number(3)),
-        applied: Stamp { epoch: Epoch(number(4)), sequence: Sequence(number(5)) },
-        whole: row.get(6),
-    })
-}
-
-/// The key of a row; none if it is not what was written.
-fn change(row: &Row) -> Option<Change> {
-    let (key, data, expires): (&[u8], &[u8], Option<i64>) = (row.get(0), row.get(1), row.get(2));
-    let is_whole = row.get::<_, i64>(3) == checksum(key, data, expires);
-    let value = Value { data: Bytes::copy_from_slice(data), expires_ms: expires.map(unsigned) };
-    is_whole.then(|| Change::Put(Bytes::copy_from_slice(key), value))
-}
-
-/// In place of an end where there is none.
-const NEVER: i64 = 0x5A5A_5A5A_5A5A_5A5A;
-
-/// Written so that a new end can be put into it without the value (`writer::EXPIRE`).
-fn checksum(key: &[u8], data: &[u8], expires: Option<i64>) -> i64 {
-    signed(XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot(key), data)) ^ expires.unwrap_or(NEVER)
-}
-
-fn checksum_of_copy(range: RangeId, Archived { epoch, generation, applied, whole }: Archived) -> i64 {
-    let numbers = [range.0.into(), epoch.0, generation.0, applied.epoch.0, applied.sequence.0, whole.into()];
-    signed(XxHash3_64::oneshot(numbers.map(u64::to_le_bytes).as_flattened()))
-}
-
-/// The database has no unsigned numbers: the same bits.
-fn signed(number: u64) -> i64 {
-    number as i64
-}
-
-fn unsigned(number: i64) -> u64 {
-    number as u64
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -226,6 +226,7 @@ mod tests {
             full: &Default::default(),
             evicts: false,
             asking: &[],
+            idle_meshes: &[],
             chronicle: &chronicle,
         };
         (mesh::status(&view), mesh::nodes(&view))

@@ -35,7 +35,7 @@ enum Command {
     Local(local::Arguments),
     /// Inspect and administer a running mesh.
     Ctl(ctl::Arguments),
-    /// Restore a backup (keyval ctl backup) into a mesh of any size.
+    /// Restore a backup (keyval ctl backup), or a lost mesh's PostgreSQL archive, into a mesh of any size.
     Restore(backup::Arguments),
     /// Show the vote, Raft log, roster and archive in a stopped node's data directory, or export its keys.
     Dump(dump::Arguments),

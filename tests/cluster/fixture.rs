@@ -39,7 +39,7 @@ fn expected_keys() -> Vec<(Vec<u8>, Vec<u8>, i64)> {
     keys
 }
 
-fn unpack(name: &str, folder: &Path) {
+pub fn unpack(name: &str, folder: &Path) {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/fixtures/{name}.tar.gz"));
     let status = Command::new("tar").arg("-xzf").arg(fixture).arg("-C").arg(folder).status();
     assert!(status.expect("tar is installed").success());

@@ -12,6 +12,7 @@ mod bad_days;
 mod chaos;
 mod client;
 mod cut_link;
+mod database;
 mod disks;
 mod failover;
 mod fixture;

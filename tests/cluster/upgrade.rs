@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// The keys whose writes were acknowledged, for each node that they were sent to. A key is its own value.
 type Acknowledged = [Mutex<Vec<String>>; NODES];
 
-fn builds() -> (PathBuf, PathBuf) {
+pub fn builds() -> (PathBuf, PathBuf) {
     (released_binary().expect("set KEYVAL_RELEASED_BINARY to the output of tests/released-binary.sh"), binary().into())
 }
 
@@ -59,7 +59,7 @@ fn settle(mesh: &Mesh, acknowledged: &Acknowledged) {
 }
 
 /// Stops a node as an operator would, and starts another build on its data directory.
-fn replace(mesh: &mut Mesh, node: usize, build: &Path) {
+pub fn replace(mesh: &mut Mesh, node: usize, build: &Path) {
     mesh.terminate(node);
     until("the node has stopped", TIMEOUT, || mesh.is_gone(node));
     mesh.binary = build.into();

@@ -32,6 +32,8 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
     let is_enabled = settings.archive.mode != ArchiveMode::Off && settings.node.role == Role::Drone;
     let database = (is_enabled && settings.archive.is_shared()).then(|| Postgres::new(&settings.archive.url.0, node));
     let database = database.transpose().map_err(|reason| format!("archive.url cannot be used: {reason}"))?;
+    let database =
+        database.map(|database| database.with_synchronous_commit(settings.archive.mode == ArchiveMode::Through));
     let location = database.as_ref().map(|database| database.place().to_owned());
     let location = location.as_deref();
     let describe = |error: std::io::Error| format!("{}: {error}", directory.display());

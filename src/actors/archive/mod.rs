@@ -2,5 +2,6 @@
 
 pub mod directory;
 mod group_commit;
+pub mod monitor;
 pub mod reader;
 pub mod writer;

@@ -54,6 +54,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         full: &node.health.full.get(),
         evicts: node.settings.memory.policy.evicts(),
         asking,
+        idle_meshes: &node.health.idle_meshes.get(),
         chronicle: &chronicle,
     })
 }

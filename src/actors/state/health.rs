@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::actors::runtime::sync::lock;
 use crate::machines::heartbeat::Leases;
 use crate::messages::heartbeat::{Full, Progress};
-use crate::types::{Instant, NodeId};
+use crate::types::{Instant, MeshId, NodeId};
 
 /// A value that one thread replaces and any thread reads.
 #[derive(Default)]
@@ -33,6 +33,8 @@ pub struct Health {
     pub progress: Latest<Option<Progress>>,
     /// The nodes that are out of memory, with their fill level in thousandths.
     pub full: Latest<Arc<Full>>,
+    /// Other meshes that have keys in the shared archive and are not writing to it.
+    pub idle_meshes: Latest<Vec<MeshId>>,
     /// Why the journal cannot be written.
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use tokio::sync::oneshot;
 
-use crate::actors::archive::writer;
+use crate::actors::archive::monitor;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::OrderRequest;
@@ -62,7 +62,7 @@ pub async fn handle_signals(node: Arc<Node>) {
     node.exit(name, exit);
 }
 
-async fn shut_down(node: &Node) -> Exit {
+async fn shut_down(node: &Arc<Node>) -> Exit {
     let started = node.now().instant;
     let should_leave = node.settings.node.on_term == OnTerm::Leave && node.mesh().is_some();
     if should_leave && drain(node).await {
@@ -77,7 +77,7 @@ async fn shut_down(node: &Node) -> Exit {
     // The service manager may kill the process when the grace period ends.
     let remaining = node.settings.node.grace.saturating_sub(node.now().instant.since(started));
     let limit = remaining.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
-    if timeout(limit, writer::flush(node)).await.is_err() {
+    if timeout(limit, monitor::flush_and_repair(node)).await.is_err() {
         tracing::warn!("exiting with unarchived changes: the archive was not flushed within {limit:?}");
     }
     if should_leave && drop_from_roster(node).await { node.exit_after_leaving() } else { Exit::Clean }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::{Actor, Addr, AsyncContext, Message, Recipient};
 
 use super::Listeners;
-use crate::actors::archive::{reader, writer};
+use crate::actors::archive::{monitor, reader, writer};
 use crate::actors::client::gateway::Gateway;
 use crate::actors::client::router::Router;
 use crate::actors::console::server::Console;
@@ -59,6 +59,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
     });
     if let Some(archive) = archive {
         writer::start(node, archive);
+        monitor::start(node);
     }
     deliver(&heartbeat, Start);
     deliver(&ownership, Start);

@@ -1,14 +1,18 @@
 //! A PostgreSQL server for tests, of the machine's own packages, in a directory of its own.
 
+#![allow(dead_code, reason = "the unit tests and the process tests each use a part")]
+
 use std::io::{self, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
+use ::postgres::types::FromSqlOwned;
+use ::postgres::{Client, NoTls};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -34,10 +38,7 @@ impl Server {
     /// None where PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let Some(programs) = programs() else {
-            let is_needed = env::var_os(NEEDED).is_some() || env::var("CI").is_ok_and(|value| value == "true");
-            assert!(!is_needed, "PostgreSQL is not installed, but CI or {NEEDED} requires it");
-            // Unlike `eprintln!`, this is not captured by the test harness.
-            let _ = io::stderr().write_all(b"skipped: needs PostgreSQL (apt-get install postgresql)\n");
+            skip("postgresql");
             return None;
         };
         let directory = tempfile::tempdir().expect("a directory");
@@ -45,15 +46,17 @@ impl Server {
         if let Some((id, group)) = user {
             chown(directory.path(), Some(id), Some(group)).expect("root may");
         }
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|door| door.local_addr()).expect("a free port").port();
-        let mut server = Self { directory, programs, user, port, process: None };
+        let mut server = Self { directory, programs, user, port: free_port(), process: None };
         let made = server
             .command("initdb")
             .args(["-U", "keyval", "-A", "trust", "--no-sync", "-E", "UTF8", "--no-locale"])
             .output();
         let made = made.expect("it is installed");
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        server.certify();
+        let certified = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a valid name");
+        server.write_file("server.crt", &certified.cert.pem());
+        server.write_file("server.key", &certified.signing_key.serialize_pem());
+        server.write_file("postgresql.auto.conf", "ssl = on\n");
         server.go_on();
         Some(server)
     }
@@ -78,18 +81,96 @@ impl Server {
         self.directory.path().join("data/server.crt")
     }
 
-    /// Lays a certificate and its key where the server looks for them.
-    fn certify(&self) {
-        let certified = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a good name");
-        let certificate = self.certificate();
-        let key = certificate.with_extension("key");
-        for (path, text) in [(certificate, certified.cert.pem()), (key, certified.signing_key.serialize_pem())] {
-            fs::write(&path, text).expect("room");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
-            if let Some((id, group)) = self.user {
-                chown(&path, Some(id), Some(group)).expect("root may");
-            }
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub fn socket_directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// A connection of the superuser.
+    pub fn client(&self) -> Client {
+        let config =
+            format!("host={} port={} user=keyval dbname=postgres", self.socket_directory().display(), self.port);
+        Client::connect(&config, NoTls).expect("the server runs")
+    }
+
+    pub fn execute(&self, statements: &str) {
+        self.client().batch_execute(statements).unwrap_or_else(|error| panic!("{statements}: {error:?}"));
+    }
+
+    /// The single value that a query returns.
+    pub fn value<T: FromSqlOwned>(&self, query: &str) -> T {
+        self.client().query_one(query, &[]).unwrap_or_else(|error| panic!("{query}: {error:?}")).get(0)
+    }
+
+    /// Runs PL/pgSQL statements before each `INSERT` into `keyval_keys`.
+    pub fn before_each_put(&self, body: &str) {
+        self.execute(&format!(
+            "CREATE FUNCTION hook() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;
+             CREATE TRIGGER hook BEFORE INSERT ON keyval_keys EXECUTE FUNCTION hook()"
+        ));
+    }
+
+    /// Loads the output of `pg_dump`.
+    pub fn load(&self, dump: &Path) {
+        let mut psql = Command::new(self.programs.join("psql"));
+        let output = psql.args(["-X", "-v", "ON_ERROR_STOP=1", "-d", &self.url(), "-f"]).arg(dump).output();
+        let output = output.expect("psql is installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// Writes a file into the data directory and returns its path.
+    pub fn write_file(&self, name: &str, text: &str) -> PathBuf {
+        let path = self.directory.path().join("data").join(name);
+        fs::write(&path, text).expect("a writable directory");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("an own file");
+        if let Some((id, group)) = self.user {
+            chown(&path, Some(id), Some(group)).expect("root may");
         }
+        path
+    }
+
+    /// Creates a standby that receives nothing from now on.
+    pub fn create_lagging_standby(&self) {
+        let mut command = self.unprivileged(&self.programs.join("pg_basebackup"));
+        let status = command.args(["-D", "standby", "--checkpoint=fast", "--no-sync", "-d", &self.url()]).status();
+        assert!(status.expect("pg_basebackup is installed").success());
+    }
+
+    /// Replaces the server by that standby, at the same address.
+    pub fn promote_standby(&mut self) {
+        self.stop();
+        let [data, standby, failed] = ["data", "standby", "failed"].map(|name| self.directory.path().join(name));
+        fs::rename(&data, failed).and_then(|()| fs::rename(standby, &data)).expect("a standby exists");
+        self.go_on();
+    }
+
+    /// Starts PgBouncer in front of the server. Consecutive transactions get a server connection without any session
+    /// state. Returns `None` if PgBouncer is not installed.
+    pub fn start_bouncer(&self, pool_mode: &str) -> Option<Bouncer> {
+        let program = Path::new("/usr/sbin/pgbouncer");
+        if !program.exists() {
+            skip("pgbouncer");
+            return None;
+        }
+        let (port, server_port) = (free_port(), self.port);
+        let settings = format!(
+            "[databases]\npostgres = host={HOST} port={server_port} user=keyval\n\
+             [pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n\
+             pool_mode = {pool_mode}\ndefault_pool_size = 2\nserver_reset_query_always = 1\n"
+        );
+        let process = self.unprivileged(program).arg("-q").arg(self.write_file("pgbouncer.ini", &settings)).spawn();
+        let url = format!("postgres://keyval@{HOST}:{port}/postgres");
+        let bouncer = Bouncer { process: process.expect("PgBouncer starts"), url };
+        wait_until("PgBouncer listens", || TcpStream::connect((HOST, port)).is_ok());
+        Some(bouncer)
+    }
+
+    pub fn restart(&mut self) {
+        self.stop();
+        self.go_on();
     }
 
     /// Ends it at once, as a power cut would.
@@ -105,22 +186,23 @@ impl Server {
         let log = fs::File::create(self.directory.path().with_extension("log")).expect("room for a log");
         let port = self.port.to_string();
         let mut command = self.command("postgres");
-        command.args(["-l", "-h", HOST, "-k", "", "-p", &port]).stdout(Stdio::null()).stderr(log);
+        command.args(["-h", HOST, "-p", &port, "-k"]).arg(self.socket_directory()).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().expect("it is installed"));
-        let begun = Instant::now();
-        let is_ready = || {
+        wait_until("PostgreSQL accepts connections", || {
             let mut ask = Command::new(self.programs.join("pg_isready"));
             ask.args(["-q", "-h", HOST, "-p", &port]).status().is_ok_and(|answer| answer.success())
-        };
-        while !is_ready() {
-            assert!(begun.elapsed() < PATIENCE, "PostgreSQL does not start");
-            thread::sleep(Duration::from_millis(20)); // not a guess: between two looks
-        }
+        });
     }
 
     fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.programs.join(program));
-        command.arg("-D").arg(self.directory.path().join("data")).current_dir(self.directory.path());
+        let mut command = self.unprivileged(&self.programs.join(program));
+        command.arg("-D").arg(self.directory.path().join("data"));
+        command
+    }
+
+    fn unprivileged(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.current_dir(self.directory.path());
         if let Some((id, group)) = self.user {
             command.uid(id).gid(group);
         }
@@ -133,6 +215,45 @@ impl Drop for Server {
         self.stop();
         let _ = fs::remove_file(self.directory.path().with_extension("log"));
     }
+}
+
+/// A PgBouncer that ends with its owner.
+pub struct Bouncer {
+    process: Child,
+    pub url: String,
+}
+
+impl Drop for Bouncer {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Polls until the condition holds, and panics if it does not in time.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !condition() {
+        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
+        thread::sleep(Duration::from_millis(20)); // not a guess: the polling interval
+    }
+}
+
+/// Text of this length that does not compress.
+pub fn incompressible(seed: u64, length: usize) -> String {
+    let hash = |index: usize| twox_hash::XxHash3_64::oneshot_with_seed(seed, &index.to_le_bytes());
+    (0..length).map(|index| char::from(b'0' + (hash(index) % 75) as u8)).collect()
+}
+
+pub fn free_port() -> u16 {
+    TcpListener::bind((HOST, 0)).and_then(|listener| listener.local_addr()).expect("a free port").port()
+}
+
+fn skip(package: &str) {
+    let is_needed = env::var_os(NEEDED).is_some() || env::var("CI").is_ok_and(|value| value == "true");
+    assert!(!is_needed, "{package} is not installed, but CI or {NEEDED} requires it");
+    // Unlike `eprintln!`, this is not captured by the test harness.
+    let _ = writeln!(io::stderr(), "skipped: needs {package} (apt-get install {package})");
 }
 
 /// Where Debian's packages put what a server needs, the newest version first; or where the path has it.

@@ -7,6 +7,7 @@
 
 mod aws;
 mod copying;
+mod database;
 mod door;
 mod folder;
 mod import;
@@ -14,6 +15,7 @@ mod items;
 mod lines;
 mod objects;
 mod outlet;
+mod source;
 mod writing;
 
 use std::io::{self, IsTerminal, Write};
@@ -34,6 +36,7 @@ pub use self::import::{ImportFile, import};
 pub use self::objects::Target;
 use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
+use self::source::{Location, Source};
 use self::writing::Writer;
 use super::output::{complain, say_to};
 use crate::io::clock::wall_ms;
@@ -98,9 +101,12 @@ impl Failure {
 /// Arguments of `keyval restore`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Arguments {
-    /// The backup's directory, or `s3://BUCKET/NAME`.
-    #[arg(value_name = "TARGET", value_parser = target())]
-    target: Target,
+    /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
+    #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of))]
+    target: Location,
+    /// The id of the lost mesh, or its first digits, if the database has several.
+    #[arg(long, value_name = "ID")]
+    mesh: Option<String>,
     /// Client address of any node of the mesh to restore into, or a redis:// URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
@@ -220,14 +226,11 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         }
         _ => {}
     }
-    let (data, manifest) = match &arguments.target {
-        Target::Folder(folder) => Data::open(folder)?,
-        Target::Objects(place) => Objects::new(place)?.fetch(Line::of_bytes("fetching"))?,
-    };
+    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut door)?;
     let line = Line::new(data.ranges(), "restoring");
     let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
     for range in 0..data.ranges() {
-        let mut keyspace = data.read_cut(RangeId(range as u16), &manifest)?;
+        let mut keyspace = data.read(RangeId(range as u16))?;
         // Those whose time has come are not written, and so not in the sum.
         let wall_ms = wall_ms();
         let over = keyspace.expired(wall_ms, usize::MAX);
@@ -238,7 +241,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         line.copied(range + 1, sum.bytes);
     }
     writer.flush()?;
-    Ok(Done { cut_ms: manifest.cut_ms, sum, paused_ms: None, over: Some(writer.over) })
+    Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.over) })
 }
 
 /// `keyval ctl backup`.

@@ -70,7 +70,8 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 /// What speaks against starting another node anew: all that is wrong, and all that is under way. What will always be so is not.
 pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
-        !problem.grave && ["few-voters", "address-differs", "memory-full"].contains(&&*problem.code)
+        !problem.grave
+            && ["few-voters", "address-differs", "memory-full", "archive-other-mesh"].contains(&&*problem.code)
     };
     status.problems.iter().filter(|problem| !lasts(problem)).collect()
 }

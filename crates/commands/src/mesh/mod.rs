@@ -23,7 +23,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{Full, Progress};
 use keyval_messages::ownership::{Candidate, Order};
 use keyval_messages::status::{ArchiveChecked, Status, Verification, Watched};
-use keyval_types::{NodeId, Now, RangeId, Version};
+use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
 pub use explain::explain;
@@ -53,6 +53,8 @@ pub struct View<'a> {
     pub evicts: bool,
     /// Where it asks to be admitted while it belongs to no mesh.
     pub asking: &'a [String],
+    /// Other meshes that have keys in the shared archive and are not writing to it.
+    pub idle_meshes: &'a [MeshId],
     /// What has happened.
     pub chronicle: &'a Chronicle,
 }

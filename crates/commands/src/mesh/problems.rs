@@ -11,7 +11,7 @@ use keyval_machines::election::Published;
 use keyval_messages::heartbeat::Progress;
 use keyval_messages::ownership::{Chain, HolderState, Member, OnTotalLoss, Role, Standing};
 use keyval_messages::status::Problem;
-use keyval_types::{NodeId, RangeId};
+use keyval_types::{MeshId, NodeId, RangeId};
 
 /// So many runs of ranges are named; the rest is counted.
 const NAMED: usize = 3;
@@ -38,6 +38,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     }
     full(view, &mut found);
     ailing(view, &mut found);
+    found.extend(view.idle_meshes.iter().map(idle_mesh));
     found.sort_by_key(|problem| !problem.grave);
     found
 }
@@ -354,6 +355,15 @@ fn ailing(view: &View<'_>, found: &mut Vec<Problem>) {
         };
         found.push(problem(true, "node-ailing", format!("{name}: {}", ails.join("; ")), "see its log for details"));
     }
+}
+
+fn idle_mesh(mesh: &MeshId) -> Problem {
+    let what = format!("the archive database has keys of another mesh, {mesh}");
+    let doing = format!(
+        "if that mesh is lost, `keyval restore postgres://... --mesh {mesh}` with the URL in archive.url brings them \
+         into this one; this notice stays until its rows are deleted"
+    );
+    problem(false, "archive-other-mesh", what, doing)
 }
 
 /// "12 ranges (3, 7-9, ...)".

@@ -122,6 +122,7 @@ impl World {
             full: &self.full,
             evicts: false,
             asking: &[],
+            idle_meshes: &[],
             chronicle: &self.chronicle,
         }
     }

@@ -35,6 +35,9 @@ impl Node {
 
     pub fn publish(&self, published: &Arc<Published>) {
         self.track_membership(&published.dictionary);
+        if let Some(archive) = self.archive() {
+            archive.backend.set_feature_level(published.dictionary.feature_level());
+        }
         let previous = write(&self.view.published).replace(published.clone());
         if previous.is_none() {
             for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {

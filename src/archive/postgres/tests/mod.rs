@@ -1,14 +1,16 @@
-//! What nodes that share a database can do for each other, and what a server does that is harmed. What every archive does stands in
-//! `archive::tests`.
+//! Tests against a real server. This file has the helpers, and covers sharing and damage. `archive::tests` covers what
+//! every archive does.
+
+mod connecting;
+mod failures;
+mod format;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use postgres::Client;
-
-use super::super::tests::{A, B, Content, copy, put, read, record, string};
-use super::server::Server;
+use super::server::{Server, wait_until};
 use super::*;
+use crate::archive::tests::{A, B, Content, copy, put, read, record, string};
 
 /// One server for all tests that run at the same time; none where PostgreSQL is not installed.
 pub fn server() -> Option<Arc<Server>> {
@@ -34,8 +36,23 @@ pub fn archive(server: &Server, node: NodeId) -> Postgres {
     archive
 }
 
-fn connect(server: &Server) -> Client {
-    Client::connect(&server.url(), NoTls).expect("it runs")
+fn at_level_3(archive: Postgres) -> Postgres {
+    archive.set_feature_level(FeatureLevel::DATA_TYPES);
+    archive
+}
+
+/// The result of applying the changes to an empty range.
+fn content_of(changes: &[Change]) -> Content {
+    let mut content = Content::new();
+    changes.iter().for_each(|change| super::super::memory::apply(&mut content, change));
+    content
+}
+
+#[track_caller]
+fn assert_holds(archive: &Postgres, range: RangeId, changes: &[Change]) {
+    let (found, expected) = (read(archive, range).expect("an intact copy").1, content_of(changes));
+    // The contents may be too large to print.
+    assert!(found == expected, "{} records found, {} expected", found.len(), expected.len());
 }
 
 fn newest(archive: &Postgres, range: RangeId) -> Result<(Archived, Content), ArchiveError> {
@@ -67,7 +84,7 @@ fn any_node_reads_the_newest_copy_that_is_whole() {
     assert_eq!(newer(&new, range, Some(copy(1, 5).applied)), Err(ArchiveError::Missing(range)));
 
     // A copy that is damaged is passed over.
-    let mut client = connect(&server);
+    let mut client = server.client();
     let flip = "UPDATE keyval_keys SET value = 'mew' WHERE value = 'new' AND copy IN (SELECT copy FROM keyval_copies WHERE range = 77)";
     assert_eq!(client.execute(flip, &[]).expect("works"), 1);
     assert!(matches!(read(&other, range), Err(ArchiveError::Damaged { .. })));
@@ -99,7 +116,7 @@ fn a_copy_that_was_deleted_there_is_asked_for_again() {
     let node = new_node();
     let archive = archive(&server, node);
     archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).unwrap();
-    connect(&server).execute("DELETE FROM keyval_copies WHERE node = $1", &[&signed(node.0)]).expect("works");
+    server.client().execute("DELETE FROM keyval_copies WHERE node = $1", &[&node.0.cast_signed()]).expect("works");
     for _ in 0..2 {
         let late = archive.append(&[record(B, copy(1, 1), &[]), record(A, copy(1, 2), &[put("b", "1")])]);
         assert!(matches!(late, Err(ArchiveError::Damaged { range: A, .. })), "{late:?}");
@@ -125,7 +142,7 @@ fn a_missing_row_and_a_changed_stamp_are_damage() {
         let gone = |key: &'static str| Change::Delete(key.into());
         archive.append(&[record(A, copy(1, 2), &[put("a", "2"), gone("c"), gone("never"), put("d", "2")])]).unwrap();
         assert_eq!(archive.check(), Ok(Vec::new()));
-        assert_eq!(connect(&server).execute(harm, &[&signed(node.0)]).expect("works"), 1);
+        assert_eq!(server.client().execute(harm, &[&node.0.cast_signed()]).expect("works"), 1);
         assert!(matches!(read(&archive, A), Err(ArchiveError::Damaged { what, .. }) if what.contains(said)), "{harm}");
         archive.append(&[record(A, copy(1, 2), &[Change::Clear, put("a", "2")])]).unwrap();
         assert_eq!(archive.check(), Ok(Vec::new()), "it was written anew");
@@ -137,7 +154,7 @@ fn tables_of_the_first_form_are_read_and_their_keys_counted() {
     let Some(server) = Server::start() else { return };
     let node = new_node();
     archive(&server, node).append(&[record(A, copy(1, 1), &[put("a", "1"), put("b", "1")])]).unwrap();
-    let mut client = connect(&server);
+    let mut client = server.client();
     let older = "ALTER TABLE keyval_copies DROP COLUMN keys, DROP COLUMN checksum; UPDATE keyval_format SET format = 1";
     client.batch_execute(older).expect("works");
     assert_eq!(newest(&archive(&server, new_node()), A).expect("anybody reads it").1.len(), 2);
@@ -168,16 +185,32 @@ fn a_server_that_ends_is_asked_again() {
 fn tables_of_a_newer_version_are_left_alone() {
     let Some(server) = Server::start() else { return };
     archive(&server, new_node()).ranges().expect("works");
-    connect(&server).execute("UPDATE keyval_format SET format = 99", &[]).expect("works");
+    server.client().execute("UPDATE keyval_format SET format = 99", &[]).expect("works");
     let place = server.place();
-    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 2 }));
+    assert_eq!(archive(&server, new_node()).ranges(), Err(ArchiveError::OtherFormat { place, found: 99, known: 3 }));
 }
 
 #[test]
-fn who_wants_encryption_wants_to_know_the_server() {
-    let Some(server) = server() else { return };
-    let archive = Postgres::new(&server.encrypted_url(), new_node()).expect("a good address");
-    archive.join(MeshId(7));
-    let refused = archive.append(&[record(RangeId(1), copy(1, 4), &[])]).expect_err("nobody knows its certificate");
-    assert!(refused.to_string().contains("UnknownIssuer"), "{refused}");
+fn superseded_copies_and_the_rows_of_a_deleted_mesh_are_cleaned_up() {
+    let Some(server) = Server::start() else { return };
+    let (old, new) = (archive(&server, new_node()), archive(&server, new_node()));
+    let stranger = Postgres::new(&server.url(), new_node()).unwrap();
+    stranger.join(MeshId(8));
+    let mut many: Vec<Change> = (0..6_000).map(|key| put(&key.to_string(), "")).collect();
+    many.push(put(&server::incompressible(1, 5_000), "long"));
+    for (archive, sequence, changes) in [(&old, 1, &many[..]), (&new, 2, &many[..1]), (&stranger, 1, &many[5_999..])] {
+        archive.append(&[record(A, copy(1, sequence), changes)]).unwrap();
+    }
+    let meshes = |archive: &Postgres| Vec::from_iter(archive.other_meshes().unwrap().iter().map(|(mesh, _)| mesh.0));
+    assert_eq!((meshes(&new), meshes(&stranger)), (vec![8], vec![7]));
+
+    server.execute(&format!(
+        "UPDATE keyval_copies SET written = written - interval '2 days' WHERE applied_sequence = 1;
+         DELETE FROM keyval_copies WHERE mesh = '{}'",
+        MeshId(8)
+    ));
+    while new.compact(false).unwrap() {}
+    assert_eq!(server.value::<i64>("SELECT count(*) FROM keyval_keys"), 1);
+    assert_holds(&new, A, &many[..1]);
+    assert!(meshes(&new).is_empty());
 }

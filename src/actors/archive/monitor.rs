@@ -1,0 +1,98 @@
+//! Watches a shared archive, which can change without this node writing to it.
+//!
+//! After a database failover, copies may be older than what this node wrote. An append notices that for its own ranges.
+//! This thread notices it for the others, and has them rewritten from memory. It also finds the keys of other meshes,
+//! for `MESH STATUS`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+
+use super::writer::{flush, rewrite_range};
+use crate::actors::state::node::Node;
+use crate::archive::Archive;
+use crate::types::MeshId;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Other meshes are looked up once in this many intervals.
+const MESH_LOOKUP_PERIOD: u32 = 5;
+
+/// A rewrite holds a second copy of its range in memory until it is durable.
+const MAX_CONCURRENT_REWRITES: usize = 8;
+
+/// Starts the thread if the archive is shared. It runs until the process exits.
+pub fn start(node: &Arc<Node>) {
+    let Some(archive) = shared_archive(node) else { return };
+    let node = node.clone();
+    let thread = thread::Builder::new().name("archive-monitor".into());
+    thread.spawn(move || run(&node, &*archive)).expect("a thread can be spawned at startup");
+}
+
+/// The last flush of a process. It also rewrites what a shared archive has lost, while memory still has it.
+pub async fn flush_and_repair(node: &Arc<Node>) {
+    flush(node).await;
+    let Some(archive) = shared_archive(node) else { return };
+    let (node, (done, repaired)) = (node.clone(), oneshot::channel());
+    let spawned = thread::Builder::new().name("archive-repair".into()).spawn(move || {
+        repair(&node, &*archive);
+        let _ = done.send(());
+    });
+    if spawned.is_ok() {
+        let _ = repaired.await;
+    }
+}
+
+fn shared_archive(node: &Node) -> Option<Arc<dyn Archive>> {
+    node.archive().filter(|_| node.settings.archive.is_shared()).map(|handle| handle.backend.clone())
+}
+
+fn run(node: &Node, archive: &dyn Archive) {
+    let (mut first_seen, mut round) = (BTreeMap::new(), 0);
+    loop {
+        if node.published().is_none() {
+            thread::sleep(INTERVAL / 20); // not a guess: polls for the mesh
+            continue;
+        }
+        if round == 0 {
+            find_idle_meshes(node, archive, &mut first_seen);
+        }
+        round = (round + 1) % MESH_LOOKUP_PERIOD;
+        thread::sleep(INTERVAL); // not a guess: the polling interval
+        repair(node, archive);
+    }
+}
+
+/// Rewrites the stale copies and waits until they are durable.
+fn repair(node: &Node, archive: &dyn Archive) {
+    // After a failover the first attempt fails on the old connection, and the second reconnects.
+    let stale = match archive.stale_ranges().or_else(|_| archive.stale_ranges()) {
+        Ok(stale) if stale.is_empty() => return,
+        Ok(stale) => stale,
+        Err(error) => return tracing::debug!("cannot compare the archive with what was written: {error}"),
+    };
+    tracing::error!(
+        "the database no longer has what this node last wrote to {} ranges; rewriting them from memory",
+        stale.len()
+    );
+    let runtime = Builder::new_current_thread().build().expect("a runtime without drivers needs no resources");
+    for ranges in stale.chunks(MAX_CONCURRENT_REWRITES) {
+        ranges.iter().for_each(|range| rewrite_range(node, *range));
+        runtime.block_on(flush(node));
+    }
+}
+
+/// A mesh that has written since it was first seen is alive, and is not reported.
+fn find_idle_meshes(node: &Node, archive: &dyn Archive, first_seen: &mut BTreeMap<MeshId, SystemTime>) {
+    match archive.other_meshes() {
+        Ok(mut meshes) => {
+            meshes.retain(|(mesh, last_write)| first_seen.entry(*mesh).or_insert(*last_write) == last_write);
+            node.health.idle_meshes.set(meshes.into_iter().map(|(mesh, _)| mesh).collect());
+        }
+        Err(error) => tracing::debug!("cannot list the meshes in the archive: {error}"),
+    }
+}

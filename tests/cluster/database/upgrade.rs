@@ -1,0 +1,113 @@
+//! Databases that earlier builds wrote, or are still writing.
+
+use super::*;
+use crate::backup::{keyval, verify};
+use crate::fixture::unpack;
+use crate::upgrade::{builds, replace};
+
+/// `tests/fixtures/generate-postgres.sh` made the fixtures.
+fn assert_fixture_opens(name: &str, format: i64) {
+    let Some(server) = Server::start() else { return };
+    let mut mesh = Mesh::without_nodes(plan(1, 1, &server.url(), "through"));
+    unpack(name, mesh.folder());
+    server.load(&mesh.folder().join("dump.sql"));
+    assert_eq!(recorded_format(&server), format);
+    let written = fs::read(mesh.folder().join("verify.json")).expect("the fixture has its digest");
+    let written: serde_json::Value = serde_json::from_slice(&written).expect("JSON");
+    let assert_whole = |mesh: &Mesh| {
+        let found = verify(mesh);
+        assert_eq!((&found["digest"], &found["keys"]), (&written["digest"], &written["keys"]));
+    };
+
+    mesh.add(0);
+    mesh.until_well(0, 1, TIMEOUT);
+    assert_whole(&mesh);
+    until("the database is migrated", TIMEOUT, || recorded_format(&server) == 3);
+    crash_and_restart(&mut mesh);
+    assert_whole(&mesh);
+    drop(mesh);
+
+    let mesh = single_node("", "off");
+    keyval(&["restore", &server.url(), "--at", &mesh.nodes[0].client]);
+    assert_whole(&mesh);
+}
+
+#[test]
+fn a_released_database_opens_whole_before_and_after_the_migration() {
+    assert_fixture_opens("postgres-2", 2);
+}
+
+#[test]
+fn a_database_of_format_3_opens_whole() {
+    assert_fixture_opens("postgres-3", 3);
+}
+
+#[test]
+#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
+    let Some(server) = Server::start() else { return };
+    let (old, new) = builds();
+    // With one replica, an oversized key reaches only the node that heads its range.
+    let (mut mesh, mut keys) = (Mesh::without_nodes(plan(2, 1, &server.url(), "through").hasty()), Keys::new());
+    mesh.binary.clone_from(&old);
+    for nodes in 1..=2 {
+        mesh.add(0);
+        mesh.until_well(0, nodes, TIMEOUT);
+    }
+    mesh.until_spread(0, TIMEOUT);
+    set(&mesh, &mut keys, numbered("released", 50));
+    let switch = |mesh: &mut Mesh, node, build| {
+        replace(mesh, node, build);
+        (0..2).for_each(|node| mesh.until_well(node, 2, TIMEOUT));
+        mesh.until_spread(0, TIMEOUT);
+    };
+
+    // Keys that the released build can store must survive a rollback.
+    switch(&mut mesh, 1, &new);
+    let fitting = (0..20).map(|number| (format!("{number}{}", "k".repeat(5_000)), "compressible".to_owned()));
+    set(&mesh, &mut keys, fitting.collect());
+    switch(&mut mesh, 1, &old);
+    assert_holds_exactly(&mesh, &keys);
+
+    switch(&mut mesh, 1, &new);
+    let tag = (0..).map(|number| format!("{{{number}}}")).find(|tag| mesh.holders(0, tag) == [1]).expect("endless");
+    set(&mesh, &mut keys, [(format!("{tag}{}", incompressible(1, 3_000)), "oversized".into())].into());
+    set(&mesh, &mut keys, numbered("mixed", 50));
+    switch(&mut mesh, 1, &new);
+    assert_holds_exactly(&mesh, &keys);
+    set(&mesh, &mut keys, numbered("still mixed", 50));
+    assert_eq!(recorded_format(&server), 2);
+
+    switch(&mut mesh, 0, &new);
+    until("the database is migrated", TIMEOUT, || recorded_format(&server) == 3);
+    set(&mesh, &mut keys, oversized());
+    crash_and_restart(&mut mesh);
+    assert_holds_exactly(&mesh, &keys);
+}
+
+#[test]
+#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
+    let Some(server) = Server::start() else { return };
+    let (mut released, mut keys) = (Mesh::without_nodes(plan(1, 1, &server.url(), "through")), Keys::new());
+    released.binary = builds().0;
+    released.add(0);
+    released.until_well(0, 1, TIMEOUT);
+    set(&released, &mut keys, numbered("before", 30));
+    released.kill(0);
+
+    // A second `Mesh` could wait for ever for the machine, so the other mesh is a node that joins nobody.
+    released.binary = builds().1;
+    let other = released.add_with(0, &[("KEYVAL__MESH__JOIN", "")]);
+    released.until_well(other, 1, TIMEOUT);
+    let key = incompressible(1, 3_000);
+    assert_eq!(released.ask(other, &["SET", &key, "1"]).expect("a reply"), Reply::Simple("OK".into()));
+    released.kill(other);
+
+    released.binary = builds().0;
+    released.nodes.truncate(1);
+    released.restart(0);
+    released.until_well(0, 1, TIMEOUT);
+    set(&released, &mut keys, numbered("after", 30));
+    assert_holds_exactly(&released, &keys);
+}
