@@ -19,11 +19,15 @@ use crate::io::streams::Listener;
 use crate::io::{allocator, sockets};
 use crate::settings::Settings;
 
-/// File descriptors needed for everything but clients: peers, the journal and the runtimes.
-const RESERVED_FILES: u64 = 256;
+/// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
+const MIN_RESERVED_FILES: u64 = 256;
+
+/// A worker's runtime has file descriptors of its own.
+const FILES_PER_WORKER: u64 = 4;
 
 /// Runs a node until it is stopped or fails.
-pub fn run(settings: Settings) -> ExitCode {
+pub fn run(mut settings: Settings) -> ExitCode {
+    fit_clients_to_file_limit(&mut settings);
     let resources = match open(settings) {
         Ok(resources) => resources,
         Err(reason) => {
@@ -32,7 +36,6 @@ pub fn run(settings: Settings) -> ExitCode {
         }
     };
     abort_on_panic();
-    raise_file_limit(resources.settings.client.max_clients);
     allocator::take_small_pages();
     allocator::keep_giving_back().expect("a thread can be spawned at startup");
     let data_dir = resources.settings.node.data_dir.clone();
@@ -81,12 +84,18 @@ fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {
     sockets::listen(&address.to_string()).map(Listener::Socket).map_err(|error| format!("{key} = {address}: {error}"))
 }
 
-fn raise_file_limit(max_clients: usize) {
-    let files = sockets::allow_many();
-    if files < max_clients as u64 + RESERVED_FILES {
+/// Raises the open file limit as far as allowed, and lowers `client.max_clients` if that is not enough.
+fn fit_clients_to_file_limit(settings: &mut Settings) {
+    let (files, wanted) = (sockets::allow_many(), settings.client.max_clients);
+    // A higher limit leaves room for a larger mesh. A tiny one is split evenly.
+    let reserved = MIN_RESERVED_FILES.max(files / 16) + FILES_PER_WORKER * settings.workers() as u64;
+    let available = usize::try_from(files - reserved.min(files / 2)).unwrap_or(usize::MAX);
+    if available < wanted {
         tracing::warn!(
-            "the open file limit of {files} is too low for client.max_clients = {max_clients}; raise it (ulimit -n)"
+            "client.max_clients is reduced from {wanted} to {available}, because the open file limit is {files}; raise it \
+             (ulimit -n, or LimitNOFILE with systemd)"
         );
+        settings.client.max_clients = available;
     }
 }
 

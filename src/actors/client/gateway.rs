@@ -14,6 +14,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::sleep;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::actors::client::router::Router;
 use crate::actors::client::session::{Overdue, Part, ReplyCache, Session};
@@ -32,6 +33,9 @@ use crate::messages::client::Reply;
 use crate::resp::{self, Protocol};
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most connections per port that are being rejected at once. They use file descriptors of the node's reserve.
+const MAX_REJECTIONS: usize = 16;
 
 /// A new connection for the gateway of its worker.
 #[derive(Debug, Message)]
@@ -113,6 +117,7 @@ async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<A
         Ok(listener) => listener,
         Err(error) => return node.fail(format!("cannot listen on a client port: {error}")),
     };
+    let rejections = Arc::new(Semaphore::new(MAX_REJECTIONS));
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -124,7 +129,8 @@ async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<A
             }
         };
         if let Some(refusal) = refusal(&node, from) {
-            actix_rt::spawn(reject(stream, refusal));
+            let permit = rejections.clone().acquire_owned().await.expect("the semaphore is never closed");
+            actix_rt::spawn(reject(stream, refusal, permit));
             continue;
         }
         let local = stream.local_addr().unwrap_or(from);
@@ -146,7 +152,7 @@ fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     (!open).then(errors::protected)
 }
 
-async fn reject(mut stream: Stream, refusal: Reply) {
+async fn reject(mut stream: Stream, refusal: Reply, _permit: OwnedSemaphorePermit) {
     let mut output = bytes::BytesMut::new();
     resp::encode(&refusal, Protocol::Resp2, &mut output);
     let _ = stream.write_all(&output).await;
