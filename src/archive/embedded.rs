@@ -10,16 +10,19 @@
 //!
 //! Whatever is read has a checksum: a byte that is not what was written costs one range, until that begins anew, and no other (two bytes of
 //! the pad may cost all).
-//! Where the store itself fails it is opened again with the next request. Why this shape, and what it costs:
+//! Where the store itself fails it is opened again with the next request, and read through an `overlay` until a write succeeds.
+//! `reclaim` returns space when the node is quiet. Why this shape, and what it costs:
 //! docs/decisions/0008-archive-engine.md.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::{Database, StorageError};
+use redb::{Database, DatabaseError};
 
 use super::{Archive, ArchiveError, Volume};
 use crate::io::doubt;
@@ -35,7 +38,9 @@ mod held;
 mod newest;
 mod noted;
 mod opened;
+mod overlay;
 mod pad;
+mod reclaim;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -43,6 +48,7 @@ mod tests;
 use beside::Beside;
 use held::Held;
 use opened::Opened;
+use overlay::Overlay;
 use store::{Fault, Files, Opener, Readers, Reading};
 
 /// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest. Folding fills it.
@@ -91,10 +97,22 @@ const USUAL: Sizes = Sizes {
 pub struct Embedded {
     place: String,
     open: Opener,
+    /// Opens the same files without writing to them.
+    open_overlay: Option<Opener>,
     sizes: Sizes,
     readers: Readers,
-    /// None after it failed.
-    opened: Mutex<Option<Opened>>,
+    state: Mutex<State>,
+}
+
+/// At most one of the two stores is open.
+#[derive(Default)]
+struct State {
+    opened: Option<Opened>,
+    overlay: Option<Opened>,
+    /// The last failure of the disk, until an append succeeds.
+    failure: Option<ArchiveError>,
+    /// The size of the data in memory, if it was reported.
+    live_bytes: Option<u64>,
 }
 
 impl Embedded {
@@ -116,20 +134,9 @@ impl Embedded {
     /// When the directory cannot be used, or what it holds cannot be believed.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
-        let (pad, annex) = (directory.join(Self::PAD), directory.join(Self::ANNEX));
-        // The file's name must be as lasting as its content.
-        let made = fs::create_dir_all(directory)
-            .and_then(|()| [&path, &pad, &annex].into_iter().try_for_each(|path| Beside::open(path).map(drop)))
-            .and_then(|()| File::open(directory)?.sync_all());
-        made.map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
-        let made = path.clone();
-        let open = move || {
-            let store = Database::builder().set_cache_size(CACHE_BYTES).create(&made)?;
-            let pad = Beside::open_direct(&pad).map_err(StorageError::Io)?;
-            let annex = Beside::open(&annex).map_err(StorageError::Io)?;
-            Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
-        };
-        match Self::over(place.clone(), USUAL, Box::new(open)) {
+        create_files(directory)
+            .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
+        match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
             // Who ended while it made its first archive has kept nothing in it.
             Err(ArchiveError::Ruined { .. }) if doubt::is_unfinished(&path) => {
                 fs::remove_file(&path)
@@ -140,7 +147,8 @@ impl Embedded {
         }
     }
 
-    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost.
+    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost. On a full or read-only disk it
+    /// can be read, and appends fail until the disk recovers.
     ///
     /// # Errors
     /// As [`Embedded::open`], and when its store is missing or has nothing in it.
@@ -148,7 +156,11 @@ impl Embedded {
         let what = match Self::is_in(directory) {
             false => "is missing",
             true if doubt::is_unfinished(&directory.join(Self::FILE)) => "is empty",
-            true => return Self::open(directory),
+            true => {
+                // An older format lacks some of the files. If they cannot be created, opening them reports the error.
+                let _ = create_files(directory);
+                return Self::in_directory(directory).probe(|archive| archive.readable(|_| Ok(())));
+            }
         };
         Err(ArchiveError::Ruined { place: directory.display().to_string(), what: format!("{} {what}", Self::FILE) })
     }
@@ -158,37 +170,96 @@ impl Embedded {
         directory.join(Self::FILE).exists()
     }
 
-    fn over(place: String, sizes: Sizes, open: Opener) -> Result<Self, ArchiveError> {
-        let archive = Self { place, open, sizes, readers: Readers::default(), opened: Mutex::new(None) };
-        let what = "its pages are inconsistent".into();
-        let ruined = ArchiveError::Ruined { place: archive.place.clone(), what };
-        doubt::doubting(&ruined, || archive.with(|_| Ok(()))).unwrap_or(Err(ruined.clone()))?;
-        Ok(archive)
+    fn in_directory(directory: &Path) -> Self {
+        let (writable, read_only) = (directory.to_owned(), directory.to_owned());
+        let archive = Self::new(directory.display().to_string(), USUAL, Box::new(move || open_files(&writable)));
+        Self { open_overlay: Some(Box::new(move || open_overlays(&read_only))), ..archive }
     }
 
-    /// Does something with the store, which is opened if it failed before.
+    fn new(place: String, sizes: Sizes, open: Opener) -> Self {
+        Self { place, open, open_overlay: None, sizes, readers: Readers::default(), state: Mutex::default() }
+    }
+
+    #[cfg(test)]
+    fn over(place: String, sizes: Sizes, open: Opener) -> Result<Self, ArchiveError> {
+        Self::new(place, sizes, open).probe(|archive| archive.with(|_| Ok(())))
+    }
+
+    /// Makes the first access, during which a panic of redb means that the file is damaged.
+    fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
+        let ruined = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
+        doubt::doubting(&ruined, || access(&self)).unwrap_or(Err(ruined.clone()))?;
+        Ok(self)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // The state changes in single steps, each after the disk has.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `work` on the writable store, which is opened again after a failure.
     fn with<T>(&self, work: impl FnOnce(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
-        // What is in memory is changed by single steps, once what they say is on disk.
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        let done = match &mut *opened {
-            Some(opened) => work(opened),
-            None => {
-                let files = store::open(&self.place, &self.open)?;
-                Opened::new(files, self.readers.clone(), self.sizes).and_then(|new| work(opened.insert(new)))
+        self.with_locked(&mut self.state(), work)
+    }
+
+    fn with_locked<T>(
+        &self,
+        state: &mut State,
+        work: impl FnOnce(&mut Opened) -> Result<T, Fault>,
+    ) -> Result<T, ArchiveError> {
+        // The files must not change under the readers of an overlay.
+        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.are_there()) {
+            return Err(failure.clone());
+        }
+        state.overlay = None;
+        let result = self.open_in(&mut state.opened, &self.open).and_then(work);
+        result.map_err(|fault| self.record_fault(state, fault))
+    }
+
+    /// Runs `work`, which only reads, on a store that includes the write-ahead log. While writes fail, that is an overlay.
+    fn readable<T>(&self, work: impl Fn(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+        let state = &mut *self.state();
+        let settled = |opened: &mut Opened| opened.settle().and_then(|()| work(opened));
+        let Some(open_overlay) = &self.open_overlay else { return self.with_locked(state, settled) };
+        if state.failure.is_none() {
+            match self.with_locked(state, settled) {
+                Err(ArchiveError::Unavailable { .. }) => {}
+                result => return result,
             }
-        };
-        done.map_err(|fault| match fault {
+        }
+        state.opened = None;
+        let result = self.open_in(&mut state.overlay, open_overlay).and_then(work);
+        result.map_err(|fault| self.record_fault(state, fault))
+    }
+
+    fn open_in<'a>(&self, slot: &'a mut Option<Opened>, open: &Opener) -> Result<&'a mut Opened, Fault> {
+        match slot {
+            Some(opened) => Ok(opened),
+            None => {
+                let files = store::open(&self.place, open).map_err(Fault::Refused)?;
+                Ok(slot.insert(Opened::new(files, self.readers.clone(), self.sizes)?))
+            }
+        }
+    }
+
+    fn record_fault(&self, state: &mut State, fault: Fault) -> ArchiveError {
+        let error = match fault {
             Fault::Refused(error) => error,
             Fault::Store(error) => {
-                *opened = None;
+                state.opened = None;
+                // redb refuses further reads after an I/O error.
+                state.overlay.take_if(|_| !self.readers.are_there());
                 store::store_error(&self.place, &error)
             }
-        })
+        };
+        if let ArchiveError::Unavailable { .. } = error {
+            state.failure = Some(error.clone());
+        }
+        error
     }
 
-    /// The same when the store has all that was noted.
-    fn settled<T>(&self, work: impl FnOnce(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
-        self.with(|opened| opened.settle().and_then(|()| work(opened)))
+    fn metadata(&self, file: &str) -> io::Result<fs::Metadata> {
+        Path::new(&self.place).join(file).metadata()
     }
 
     fn read_held(
@@ -207,9 +278,31 @@ impl Embedded {
         base.chain(tail)
             .try_for_each(|text| changes::read_all(text?).map(&mut *each).map_err(|what| store::damaged(range, what)))
             // A store that cannot be read is opened again, whoever finds out.
-            .or_else(|fault| self.with(|_| Err(fault)))?;
+            .map_err(|fault| self.record_fault(&mut self.state(), fault))?;
         Ok(copy)
     }
+}
+
+/// Creates the missing files, and makes their names durable.
+fn create_files(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
+        Beside::open(&directory.join(file))?;
+    }
+    File::open(directory)?.sync_all()
+}
+
+fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
+    let pad = Beside::open_direct(&directory.join(Embedded::PAD))?;
+    let annex = Beside::open(&directory.join(Embedded::ANNEX))?;
+    Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+}
+
+fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
+    let overlay = |file| Beside::open_read_only(&directory.join(file)).and_then(Overlay::new);
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
+    Ok(Files { store, pad: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
 }
 
 impl Archive for Embedded {
@@ -217,17 +310,20 @@ impl Archive for Embedded {
         if records.is_empty() {
             return Ok(());
         }
-        self.with(|opened| opened.append(records))
+        let state = &mut *self.state();
+        self.with_locked(state, |opened| opened.append(records))?;
+        state.failure = None;
+        Ok(())
     }
 
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
-        self.settled(|opened| {
+        self.readable(|opened| {
             Ok(opened.ranges().iter().filter_map(|(range, held)| Some((range, held.copy?))).collect())
         })
     }
 
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
-        let (held, reading) = self.settled(|opened| {
+        let (held, reading) = self.readable(|opened| {
             let held = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
             Ok((held.clone(), opened.reading()?))
         })?;
@@ -239,12 +335,28 @@ impl Archive for Embedded {
     }
 
     fn compact(&self, busy: bool) -> Result<bool, ArchiveError> {
-        self.with(|opened| opened.compact(busy))
+        let state = &mut *self.state();
+        let live_bytes = state.live_bytes;
+        self.with_locked(state, |opened| {
+            let more = opened.compact(busy, live_bytes)?;
+            if !more && !busy {
+                opened.shrink(|| self.metadata(Self::FILE).map_or(0, |file| file.blocks() * 512))?;
+            }
+            Ok(more)
+        })
+    }
+
+    fn compaction_step_bytes(&self, busy: bool) -> usize {
+        self.state().opened.as_ref().map_or(0, |opened| opened.step_bytes(busy))
+    }
+
+    fn set_live_bytes(&self, bytes: u64) {
+        self.state().live_bytes = Some(bytes);
     }
 
     fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError> {
         let ranges: Vec<RangeId> =
-            self.settled(|opened| Ok(opened.ranges().iter().map(|(range, _)| range).collect()))?;
+            self.readable(|opened| Ok(opened.ranges().iter().map(|(range, _)| range).collect()))?;
         let mut damaged = Vec::new();
         for range in ranges {
             match self.read(range, &mut |_| ()) {
@@ -258,7 +370,7 @@ impl Archive for Embedded {
     }
 
     fn volume(&self) -> Volume {
-        let length = |file| Path::new(&self.place).join(file).metadata().map_or(0, |file| file.len());
+        let length = |file| self.metadata(file).map_or(0, |file| file.len());
         let unfolded = self.with(|opened| Ok(opened.unfolded()));
         Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
     }

@@ -62,6 +62,14 @@ pub trait Archive: Debug + Send + Sync {
     /// When the back end fails; nothing that is held is lost by it.
     fn compact(&self, busy: bool) -> Result<bool, ArchiveError>;
 
+    /// Estimates the most that the next [`Archive::compact`] will rewrite. A step cannot stop in the middle of a large value.
+    fn compaction_step_bytes(&self, _busy: bool) -> usize {
+        0
+    }
+
+    /// Reports the size of the archived data in memory, from which [`Archive::compact`] can tell how much space is wasted.
+    fn set_live_bytes(&self, _bytes: u64) {}
+
     /// Reads everything, and names the ranges whose records are damaged or missing.
     ///
     /// # Errors

@@ -94,7 +94,13 @@ impl Annex {
         if end < self.file.len()? { self.file.set_len(end) } else { Ok(()) }
     }
 
-    fn end(&self) -> u64 {
+    /// The bytes that are in use.
+    pub fn used(&self) -> u64 {
+        self.stretches.iter().map(|(stretch, _)| stretch.end - stretch.start).sum()
+    }
+
+    /// The offset behind the last byte that is in use.
+    pub fn end(&self) -> u64 {
         self.stretches.last().map_or(0, |(stretch, _)| stretch.end)
     }
 }

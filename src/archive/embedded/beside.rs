@@ -26,7 +26,12 @@ impl Beside {
         Ok(Self { file, direct: None })
     }
 
-    /// The same for one that is synced after each few blocks, and hardly ever read: the system's cache would be a detour. Where the file
+    /// Opens an existing file for reading.
+    pub fn open_read_only(path: &Path) -> io::Result<Self> {
+        Ok(Self { file: File::open(path)?, direct: None })
+    }
+
+    /// Like [`Beside::open`], for a file that is synced after each few blocks, and hardly ever read: the system's cache would be a detour. Where the file
     /// system knows no other way, that is taken all the same.
     pub fn open_direct(path: &Path) -> io::Result<Self> {
         let cached = Self::open(path)?;

@@ -216,8 +216,7 @@ impl Copies {
     pub fn ripe(&self, sizes: &Sizes, busy: bool) -> Vec<RangeId> {
         let times = if busy { WHILE_BUSY } else { 1 };
         // This is asked after each append. No tail is longer than the log, so mostly no range has to be looked at.
-        let log = self.appends.values().next().map_or(0, |oldest| self.appended - oldest.before);
-        if log <= sizes.tail.min(sizes.log) * times {
+        if self.log_bytes() <= sizes.tail.min(sizes.log) * times {
             return Vec::new();
         }
         let copies: u64 = self.ranges.values().map(Held::bytes).sum();
@@ -229,6 +228,21 @@ impl Copies {
         let mut ripe: Vec<_> = foldable.filter(|(_, held)| is_outgrown(held) || is_late(held)).collect();
         ripe.sort_by_key(|(_, held)| (!is_outgrown(held)).then_some(held.tail[0].sheet));
         ripe.into_iter().map(|(range, _)| range).collect()
+    }
+
+    /// The size of the log from its oldest needed append on.
+    pub fn log_bytes(&self) -> u64 {
+        self.appends.values().next().map_or(0, |oldest| self.appended - oldest.before)
+    }
+
+    pub fn base_bytes(&self) -> u64 {
+        self.ranges.values().map(|held| held.base.bytes).sum()
+    }
+
+    /// The ranges with uncompacted changes from before this append.
+    pub fn uncompacted_before(&self, append: u64) -> Vec<RangeId> {
+        let is_older = |held: &Held| held.tail.first().is_some_and(|first| append_of(first.sheet) < append);
+        self.ranges.iter().filter(|(_, held)| held.damage.is_none() && is_older(held)).map(|(range, _)| range).collect()
     }
 
     /// Takes for what it is a base that is on disk now, and contains as many pieces of the tail.

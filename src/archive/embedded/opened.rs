@@ -16,9 +16,11 @@ use super::fold::Fold;
 use super::held::{BASE_NUMBERS, Base, Copies, Held, News, Ranges, Waste, append_of, bases, first_sheet, sheets};
 use super::noted::{self, Fences, Line, Noted, Word};
 use super::pad::{Note, Pad};
-use super::store::{self, BASES, ENTRIES, Fault, Files, LOG, META, PadFile, Readers, Reading};
+use super::reclaim::Reclaim;
+use super::store::{self, BASES, DATA_TYPES_FORMAT, ENTRIES, Fault, Files, LOG, META, PadFile, Readers, Reading};
 use crate::messages::archive::Record;
-use crate::messages::changes::Text;
+use crate::messages::chain::ChangeRef;
+use crate::messages::changes::{Reader, Text};
 use crate::types::{Epoch, RangeId};
 
 /// News belong to no range.
@@ -29,6 +31,9 @@ const SPARE: usize = 4 << 20;
 
 /// While clients are busy, fewer appends than these are not worth a transaction that deletes them.
 const FEW: usize = 8;
+
+/// A compaction step reads the largest value and writes it again.
+const MAX_STEP_BYTES: u64 = 1 << 30;
 
 /// The store, and what it holds.
 #[derive(Debug)]
@@ -54,11 +59,15 @@ pub struct Opened {
     is_tidy: bool,
     /// Whether the disk may be full: it was just opened, as after each failure, or the annex has refused something.
     is_pressed: bool,
+    /// Whether the store is marked with [`DATA_TYPES_FORMAT`].
+    has_data_types: bool,
+    reclaim: Reclaim,
 }
 
 impl Opened {
     /// Reads what is known of the copies, but not the copies.
     pub fn new(Files { store, pad, annex }: Files, readers: Readers, sizes: Sizes) -> Result<Self, Fault> {
+        let format = store.begin_read()?.open_table(META)?.get("format")?.map(|format| format.value());
         let mut opened = Self {
             store,
             sizes,
@@ -74,6 +83,8 @@ impl Opened {
             spare: Vec::new(),
             is_tidy: false,
             is_pressed: true,
+            has_data_types: format == Some(DATA_TYPES_FORMAT),
+            reclaim: Reclaim::default(),
         };
         let damaged = opened.read_entries()?;
         opened.read_news()?;
@@ -240,6 +251,7 @@ impl Opened {
     /// Makes all of these stable, or none.
     pub fn append(&mut self, records: &[Record]) -> Result<(), Fault> {
         let fences = self.let_in(records)?;
+        self.raise_format(records)?;
         let bytes = records.iter().map(|record| record.changes.bytes()).sum::<usize>();
         if let Some(pad) = self.pad.as_mut().filter(|_| bytes <= self.sizes.note) {
             let note = Note::of(records);
@@ -251,6 +263,19 @@ impl Opened {
             }
         }
         self.put(records)
+    }
+
+    /// Marks the new format durably before the first change that an older version would take for damage reaches any of the files.
+    fn raise_format(&mut self, records: &[Record]) -> Result<(), Fault> {
+        if self.has_data_types || !records.iter().flat_map(|record| record.changes.texts()).any(needs_data_types) {
+            return Ok(());
+        }
+        store::change(&self.store, |transaction| {
+            transaction.open_table(META)?.insert("format", DATA_TYPES_FORMAT)?;
+            Ok(())
+        })?;
+        self.has_data_types = true;
+        Ok(())
     }
 
     /// The store takes all that stands in the pad.
@@ -395,10 +420,13 @@ impl Opened {
 
 /// Now and then.
 impl Opened {
-    /// Folds, and deletes what is folded, for a while. Says whether there is more to do.
-    pub fn compact(&mut self, busy: bool) -> Result<bool, Fault> {
+    /// Runs one compaction step, and returns whether more remain. `live` is the size of the data in memory, if known.
+    pub fn compact(&mut self, busy: bool, live: Option<u64>) -> Result<bool, Fault> {
         if !busy {
             self.settle()?;
+            if let Some(live) = live {
+                self.reclaim.plan_pass(self.used_bytes(), live, self.next);
+            }
         } else if self.is_tidy {
             return Ok(false);
         }
@@ -407,12 +435,48 @@ impl Opened {
         if !more && (std::mem::take(&mut self.is_pressed) || !busy) && !self.readers.are_there() {
             self.annex.shorten().map_err(redb::Error::Io)?;
         }
+        if let Some(live) = live.filter(|_| !more && !busy) {
+            self.reclaim.finish_pass(self.used_bytes(), live);
+        }
         Ok(more)
+    }
+
+    /// The size of the largest range stands in for that of the largest value, which is not recorded.
+    pub fn step_bytes(&self, busy: bool) -> usize {
+        if busy && (self.is_tidy || self.fold.is_none() && self.due(busy).is_empty()) {
+            return 0;
+        }
+        let largest = self.copies.ranges.values().map(|held| held.base.bytes + held.tail_bytes).max();
+        largest.unwrap_or(0).min(MAX_STEP_BYTES) as usize
+    }
+
+    /// The bases and the log, including the gaps in the annex.
+    fn used_bytes(&self) -> u64 {
+        self.copies.base_bytes() + self.copies.log_bytes().max(self.annex.end())
+    }
+
+    /// Truncates the redb file if most of it is free. `on_disk` measures the file.
+    pub fn shrink(&mut self, on_disk: impl Fn() -> u64) -> Result<(), Fault> {
+        let content = self.copies.base_bytes() + self.copies.log_bytes().saturating_sub(self.annex.used());
+        if self.readers.are_there() || !self.reclaim.should_shrink(content, on_disk()) {
+            return Ok(());
+        }
+        self.store.compact()?;
+        // redb's own commits do not save the map of free pages, without which a restart after a crash reads the whole file.
+        store::change(&self.store, |_| Ok(()))?;
+        self.reclaim.record_shrink(content, on_disk());
+        Ok(())
+    }
+
+    /// The ranges to compact next.
+    fn due(&self, busy: bool) -> Vec<RangeId> {
+        let pass = self.reclaim.pass().filter(|_| !busy).map(|append| self.copies.uncompacted_before(append));
+        pass.filter(|ranges| !ranges.is_empty()).unwrap_or_else(|| self.copies.ripe(&self.sizes, busy))
     }
 
     fn step(&mut self, busy: bool) -> Result<bool, Fault> {
         let mut abandoned = self.fold.take_if(|fold| !fold.is_of(&self.copies.ranges[fold.range])).is_some();
-        let mut ripe = self.copies.ripe(&self.sizes, busy).into_iter();
+        let mut ripe = self.due(busy).into_iter();
         if !(abandoned || self.is_under_way(busy) || ripe.len() > 0) {
             return Ok(false);
         }
@@ -439,7 +503,7 @@ impl Opened {
             self.settle()?;
             return Err(Fault::Refused(error));
         }
-        Ok(self.is_under_way(busy) || !self.copies.ripe(&self.sizes, busy).is_empty())
+        Ok(self.is_under_way(busy) || !self.due(busy).is_empty())
     }
 
     fn is_under_way(&self, busy: bool) -> bool {
@@ -504,6 +568,17 @@ fn put_noted(meta: &mut Table<'_, &'static str, u64>, number: u64) -> Result<(),
     meta.insert("noted", number)?;
     meta.insert("noted, again", number)?;
     Ok(())
+}
+
+/// Reads only the kind and the lengths of each change.
+fn needs_data_types(text: Text<'_>) -> bool {
+    match text {
+        Text::Small(packed) => {
+            let mut reader = Reader::new(packed);
+            std::iter::from_fn(|| reader.change_here()).any(ChangeRef::needs_data_types)
+        }
+        Text::Large(change) => ChangeRef::from(change).needs_data_types(),
+    }
 }
 
 fn ruined(what: &str) -> Fault {

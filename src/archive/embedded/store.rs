@@ -20,8 +20,12 @@ use super::annex;
 use super::held::BASE_NUMBERS;
 use crate::types::RangeId;
 
-/// The form of what is written here. The fourth had no annex, the third no pad; in the second the keys of a base were in their own order.
-const FORMAT: u64 = 5;
+/// The format of an archive that has only ever held strings, which release 0.1.0 can open. Format 4 had no annex and format 3 no
+/// write-ahead log. Format 2 sorted a base by key instead of by hash.
+const STRINGS_FORMAT: u64 = 5;
+
+/// The format from the first change of a collection on.
+pub const DATA_TYPES_FORMAT: u64 = 6;
 
 /// The first form: without a sum of what must be there.
 const WITHOUT_SUM: u64 = 1;
@@ -185,7 +189,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
             if found == Some(WITHOUT_SUM) {
                 meta.remove("there")?;
             }
-            meta.insert("format", FORMAT)?;
+            meta.insert("format", found.unwrap_or(0).max(STRINGS_FORMAT))?;
             transaction.open_table(ENTRIES)?;
             transaction.open_table(LOG)?;
             let mut bases = transaction.open_table(BASES)?;
@@ -198,7 +202,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
     });
     match found {
         Ok(Some(found)) if !is_known(found) => {
-            Err(ArchiveError::OtherFormat { place: place.into(), found, known: FORMAT })
+            Err(ArchiveError::OtherFormat { place: place.into(), found, known: DATA_TYPES_FORMAT })
         }
         Ok(_) => Ok(files),
         Err(Fault::Store(error)) => Err(store_error(place, &error)),
@@ -207,7 +211,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
 }
 
 fn is_known(format: u64) -> bool {
-    (WITHOUT_SUM..=FORMAT).contains(&format)
+    (WITHOUT_SUM..=DATA_TYPES_FORMAT).contains(&format)
 }
 
 fn open_error(place: &str, error: DatabaseError) -> ArchiveError {

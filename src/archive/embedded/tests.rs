@@ -14,6 +14,9 @@ use crate::io::disk::Disk;
 use crate::messages::chain::Value;
 
 mod annex;
+mod format;
+mod full_disk;
+mod reclaim;
 
 /// So little at a time that a few keys show what millions do. The pad has room for five notes.
 const SMALL: Sizes = Sizes {
@@ -475,7 +478,7 @@ fn another_form_is_left_alone() {
     transaction.commit().expect("works");
     drop(store);
     let error = disk.open().expect_err("it cannot be read");
-    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 5 });
+    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 6 });
 }
 
 /// An archive whose last appends stand in the pad, and what it holds.

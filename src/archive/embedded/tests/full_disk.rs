@@ -1,0 +1,49 @@
+//! An archive on a disk that takes no writes can still be opened and read.
+
+use super::*;
+
+impl Files {
+    fn fill(&self, full: bool) {
+        [&self.store, &self.pad, &self.annex].into_iter().for_each(|file| file.fill(full));
+    }
+
+    /// Like [`Embedded::reopen`].
+    fn reopen(&self) -> Embedded {
+        let (writable, Self { store, pad, annex }) = (self.clone(), self.clone());
+        let open = move || {
+            let store = Database::builder().create_with_backend(writable.store.clone())?;
+            Ok(store::Files {
+                store,
+                pad: Some(Box::new(writable.pad.clone())),
+                annex: Arc::new(writable.annex.clone()),
+            })
+        };
+        let open_overlay = move || {
+            let store = Database::builder().create_with_backend(Overlay::new(store.clone())?)?;
+            let (pad, annex) = (Overlay::new(pad.clone())?, Overlay::new(annex.clone())?);
+            Ok(store::Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+        };
+        let archive = Embedded::new("made up".into(), SMALL, Box::new(open));
+        let archive = Embedded { open_overlay: Some(Box::new(open_overlay)), ..archive };
+        archive.probe(|archive| archive.readable(|_| Ok(()))).expect("opens")
+    }
+}
+
+#[test]
+fn it_is_read_whole_and_takes_appends_once_there_is_space() {
+    let files = Files::default();
+    let held = noted(&files);
+    files.fill(true);
+    let archive = files.reopen();
+    let append = || archive.append(&[record(A, copy(1, 6), &[put("b", "later")])]);
+    for _ in 0..2 {
+        assert_eq!(contents(&archive).as_ref(), Ok(&held));
+        assert!(matches!(append(), Err(ArchiveError::Unavailable { .. })));
+    }
+    files.fill(false);
+    let found = archive.read(A, &mut |_| assert!(append().is_err(), "the files changed under a reader"));
+    assert_eq!((found, append()), (Ok(copy(1, 5)), Ok(())));
+    drop(archive);
+    let (_, content) = read(&files.open().expect("opens"), A).expect("whole");
+    assert_eq!((&string(&content, "a")[..], &string(&content, "b")[..]), (&b"new"[..], &b"later"[..]));
+}
