@@ -131,6 +131,8 @@ fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
 fn set_up_log(log: &LogSettings, filter: EnvFilter) {
     let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(colours);
+    // Reporting a failed write to the same stream would panic, so a full disk under the log would end the process.
+    let lines = lines.log_internal_errors(false);
     match log.format {
         LogFormat::Text => lines.init(),
         LogFormat::Plain => lines.without_time().with_target(false).init(),

@@ -24,6 +24,7 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::preallocated::Preallocated;
 use super::{clock, doubt};
 use crate::messages::election::{Entry, Recovered, Save};
 use crate::types::{Incarnation, MeshId, NodeId};
@@ -414,7 +415,8 @@ fn make_directory(directory: &Path) -> Outcome<()> {
 
 fn open_store(path: &Path, known: bool) -> Outcome<Database> {
     let error = |error| open_error(path, error);
-    let mut store = Database::builder().set_cache_size(CACHE_BYTES).create(path).map_err(error)?;
+    let file = Preallocated::open(path).map_err(error)?;
+    let mut store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file).map_err(error)?;
     if known {
         // Reads every page: what is damaged is found now, not when a vote depends on it.
         store.check_integrity().map_err(|error| open_error(path, error))?;

@@ -5,6 +5,7 @@ pub mod clock;
 pub mod disk;
 pub mod doubt;
 pub mod journal;
+mod preallocated;
 pub mod sockets;
 pub mod streams;
 

@@ -224,6 +224,15 @@ impl Reader {
 }
 
 impl Writer {
+    /// Changes the timeout of [`sockets::tune_peer`]. This fails only if the connection is gone, which the next write reports.
+    pub(crate) fn set_ack_timeout(&self, timeout: Duration) {
+        match self {
+            Self::Socket(writer) => drop(sockets::tune_peer(writer.as_ref(), timeout)),
+            #[cfg(test)]
+            Self::Pipe(_) => {}
+        }
+    }
+
     /// Writes what can be written without waiting.
     ///
     /// # Errors

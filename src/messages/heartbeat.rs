@@ -35,7 +35,15 @@ pub enum HeartbeatMessage {
         /// What was missed.
         why: Silence,
     },
+    /// The sender is making progress with a large value, so commands that depend on it must not time out. Needs feature level 3.
+    Transferring {
+        /// For how long, unless it is repeated.
+        for_ms: u32,
+    },
 }
+
+/// The code of the entry in [`Beacon::ailing`] with which a node asks the commander to move its ranges to other nodes.
+pub const ARCHIVE_FAILED: &str = "ArchiveFailed";
 
 /// A sign of life.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,6 +70,12 @@ impl Writes {
         self.apart.iter().filter(|write| write.recipe.is_some()).count()
     }
 
+    /// Their approximate size in bytes.
+    pub fn bytes(&self) -> usize {
+        let apart = self.apart.iter().flat_map(|write| &write.changes);
+        self.text.len() + apart.map(|change| most_bytes(change.into())).sum::<usize>()
+    }
+
     /// Each with its stamp, the first of them behind this one.
     pub fn behind(&self, previous: Stamp) -> impl Iterator<Item = (Stamp, WriteRef<'_>)> {
         let mut row = Row { reader: Reader::new(&self.text), apart: self.apart.iter(), last: previous };

@@ -45,14 +45,18 @@ impl Disk {
         let filler = self.0.join("filler");
         match fault {
             Fault::Full if is_bad => {
-                let mut file = File::create(filler).expect("a file");
+                let mut file = File::options().create(true).append(true).open(filler).expect("a file");
                 while file.write_all(&[1; 16 << 10]).is_ok() {}
+                // Writing back releases blocks that the file system had set aside.
+                let _ = file.sync_all();
+                while file.write_all(&[1; 1 << 10]).is_ok() {}
             }
             Fault::Full => fs::remove_file(filler).expect("it is there"),
             // No file system is made read-only while its files are open for writing; these themselves can be.
             Fault::ReadOnly => {
+                let archive = Some(self.0.join("archive")).filter(|folder| folder.exists()).unwrap_or(self.0.clone());
                 for file in Embedded::FILES {
-                    assert!(run(&["chattr", if is_bad { "+i" } else { "-i" }], &self.0.join(file)));
+                    assert!(run(&["chattr", if is_bad { "+i" } else { "-i" }], &archive.join(file)));
                 }
             }
             Fault::Stalled => assert!(run(&["fsfreeze", if is_bad { "-f" } else { "-u" }], &self.0)),
@@ -131,4 +135,116 @@ fn behind_writes_go_on_and_the_disk_has_them_when_it_works_again() {
 #[ignore = "slow: make test-long"]
 fn through_nobody_is_told_ok_for_what_the_disk_does_not_have() {
     play("through", "UNCERTAIN");
+}
+
+const PATIENCE: Duration = Duration::from_secs(40);
+
+fn persistence(mesh: &Mesh, node: usize) -> String {
+    mesh.ask(node, &["INFO", "persistence"]).ok().and_then(|reply| reply.text()).unwrap_or_default()
+}
+
+/// Adds a node that has its whole data directory and its log on a disk of its own.
+fn add_on_disk(mesh: &mut Mesh) -> Option<(usize, Disk)> {
+    let name = format!("node-{}", mesh.nodes.len() + 1);
+    let Some(disk) = Disk::mount(&mesh.folder().join("disk"), mesh.folder().join(&name)) else {
+        eprintln!("skipped: no file system can be mounted here");
+        return None;
+    };
+    std::os::unix::fs::symlink(disk.0.join("log"), mesh.folder().join(format!("{name}.log"))).expect("a link");
+    // The log must outgrow its last block while the disk is full.
+    Some((mesh.add_with(0, &[("KEYVAL__LOG__LEVEL", "info,keyval::actors=debug")]), disk))
+}
+
+/// One key in each of the 16 ranges, with high probability.
+fn keys() -> impl Iterator<Item = String> {
+    (0..100).map(|number| format!("key {number}"))
+}
+
+fn all_writes_succeed(mesh: &Mesh, node: usize, value: &str) -> bool {
+    keys().all(|key| mesh.ask(node, &["SET", &key, value]).is_ok_and(|reply| reply.text().as_deref() == Some("OK")))
+}
+
+fn healthy_nodes_take_over(mode: &str, copies: u8) {
+    let plan = Plan::of(2, copies).beside_others().hasty().with("KEYVAL__ARCHIVE__MODE", mode);
+    let mut mesh = Mesh::of(plan.with("KEYVAL__MESH__RANGES", "16"));
+    let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
+    mesh.until_well(0, 3, PATIENCE);
+    mesh.until_spread(0, PATIENCE);
+    let held = |mesh: &Mesh| keys().find(|key| mesh.holders(0, key).contains(&node));
+    let key = held(&mesh).expect("it has its share");
+    assert_eq!(set(&mesh, &format!("{{{key}}}before"), "kept"), "OK");
+
+    disk.set(Fault::Full, true);
+    set(&mesh, &key, &"v".repeat(VALUE));
+    until("the healthy nodes have all ranges", PATIENCE, || held(&mesh).is_none());
+    assert!(mesh.ctl(0, &["status"]).expect("an answer")["problems"].to_string().contains("ArchiveFailed"));
+    for at in 0..3 {
+        until("every node takes writes, also the one with the full disk", PATIENCE, || {
+            all_writes_succeed(&mesh, at, "new")
+        });
+    }
+    assert_eq!(mesh.ask(node, &["GET", &format!("{{{key}}}before")]).expect("a reply"), Reply::Bulk("kept".into()));
+
+    disk.set(Fault::Full, false);
+    mesh.until_well(0, 3, PATIENCE);
+    mesh.until_spread(0, PATIENCE);
+    assert!(keys().all(|key| mesh.ask(node, &["GET", &key]).expect("a reply") == Reply::Bulk("new".into())));
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn healthy_nodes_take_over_from_a_full_disk_and_give_the_ranges_back() {
+    healthy_nodes_take_over("through", 2);
+    healthy_nodes_take_over("behind", 2);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn the_only_replicas_are_copied_off_a_full_disk() {
+    healthy_nodes_take_over("through", 1);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_full_disk_shows_in_info_and_the_exit_code_and_the_node_still_starts_and_serves_reads() {
+    let plan = Plan::of(1, 1).beside_others().with("KEYVAL__ARCHIVE__MODE", "behind");
+    let mut mesh = Mesh::without_nodes(plan.with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__GRACE", "2s"));
+    let Some((node, disk)) = add_on_disk(&mut mesh) else { return };
+    let reports = |mesh: &Mesh, status: &str, has_unsaved: bool| {
+        let info = persistence(mesh, node);
+        ["rdb_last_bgsave_status", "aof_last_write_status"]
+            .iter()
+            .all(|field| info.contains(&format!("{field}:{status}")))
+            && info.contains("rdb_changes_since_last_save:0") != has_unsaved
+    };
+    let saved = "saved".repeat(4_000);
+    until("it takes writes", PATIENCE, || all_writes_succeed(&mesh, node, &saved));
+    until("they are archived", PATIENCE, || reports(&mesh, "ok", false));
+
+    disk.set(Fault::Full, true);
+    assert_eq!(set(&mesh, "unsaved", &"v".repeat(4 * VALUE)), "OK");
+    until("INFO reports the failure", PATIENCE, || reports(&mesh, "err", true));
+    mesh.terminate(node);
+    assert_eq!(mesh.ended(node), Some(1));
+
+    // The second start is after a crash, on a disk that lets the archive change no byte.
+    for fault in [Fault::Full, Fault::ReadOnly] {
+        disk.set(Fault::Full, true);
+        disk.set(fault, true);
+        mesh.restart(node);
+        let is_saved =
+            |key: String| mesh.ask(node, &["GET", &key]).is_ok_and(|reply| reply == Reply::Bulk(saved.clone()));
+        until("it serves what was archived", PATIENCE, || keys().all(is_saved));
+        assert_eq!(set(&mesh, "later", &"v".repeat(4 * VALUE)), "OK");
+        until("INFO reports the failure", PATIENCE, || reports(&mesh, "err", true));
+        if let Fault::Full = fault {
+            mesh.kill(node);
+            until("its process has ended", PATIENCE, || mesh.is_gone(node));
+        }
+    }
+    disk.set(Fault::ReadOnly, false);
+    disk.set(Fault::Full, false);
+    until("the archive catches up", PATIENCE, || reports(&mesh, "ok", false));
+    mesh.terminate(node);
+    assert_eq!(mesh.ended(node), Some(0));
 }

@@ -21,9 +21,11 @@ mod growth;
 mod import;
 mod ipv6;
 mod kill_all_holders;
+mod large_values;
 #[path = "../../examples/leader.rs"]
 #[allow(dead_code, reason = "the example has a main of its own")]
 mod leader;
+mod limits;
 mod losses;
 mod manners;
 mod memory;

@@ -116,6 +116,7 @@ fn heartbeat_messages_keep_their_bytes() {
             Probe(7),
             Probed(7),
             Report { about: A, incarnation: LIFE, why: Silence::Deaf },
+            Transferring { for_ms: 1500 },
         ),
         case("HeartbeatMessage::Beacon/plain", HeartbeatMessage::Beacon(plain)),
         wrap(variants!(Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),

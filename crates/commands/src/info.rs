@@ -146,16 +146,17 @@ fn human(bytes: u64) -> String {
 }
 
 fn persistence(view: &View, facts: &Facts, text: &mut String) {
+    let status = if facts.archive_failing { "err" } else { "ok" };
     // Some clients wait while this says 1: only while nobody is served here.
     lines!(text,
         "loading": u8::from(view.published.is_none()),
         "async_loading": 0,
-        "rdb_changes_since_last_save": 0,
+        "rdb_changes_since_last_save": facts.unarchived_changes,
         "rdb_bgsave_in_progress": 0,
-        "rdb_last_bgsave_status": "ok",
+        "rdb_last_bgsave_status": status,
         "aof_enabled": 0,
         "aof_rewrite_in_progress": 0,
-        "aof_last_write_status": "ok",
+        "aof_last_write_status": status,
         "archive_behind_bytes": facts.unarchived_bytes,
     );
 }

@@ -160,6 +160,10 @@ pub struct Facts {
     pub expiring: u64,
     /// Bytes of changes that the archive does not have yet.
     pub unarchived_bytes: u64,
+    /// The number of those changes.
+    pub unarchived_changes: u64,
+    /// Whether the archive is failing or stalled.
+    pub archive_failing: bool,
     /// Keys sent whole to joiners.
     pub entries_streamed: u64,
     /// Bytes of keys and values among them.

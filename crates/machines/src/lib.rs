@@ -15,6 +15,7 @@ pub mod door;
 pub mod election;
 pub mod heartbeat;
 pub mod joining;
+pub mod large_transfers;
 #[cfg(feature = "actix")]
 mod mailbox;
 pub mod ownership;

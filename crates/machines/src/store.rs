@@ -102,6 +102,7 @@ impl Machine for Store {
                 }
             }),
             Input::Full(full) => self.around.memory.on_full(full, self.config.me),
+            Input::LargeTransfers(transfers) => self.around.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
             Input::KeepNow => self.keep_now(now),
@@ -168,6 +169,7 @@ impl Store {
                 paused: None,
                 version: Version(0),
                 leases: Arc::default(),
+                large_transfers: Arc::default(),
                 round: 0,
                 window: Window::default(),
                 budget: Budget::default(),
@@ -276,6 +278,11 @@ impl Store {
     /// Bytes of changes that the archive does not have yet.
     pub fn unarchived(&self) -> usize {
         self.around.keeping.bytes()
+    }
+
+    /// The number of changes that the archive does not have yet.
+    pub fn unarchived_changes(&self) -> u64 {
+        self.around.keeping.changes()
     }
 
     /// Keys that went by themselves.

@@ -4,4 +4,5 @@ pub mod directory;
 mod group_commit;
 pub mod monitor;
 pub mod reader;
+mod write_rate;
 pub mod writer;

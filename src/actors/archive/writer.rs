@@ -4,6 +4,7 @@
 //! works: nothing is dropped, and the stores slow down or block their writers meanwhile. Compaction runs between writes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::group_commit::{Group, SyncDelay};
+use super::write_rate::{self, WriteRate};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::node::Node;
@@ -18,16 +20,13 @@ use crate::archive::{Archive, ArchiveError};
 use crate::machines::store;
 use crate::messages::archive::Record;
 use crate::settings::ArchiveMode;
-use crate::types::{Instant, RangeId};
+use crate::types::RangeId;
 
 /// The pause between attempts on an unavailable archive.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// After this long without writes, urgent compaction runs.
 const SHORT_IDLE: Duration = Duration::from_millis(20);
-
-/// After this long without writes, all compaction runs.
-const LONG_IDLE: Duration = Duration::from_secs(2);
 
 /// Under load, one compaction step runs per this many writes or bytes, so that compaction keeps pace.
 const WRITES_PER_COMPACTION: u32 = 16;
@@ -47,7 +46,8 @@ pub fn start(node: &Arc<Node>, archive: Arc<dyn Archive>) {
         next: Group::default(),
         delay: (node.settings.archive.mode == ArchiveMode::Through).then(SyncDelay::default),
         backlog: Backlog::default(),
-        last_write: node.now().instant,
+        rate: WriteRate::new(node.now().instant),
+        is_compacted: false,
     };
     thread::Builder::new().name("archive".into()).spawn(|| writer.run()).expect("a thread can be spawned at startup");
 }
@@ -79,7 +79,9 @@ struct Writer {
     /// Set in write-through mode, where clients wait for each sync.
     delay: Option<SyncDelay>,
     backlog: Backlog,
-    last_write: Instant,
+    rate: WriteRate,
+    /// Nothing was written since the last full compaction.
+    is_compacted: bool,
 }
 
 /// What was written since compaction last caught up.
@@ -105,7 +107,8 @@ impl Writer {
                 }
             }
             let Some(bytes) = self.write_group() else { return };
-            self.last_write = self.node.now().instant;
+            self.rate.record(bytes);
+            self.is_compacted = false;
             self.compact_under_load(bytes);
             idle_timeout = Some(SHORT_IDLE);
         }
@@ -121,8 +124,22 @@ impl Writer {
     /// Runs one compaction step and returns the idle time before the next.
     fn compact_while_idle(&mut self) -> Option<Duration> {
         self.backlog = Backlog::default();
-        let busy = self.node.now().instant.since(self.last_write) < LONG_IDLE;
-        if self.compact(busy) { Some(SHORT_IDLE) } else { busy.then_some(LONG_IDLE) }
+        if self.compact_by_load() { Some(SHORT_IDLE) } else { (!self.is_compacted).then_some(write_rate::PERIOD) }
+    }
+
+    /// Runs one step of urgent compaction, or of full compaction if the node is quiet. Returns whether more remain.
+    fn compact_by_load(&mut self) -> bool {
+        // While ranges are being loaded, memory does not show how much of the archive is live.
+        let is_being_read = self.node.archive().is_some_and(|handle| handle.readers.load(Ordering::SeqCst) > 0);
+        if !self.rate.allows_full_compaction(self.node.now().instant) || is_being_read {
+            return self.compact(true);
+        }
+        self.archive.set_live_bytes(self.node.sum(|stats| &stats.dataset));
+        self.is_compacted = !self.compact(false);
+        if self.is_compacted {
+            self.rate.finish_compaction();
+        }
+        !self.is_compacted
     }
 
     fn compact_under_load(&mut self, written_bytes: usize) {
@@ -130,7 +147,7 @@ impl Writer {
         self.backlog.bytes += written_bytes;
         while self.backlog.writes >= WRITES_PER_COMPACTION || self.backlog.bytes >= BYTES_PER_COMPACTION {
             self.backlog = Backlog { writes: 0, bytes: self.backlog.bytes.saturating_sub(BYTES_PER_COMPACTION) };
-            if !self.compact(true) {
+            if !self.compact_by_load() {
                 self.backlog = Backlog::default();
             }
             self.next.fill(&self.queue);
@@ -146,7 +163,7 @@ impl Writer {
         let was_delay_wasted = self.wait_for_writers();
         let Group { records, last_numbers, flushes, bytes } = std::mem::take(&mut self.next);
         let start = self.node.now().instant;
-        if !self.append(records) {
+        if !self.append(records, bytes) {
             return None;
         }
         // Measure before acknowledging, or the clients of this group would be counted twice.
@@ -178,11 +195,11 @@ impl Writer {
     }
 
     /// Retries until the records are durable. Returns false if the archive has fenced this node, which is fatal.
-    fn append(&self, mut records: Vec<Record>) -> bool {
+    fn append(&self, mut records: Vec<Record>, bytes: usize) -> bool {
         let health = &self.node.health;
         let mut has_failed = false;
-        health.archive_busy_since.set(Some(self.node.now().instant));
-        while let Err(error) = if records.is_empty() { Ok(()) } else { self.archive.append(&records) } {
+        health.archive_busy_since.set(Some(self.node.transfers.begin_archiving(self.node.now().instant, bytes)));
+        while let Err(error) = self.try_append(&records) {
             if let ArchiveError::Damaged { range, .. } = error {
                 tracing::error!("{error}; rewriting the range from memory");
                 // The store receives this before the acknowledgement, which therefore does not cover this range.
@@ -216,12 +233,24 @@ impl Writer {
         true
     }
 
+    /// Only the first attempt counts as progress with a large value.
+    fn try_append(&self, records: &[Record]) -> Result<(), ArchiveError> {
+        let result = if records.is_empty() { Ok(()) } else { self.archive.append(records) };
+        self.node.transfers.end_archiving();
+        result
+    }
+
     /// Runs one compaction step. Returns whether more remain.
     fn compact(&self, busy: bool) -> bool {
         // A stalled disk blocks compaction too, and all queued writes behind it.
-        self.node.health.archive_busy_since.set(Some(self.node.now().instant));
+        let Node { health, transfers, .. } = &*self.node;
+        let now = self.node.now().instant;
+        // Even asking for the size waits for the archive's lock.
+        health.archive_busy_since.set(Some(now));
+        health.archive_busy_since.set(Some(transfers.begin_archiving(now, self.archive.compaction_step_bytes(busy))));
         let result = self.archive.compact(busy);
-        self.node.health.archive_busy_since.set(None);
+        transfers.end_archiving();
+        health.archive_busy_since.set(None);
         result.unwrap_or_else(|error| {
             if let ArchiveError::Damaged { range, .. } = error {
                 tracing::error!("{error}; rewriting the range from memory");

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
+use bytes::Bytes;
 
 use crate::actors::client::session::Session;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
@@ -64,6 +65,8 @@ pub struct Router {
     answers: Vec<(u64, Vec<(u32, Reply)>)>,
     /// Forwarded batches that no connection accepted, by peer and id.
     unsent: Vec<(NodeId, u64)>,
+    /// The version of the large transfers that the machine knows.
+    transfers_version: u64,
 }
 
 impl Router {
@@ -81,7 +84,13 @@ impl Router {
             pending: HashMap::new(),
             answers: Vec::new(),
             unsent: Vec::new(),
+            transfers_version: 0,
         }
+    }
+
+    /// Must precede other inputs. A message could arrive too late, behind the timer of a thread that was blocked.
+    fn changed_transfers(&mut self) -> Option<Input> {
+        self.node.transfers.changed_since(&mut self.transfers_version).map(Input::LargeTransfers)
     }
 
     fn buffer_reply(&mut self, ticket: u64, place: u32, reply: Reply) {
@@ -134,6 +143,7 @@ impl Handler<Submit> for Router {
         self.pending
             .insert(ticket, PendingBatch { session: submit.session.clone(), unanswered: submit.requests.len() });
         let Submit { client: session, requests, passes_on, reads_here, .. } = submit;
+        self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
         self.step(input, context);
     }
@@ -144,7 +154,8 @@ impl Handler<Runs> for Router {
 
     fn handle(&mut self, Runs { ticket, runs }: Runs, context: &mut Context<Self>) {
         let input = |(from, outcomes): Run| Input::Outcomes { ticket, from, outcomes: outcomes.into_vec() };
-        self.step_all(runs.into_iter().map(input), context);
+        let transfers = self.changed_transfers();
+        self.step_all(transfers.into_iter().chain(runs.into_iter().map(input)), context);
         self.report_unsent(context);
     }
 }
@@ -173,7 +184,8 @@ impl MachineActor for Router {
     machine_accessors!(door::Door, timer: Input::Timer);
 
     fn step(&mut self, input: Input, context: &mut Context<Self>) {
-        self.step_all([input], context);
+        let transfers = self.changed_transfers();
+        self.step_all(transfers.into_iter().chain([input]), context);
         self.report_unsent(context);
     }
 

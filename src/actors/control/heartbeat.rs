@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 
+use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
 use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -16,6 +17,7 @@ use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::machines::heartbeat::{self, Effect, Input};
 use crate::machines::{door, election, ownership, store};
+use crate::messages::heartbeat::ARCHIVE_FAILED;
 use crate::messages::peer::PeerMessage;
 use crate::types::Instant;
 
@@ -24,14 +26,22 @@ pub struct Heartbeat {
     driver: Driver<heartbeat::Heartbeat>,
     /// When each worker last replied to a health check.
     last_reply: Vec<Instant>,
-    problems: Vec<String>,
+    /// What the machine last received: the number of problems, and whether a failed archive is among them.
+    reported: (usize, bool),
+    archive_outage: ArchiveOutage,
 }
 
 impl Heartbeat {
     pub fn new(node: Arc<Node>, seed: u64) -> Self {
         let machine = heartbeat::Heartbeat::new(node.me.id, node.me.incarnation, seed);
         let last_reply = vec![node.now().instant; node.workers];
-        Self { node, driver: Driver::new(machine), last_reply, problems: Vec::new() }
+        Self {
+            node,
+            driver: Driver::new(machine),
+            last_reply,
+            reported: (0, false),
+            archive_outage: ArchiveOutage::default(),
+        }
     }
 
     fn update_observed(&self) {
@@ -47,21 +57,30 @@ impl Heartbeat {
         self.update_observed();
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
+        let archive_problem = self.node.archive_problem();
+        // Moving ranges is no remedy if all nodes write to the same database.
+        let is_disk_failing = archive_problem.is_some() && !self.node.me.shares;
+        let has_failed = self.archive_outage.update(now, is_disk_failing, timing.seat_timeout());
         let problems: Vec<String> = self
             .last_reply
             .iter()
             .enumerate()
             .filter(|(_, at)| now.since(**at) > timeout)
             .map(|(worker, at)| format!("worker {worker} has not responded for {:.1} s", now.since(*at).as_secs_f32()))
-            .chain(self.node.health.archive_problem(now, timeout))
+            .chain(archive_problem)
+            .chain(has_failed.then(|| {
+                format!(
+                    "{ARCHIVE_FAILED}: healthy drones take over this node's ranges until its archive works reliably"
+                )
+            }))
             .chain(self.node.health.journal_error.get())
             .collect();
         let mut all = self.driver.machine().others_ailing(now);
         all.insert(self.node.me.id, problems.clone());
         self.node.health.problems.set(all);
         // The texts contain durations, so compare only their number.
-        if problems.len() != self.problems.len() {
-            self.problems = problems.clone();
+        if self.reported != (problems.len(), has_failed) {
+            self.reported = (problems.len(), has_failed);
             self.step(Input::Ailing(problems), context);
         }
         for store in &self.node.actors().health_checks {

@@ -1,6 +1,7 @@
 //! The control plane: the actors around the joining, election, heartbeat and ownership machines. They share one thread,
 //! which handles no client data.
 
+mod archive_outage;
 pub mod discovery;
 pub mod election;
 pub mod heartbeat;
@@ -8,3 +9,4 @@ pub mod joining;
 mod journal_writer;
 pub mod ownership;
 pub mod recovery;
+pub mod transfer_notices;

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,6 +13,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::actors::peer::dispatcher::Dispatcher;
 use crate::actors::runtime::read_buffer::{TRUSTED_BYTES, reserve_for_read};
 use crate::actors::state::connections::LastReceived;
+use crate::actors::state::large_transfers::MAX_ALLOWANCE;
+use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameBuffer, FrameKind, Outbox, Taken};
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::chain::ChainFrame;
@@ -74,7 +77,7 @@ impl Connection {
         let reason = tokio::select! {
             biased;
             reason = read(reader, self.input, self.remote, dispatcher, &self.outbox, &self.last_received) => reason,
-            reason = write(writer, &self.outbox, &mut in_flight) => reason,
+            reason = write(writer, self.remote.lane, dispatcher.node(), &self.outbox, &mut in_flight) => reason,
         };
         (reason, in_flight.frames.kinds_from(in_flight.written).collect())
     }
@@ -98,6 +101,7 @@ async fn read(
             buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
         }
         let missing = Frames::of(remote.lane).wanting(&buffer);
+        let frame_bytes = buffer.len() + missing;
         reserve_for_read(&mut buffer, missing);
         has_grown |= buffer.capacity() > TRUSTED_BYTES;
         match reader.read_buf(&mut buffer).await {
@@ -106,8 +110,11 @@ async fn read(
             Err(error) => return error.into(),
         }
         reads += 1;
-        if remote.lane == Lane::Data && reads.is_multiple_of(READS_PER_DELAY_ACKS) {
-            reader.delay_acks();
+        if remote.lane == Lane::Data {
+            dispatcher.node().record_progress(frame_bytes);
+            if reads.is_multiple_of(READS_PER_DELAY_ACKS) {
+                reader.delay_acks();
+            }
         }
     }
 }
@@ -148,7 +155,8 @@ struct InFlight {
     written: usize,
 }
 
-async fn write(mut writer: Writer, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
+async fn write(mut writer: Writer, lane: Lane, node: &Node, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
+    let mut is_patient = false;
     loop {
         let taken = outbox.take(&mut in_flight.frames).await;
         in_flight.written = 0;
@@ -160,6 +168,16 @@ async fn write(mut writer: Writer, outbox: &Outbox, in_flight: &mut InFlight) ->
                 Ok(0) => return CloseReason::Closed,
                 Ok(count) => in_flight.written += count,
                 Err(error) => return error.into(),
+            }
+            if lane != Lane::Data {
+                continue;
+            }
+            node.record_progress(in_flight.frames.bytes().len());
+            // A peer that is copying a large value reads nothing meanwhile, which must not break the connection.
+            if is_patient != node.has_large_transfer() {
+                is_patient = !is_patient;
+                let extra = if is_patient { MAX_ALLOWANCE } else { Duration::ZERO };
+                writer.set_ack_timeout(node.peer_ack_timeout() + extra);
             }
         }
     }

@@ -51,6 +51,10 @@ impl Dispatcher {
         }
     }
 
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
     pub fn now(&self) -> Instant {
         self.node.now().instant
     }
@@ -84,7 +88,7 @@ impl Dispatcher {
                 worker.hear(peer, incarnation, &mut frames);
                 continue;
             }
-            if !send_or_wait(&self.stores[store], PeerFrames { from: peer, incarnation, frames }).await {
+            if !send_or_wait(&self.node, &self.stores[store], PeerFrames { from: peer, incarnation, frames }).await {
                 return false;
             }
         }
@@ -108,7 +112,7 @@ impl Dispatcher {
                         worker.carry_out(batch);
                         continue;
                     }
-                    if !send_or_wait(&self.stores[store], batch).await {
+                    if !send_or_wait(&self.node, &self.stores[store], batch).await {
                         return false;
                     }
                 }
@@ -117,7 +121,8 @@ impl Dispatcher {
             RelayMessage::Carried { id, from: place, outcomes } => {
                 let router = &self.node.actors().routers[(id % workers as u64) as usize];
                 let id = id / workers as u64;
-                send_or_wait(router, door::Input::Carried { peer: from.node, id, from: place, outcomes }).await
+                send_or_wait(&self.node, router, door::Input::Carried { peer: from.node, id, from: place, outcomes })
+                    .await
             }
         }
     }
@@ -132,14 +137,17 @@ fn by_store(frames: &mut Vec<ChainFrame>, workers: usize) -> Vec<(usize, Vec<Cha
     parts
 }
 
-/// Waits up to `MAILBOX_TIMEOUT` for space in the mailbox. Returns whether the message was sent.
-async fn send_or_wait<M>(to: &impl Mailbox<M>, mut message: M) -> bool {
+/// Waits up to `MAILBOX_TIMEOUT` for space in the mailbox. Returns whether the message was sent. The limit is suspended
+/// during a large transfer, which may block the receiving worker.
+async fn send_or_wait<M>(node: &Node, to: &impl Mailbox<M>, mut message: M) -> bool {
     let mut waited = Duration::ZERO;
     loop {
         match to.try_send(message) {
             Ok(()) => return true,
             Err(SendError::Closed(_)) => return false,
-            Err(SendError::Full(returned)) if waited < MAILBOX_TIMEOUT => message = returned,
+            Err(SendError::Full(returned)) if waited < MAILBOX_TIMEOUT || node.has_large_transfer() => {
+                message = returned
+            }
             Err(SendError::Full(_)) => return false,
         }
         sleep(POLL_INTERVAL).await; // not a guess: poll interval

@@ -12,7 +12,7 @@ pub enum Exit {
     Left,
     /// Like `Left`, but the node could not hand over all of its ranges.
     Dropped,
-    /// The node was dropped while it was down. The process should be restarted, as a new node.
+    /// Like `Dropped`, but a failure: the node was dropped while it was down, or it left with unarchived changes.
     Removed,
     /// A fatal error.
     Error,

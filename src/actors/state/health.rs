@@ -39,7 +39,7 @@ pub struct Health {
     pub journal_error: Latest<Option<String>>,
     /// Why the archive cannot be written.
     pub archive_error: Latest<Option<String>>,
-    /// When the archive operation in progress started.
+    /// When the archive operation in progress started, plus its allowance if it is large.
     pub archive_busy_since: Latest<Option<Instant>>,
 }
 

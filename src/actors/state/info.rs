@@ -1,6 +1,6 @@
 //! Collects the counters and gauges that `INFO` and the metrics report.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use keyval_machines::availability::commander_lease_expired;
 
@@ -12,8 +12,7 @@ pub fn facts(node: &Node) -> Facts {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();
     let (connections, connections_refused) = node.clients.connection_counts();
     let process = process_usage();
-    let sum =
-        |of: fn(&WorkerStats) -> &AtomicU64| node.stats.iter().map(|stats| of(stats).load(Ordering::Relaxed)).sum();
+    let sum = |counter: fn(&WorkerStats) -> &AtomicU64| node.sum(counter);
     Facts {
         uptime_s: node.now().instant.since(node.started).as_secs(),
         rss_bytes: process.rss_bytes,
@@ -38,6 +37,8 @@ pub fn facts(node: &Node) -> Facts {
         expired: sum(|stats| &stats.expired),
         evicted: sum(|stats| &stats.evicted),
         unarchived_bytes: sum(|stats| &stats.unarchived),
+        unarchived_changes: sum(|stats| &stats.unarchived_changes),
+        archive_failing: node.archive_problem().is_some(),
         entries_streamed: sum(|stats| &stats.entries_streamed),
         bytes_streamed: sum(|stats| &stats.bytes_streamed),
         writes_repaired: sum(|stats| &stats.writes_repaired),

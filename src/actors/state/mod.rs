@@ -10,6 +10,7 @@ pub mod clients;
 pub mod connections;
 pub mod health;
 pub mod info;
+pub mod large_transfers;
 pub mod lost_peers;
 pub mod messages;
 pub mod node;

@@ -21,6 +21,8 @@ pub struct WorkerStats {
     pub evicted: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
+    /// The number of those changes.
+    pub unarchived_changes: AtomicU64,
     /// Keys sent to new replicas in full syncs.
     pub entries_streamed: AtomicU64,
     /// Bytes of keys and values sent in full syncs.

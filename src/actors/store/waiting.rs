@@ -13,6 +13,7 @@ use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::connections;
+use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::{Answer, Bundle};
@@ -117,22 +118,26 @@ impl Waiting {
     }
 
     /// Delivers all outcomes so far.
-    pub fn answer_all(&self) {
+    pub fn answer_all(&self, node: &Node) {
         let mut runs = self.runs.borrow_mut();
         runs.sort_unstable_by_key(|(ticket, (from, _))| (*ticket, *from));
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
-            self.answer(batch);
+            self.answer(node, batch);
         }
         // Its memory is for the next turn.
         runs.clear();
     }
 
     /// All of them are of one batch.
-    fn answer(&self, runs: &mut [(u64, Run)]) {
+    fn answer(&self, node: &Node, runs: &mut [(u64, Run)]) {
         let mut all = self.batches.borrow_mut();
         let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
         let PendingBatch { waiter, left } = entry.get_mut();
         *left = left.saturating_sub(runs.iter().map(|(_, (_, outcomes))| outcomes.len()).sum());
+        if let Waiter::Requester(Requester::Peer { .. }, _) = waiter {
+            // The replies are about to be copied into a frame.
+            node.record_progress(runs.iter().flat_map(|(_, (_, outcomes))| outcomes).map(reply_bytes).sum());
+        }
         let runs = runs.iter_mut().map(|(_, run)| std::mem::take(run));
         match waiter {
             Waiter::Session(reply_inbox) => reply_inbox.put(runs),
@@ -166,6 +171,10 @@ impl ReplyInbox {
         deliver_write_replies(runs.drain(..), each);
         has_any
     }
+}
+
+fn reply_bytes(outcome: &Outcome) -> usize {
+    if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 }
 }
 
 /// Turns the outcomes of direct writes into replies. These writes are numbered, so a failure means "uncertain".

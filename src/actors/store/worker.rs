@@ -25,7 +25,7 @@ use crate::actors::store::counters::Counted;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
-use crate::messages::chain::ChainFrame;
+use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::peer::PeerMessage;
 use crate::types::{Incarnation, Instant, NodeId, Now};
 
@@ -59,6 +59,8 @@ pub struct Worker {
     /// One input and one output buffer, lent to the session whose turn it is.
     buffers: [Cell<BytesMut>; 2],
     pub(super) counted: Cell<Counted>,
+    /// The version of the large transfers that the machine knows.
+    transfers_version: Cell<u64>,
 }
 
 /// The shared machine, as the store actor steps it.
@@ -89,6 +91,7 @@ impl Worker {
             expected: RefCell::default(),
             buffers: Default::default(),
             counted: Cell::default(),
+            transfers_version: Cell::new(0),
         });
         WORKERS.with_borrow_mut(|workers| {
             workers.retain(|_, worker| worker.strong_count() > 0);
@@ -130,9 +133,19 @@ impl Worker {
 
     fn step(&self, inputs: impl IntoIterator<Item = Input>) {
         let mut effects = self.effects.take();
+        let inputs = self.changed_transfers().into_iter().chain(inputs);
         step_all(&mut *self.store(), self.node.now(), inputs, &mut effects);
         self.perform(effects.drain(..));
         self.effects.set(effects);
+    }
+
+    /// Must precede other inputs, since any step can time out commands.
+    #[inline]
+    fn changed_transfers(&self) -> Option<Input> {
+        let mut version = self.transfers_version.get();
+        let transfers = self.node.transfers.changed_since(&mut version)?;
+        self.transfers_version.set(version);
+        Some(Input::LargeTransfers(transfers))
     }
 
     fn follow_up(&self) {
@@ -147,9 +160,10 @@ impl Worker {
     pub fn answer_all(&self) {
         let tally = &self.node.stats[self.number];
         tally.unarchived.store(self.store().unarchived() as u64, Ordering::Relaxed);
+        tally.unarchived_changes.store(self.store().unarchived_changes(), Ordering::Relaxed);
         // Rates are taken of this, over spans of a few beats.
         tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
-        self.waiting.answer_all();
+        self.waiting.answer_all(&self.node);
     }
 
     /// Announces a key that a session is about to use. Returns false if this store does not hold it.
@@ -207,6 +221,9 @@ impl Worker {
             Effect::Outcomes { ticket, from, outcomes } => self.waiting.keep(ticket, from, outcomes),
             Effect::Send { to, frame } => {
                 assert_ne!(to, self.node.me.id, "a node forwards nothing to itself");
+                if let ChainMessage::Forward { writes, .. } = &frame.message {
+                    self.node.record_progress(writes.bytes());
+                }
                 self.unsaid.borrow_mut().push((to, PeerMessage::Chain(frame)));
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
@@ -268,6 +285,9 @@ impl Machine for Shared {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        if let Some(transfers) = self.0.changed_transfers() {
+            self.0.store().step(now, transfers, effects);
+        }
         self.0.store().step(now, input, effects);
     }
 

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
 
-use crate::actors::control::discovery;
 use crate::actors::control::joining::{Joined, Joining};
+use crate::actors::control::{discovery, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::messages::Shutdown;
@@ -102,6 +102,7 @@ impl Supervisor {
         tracing::info!(%mesh, term = recovered.hard.term.0, "running as a member of the mesh");
         startup::start_election(node, &self.control, journal, recovered);
         self.control.spawn(discovery::run(node.clone()));
+        self.control.spawn(transfer_notices::run(node.clone()));
         let max_heartbeats = node.settings.chaos.commander_max_beacons;
         if max_heartbeats > 0 {
             self.control.spawn(failover_drill::run(node.clone(), max_heartbeats));

@@ -1,7 +1,8 @@
 //! Graceful shutdown: hands this node's duties to others, closes the client ports and flushes the archive.
 //!
 //! With `node.on_term = leave` the node drains its ranges and leaves the roster. Otherwise it keeps its place and only
-//! takes its replicas out of service. Either must fit into `node.grace`.
+//! takes its replicas out of service. Either must fit into `node.grace`. The process exits with a failure if changes
+//! remain unarchived.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,10 +57,23 @@ pub async fn handle_signals(node: Arc<Node>) {
     tracing::info!("received {name}, shutting down");
     let exit = tokio::select! {
         biased;
-        _ = signals.next() => Exit::Clean,
+        _ = signals.next() => exit_at_once(&node),
         exit = shut_down(&node) => exit,
     };
     node.exit(name, exit);
+}
+
+fn exit_at_once(node: &Node) -> Exit {
+    if node.sum(|stats| &stats.unarchived_changes) == 0 {
+        return Exit::Clean;
+    }
+    report_unarchived(node, "a second signal interrupted the shutdown");
+    Exit::Error
+}
+
+fn report_unarchived(node: &Node, reason: &str) {
+    let changes = node.sum(|stats| &stats.unarchived_changes);
+    tracing::error!("exiting with {changes} changes that are not in this node's archive: {reason}");
 }
 
 async fn shut_down(node: &Arc<Node>) -> Exit {
@@ -77,10 +91,16 @@ async fn shut_down(node: &Arc<Node>) -> Exit {
     // The service manager may kill the process when the grace period ends.
     let remaining = node.settings.node.grace.saturating_sub(node.now().instant.since(started));
     let limit = remaining.clamp(MIN_FLUSH_TIMEOUT, MAX_FLUSH_TIMEOUT);
-    if timeout(limit, monitor::flush_and_repair(node)).await.is_err() {
-        tracing::warn!("exiting with unarchived changes: the archive was not flushed within {limit:?}");
+    let is_flushed = timeout(limit, monitor::flush_and_repair(node)).await.is_ok();
+    if !is_flushed {
+        node.mark_unflushed();
+        report_unarchived(node, &node.archive_problem().unwrap_or_else(|| format!("the flush took over {limit:?}")));
     }
-    if should_leave && drop_from_roster(node).await { node.exit_after_leaving() } else { Exit::Clean }
+    match () {
+        () if should_leave && drop_from_roster(node).await => node.exit_after_leaving(),
+        () if is_flushed => Exit::Clean,
+        () => Exit::Error,
+    }
 }
 
 /// The part of the grace period for handing over ranges. The rest is for exiting if that fails.

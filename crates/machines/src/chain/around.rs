@@ -8,6 +8,7 @@ use super::queue::Session;
 use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
+use crate::large_transfers::LargeTransfers;
 use crate::store::{Effect, Outcomes};
 use keyval_engine::commands::ChangeLog;
 use keyval_messages::client::Outcome;
@@ -134,6 +135,7 @@ pub struct Around {
     /// The dictionary version adopted.
     pub version: Version,
     pub leases: Arc<Leases>,
+    pub large_transfers: Arc<LargeTransfers>,
     /// Rises whenever what was known of leases may not hold any more.
     pub round: u64,
     pub window: Window,

@@ -77,6 +77,9 @@ pub(crate) struct Keeping {
     under_way: VecDeque<Told>,
     /// Bytes under way.
     waiting: usize,
+    /// The number of key changes so far, and how many of them are durable.
+    changes: u64,
+    archived_changes: u64,
     last: u64,
     /// How many copies there have been in this store.
     copies: u64,
@@ -87,6 +90,8 @@ pub(crate) struct Keeping {
 struct Told {
     number: u64,
     bytes: usize,
+    /// The number of key changes up to and including these records.
+    changes: u64,
     copies: Vec<(RangeId, Place)>,
 }
 
@@ -126,7 +131,12 @@ impl Keeping {
         self.gathered + self.waiting
     }
 
-    /// How much of that has not been handed over.
+    /// How many key changes the archive does not have yet.
+    pub fn changes(&self) -> u64 {
+        self.changes - self.archived_changes
+    }
+
+    /// How many bytes have not been handed over.
     pub fn gathered(&self) -> usize {
         self.gathered
     }
@@ -171,7 +181,7 @@ impl Keeping {
         self.last += 1;
         let bytes = std::mem::take(&mut self.gathered) + summed;
         self.waiting += bytes;
-        self.under_way.push_back(Told { number: self.last, bytes, copies });
+        self.under_way.push_back(Told { number: self.last, bytes, changes: self.changes, copies });
         self.last
     }
 
@@ -180,6 +190,7 @@ impl Keeping {
         let mut copies = Vec::new();
         while let Some(told) = self.under_way.pop_front_if(|told| told.number <= number) {
             self.waiting -= told.bytes;
+            self.archived_changes = told.changes;
             copies.extend(told.copies);
         }
         copies
@@ -267,6 +278,7 @@ impl RangeReplica {
         let bytes = CHANGE_BYTES + change.data_bytes();
         self.tape.told += bytes;
         ctx.around.keeping.gathered += bytes;
+        ctx.around.keeping.changes += 1;
     }
 
     /// The writes behind this one are still to be read from the backlog.

@@ -446,7 +446,9 @@ impl RangeReplica {
         }
         self.forward(ctx);
         // What has waited for too long may be all that keeps a parked head from being at rest.
-        self.queue.give_up(ctx);
+        if self.deadlines_suspended_until(ctx).is_none() {
+            self.queue.give_up(ctx);
+        }
         self.say_parked(ctx);
         self.repeat_hello(ctx);
         self.trim(ctx);
@@ -468,10 +470,9 @@ impl RangeReplica {
         // A read in the quiet time keeps a parked head from saying it again; what ends the wait brings the next look.
         let parked = parked.filter(|_| self.is_at_rest());
         let (turn, ends) = (self.next_turn(ctx), self.next_expiry(ctx));
-        [self.queue.next_deadline(ctx.around), quiet, held_back, hello, caught_up, parked, turn, ends]
-            .into_iter()
-            .flatten()
-            .min()
+        let timeout =
+            self.queue.next_deadline(ctx.around).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
+        [timeout, quiet, held_back, hello, caught_up, parked, turn, ends].into_iter().flatten().min()
     }
 
     /// What must be true after each step; a false belief ends the process rather than the data.

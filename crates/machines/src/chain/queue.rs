@@ -8,12 +8,13 @@
 //! refused as surely not applied. An answer that waits is refused then too if nothing of it was numbered; a numbered write
 //! waits for its chain for as long as the epoch lasts, but its client is told that the outcome is uncertain
 //! [`Around::patience`] after it came: by then a lost member has been found out, dropped and its lease waited out, or will
-//! not be soon.
+//! not be soon. These deadlines are suspended while the range waits for a large value that is making progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::chain::{Around, Context, RangeReplica, ReplyTo};
+use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
@@ -150,7 +151,9 @@ impl Queue {
         let bytes = pending.bytes();
         let (count, total) = ctx.around.waiting;
         let room = self.held.len() < ctx.around.limits.waiting_a_range && count < ctx.around.limits.waiting;
-        if !room || total + bytes > ctx.around.limits.waiting_bytes || sites::fires(Site::NoRoom) {
+        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
+        let fits = total + bytes <= ctx.around.limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
+        if !room || !fits || sites::fires(Site::NoRoom) {
             return pending.refuse_busy(ctx);
         }
         // A read that has to wait for a reason of its own is to be looked at again.
@@ -277,6 +280,17 @@ impl Queue {
 }
 
 impl RangeReplica {
+    /// Until when nothing times out here, because the range waits for a replica or an archive that is busy with a large value.
+    #[inline]
+    pub(super) fn deadlines_suspended_until(&self, ctx: &Context) -> Option<Instant> {
+        let (now, Around { large_transfers, keeping, limits, .. }) = (ctx.instant(), &*ctx.around);
+        if large_transfers.latest() <= now {
+            return None;
+        }
+        let is_waiting = self.clean < self.applied.sequence || keeping.is_full(limits);
+        Some(large_transfers.until_in(&self.chain)).filter(|until| is_waiting && now < *until)
+    }
+
     /// Gives what may be answered now.
     pub(super) fn release(&mut self, ctx: &mut Context) {
         // G11: at this instant, for writes as for reads.

@@ -11,7 +11,7 @@
 //! message, for a store keeps the order of what it refuses only within one. One that comes back not applied after a later one was
 //! carried out all the same is refused rather than applied out of order.
 //!
-//! `parking` holds and resumes, `outcomes` hears what became of what was sent, `refusals` are the words,
+//! `parking` holds and resumes, `outcomes` hears what became of what was sent, `deadlines` times out, `refusals` are the words,
 //! `lessons` knows whom the cluster door need not send back. Not here: which
 //! range a command belongs to (sessions), and whether a head may answer (`chain`).
 
@@ -24,9 +24,11 @@ use self::refusals::Why;
 use self::traffic::{Batch, Destination, Entry, Lines, Outgoing, Path, Route, Sent, Traffic, Which};
 use crate::Machine;
 use crate::heartbeat::Adoption;
+use crate::large_transfers::LargeTransfers;
 use keyval_messages::client::{Outcome, Reply, Request};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
+mod deadlines;
 mod lessons;
 mod outcomes;
 mod parking;
@@ -45,10 +47,6 @@ pub struct Config {
     /// How long a command is held while its range changes hands (`client.park`).
     pub park: Duration,
 }
-
-/// Over the holding time, how long a command that was sent may stay unanswered: the other side holds it for as long as this
-/// one would, and then a link or a stopped process is given this much to be noticed.
-const GRACE: Duration = Duration::from_secs(1);
 
 /// While so many commands are parked in one door, new ones that would have to be are refused at once.
 const PARKED: usize = 65_536;
@@ -111,6 +109,8 @@ pub enum Input {
     LinkDown(NodeId),
     /// The data link to a node is there.
     LinkUp(NodeId),
+    /// These nodes are busy with large values.
+    LargeTransfers(Arc<LargeTransfers>),
 }
 
 /// What a door machine can ask for.
@@ -170,6 +170,9 @@ pub struct Door {
     retries: BTreeSet<(Instant, RangeId)>,
     paths: BTreeMap<NodeId, Path>,
     lessons: Lessons,
+    large_transfers: Arc<LargeTransfers>,
+    /// While overdue commands wait for a large value: when the deadlines are checked next.
+    recheck_at: Option<Instant>,
     /// What this step sends.
     outgoing: Vec<Outgoing>,
 }
@@ -200,17 +203,16 @@ impl Machine for Door {
             Input::NotSent { peer, id } => self.on_not_sent(now, peer, id, effects),
             Input::LinkDown(peer) => self.on_link_down(now, peer, effects),
             Input::LinkUp(peer) => self.on_link_up(now, peer, effects),
+            Input::LargeTransfers(transfers) => self.large_transfers = transfers,
         }
         self.resume_eased(now, effects);
         self.perform_send(now, effects);
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let parked = self.parked.first().map(|which| self.batches[&which.batch].end);
-        let sent = self.sent.first_key_value().map(|(_, sent)| sent.at + self.bound());
         let retry = self.retries.first().map(|(at, _)| *at);
         let paths = self.paths.values().filter_map(Path::deadline);
-        [parked, sent, retry].into_iter().flatten().chain(paths).min()
+        [self.next_timeout(), retry].into_iter().flatten().chain(paths).min()
     }
 }
 
@@ -233,13 +235,10 @@ impl Door {
             retries: BTreeSet::new(),
             paths: BTreeMap::new(),
             lessons: Lessons::default(),
+            large_transfers: Arc::default(),
+            recheck_at: None,
             outgoing: Vec::new(),
         }
-    }
-
-    /// How long after its sending a command is waited for.
-    fn bound(&self) -> Duration {
-        self.config.park + GRACE
     }
 
     fn on_submit(

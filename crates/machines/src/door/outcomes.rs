@@ -113,18 +113,14 @@ impl Door {
         }
     }
 
-    /// What was sent for too long.
-    pub(super) fn give_up_waiting(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let bound = self.bound();
-        while let Some((id, to)) =
-            self.sent.first_key_value().filter(|(_, sent)| sent.at + bound <= now).map(|(id, sent)| (*id, sent.to))
-        {
-            let name = node_of(to).map_or_else(|| "this node's store".to_owned(), |node| self.name(node));
-            let sent = self.sent.remove(&id).expect("just seen");
-            self.lose_one(now, sent, &refusals::unanswered(&name), effects);
-            if let Some(node) = node_of(to) {
-                self.tell_unreachable(now, node, effects);
-            }
+    /// A sent batch has timed out.
+    pub(super) fn give_up_waiting(&mut self, now: Instant, id: u64, effects: &mut Vec<Effect>) {
+        let sent = self.sent.remove(&id).expect("the batch is outstanding");
+        let peer = node_of(sent.to);
+        let name = peer.map_or_else(|| "this node's store".to_owned(), |node| self.name(node));
+        self.lose_one(now, sent, &refusals::unanswered(&name), effects);
+        if let Some(node) = peer {
+            self.tell_unreachable(now, node, effects);
         }
     }
 

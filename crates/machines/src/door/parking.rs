@@ -36,7 +36,7 @@ impl Door {
         entry.why = why;
         let Some(request) = &entry.request else { return };
         let (range, session, bytes) = (request.range, request.session, refusals::bytes_of(request));
-        if batch.end <= now {
+        if batch.end <= now && !self.may_stay_parked(now, which) {
             return self.answer(which, self.refusal(which), effects);
         }
         self.parked.insert(which);
@@ -221,10 +221,7 @@ impl Door {
     }
 
     pub(super) fn on_timer(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        while let Some(which) = self.parked.first().copied().filter(|which| self.batches[&which.batch].end <= now) {
-            self.refuse_parked(which, false, effects);
-        }
-        self.give_up_waiting(now, effects);
+        self.time_out(now, effects);
         while let Some((_, range)) = self.retries.first().copied().filter(|(at, _)| *at <= now) {
             self.retries.pop_first();
             self.traffic_of(range).not_before = None;

@@ -2,9 +2,11 @@
 
 mod random;
 
+use super::deadlines::GRACE;
 use super::*;
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_messages::client::NotApplied;
 use keyval_messages::election::Seats;
 use keyval_messages::ownership::{
@@ -398,4 +400,43 @@ fn what_comes_back_after_a_later_one_was_carried_out_is_refused() {
     let effects = case.step(Input::Carried { peer: TWO, id, from: 1, outcomes: vec![ok()] });
     assert_eq!(answers(&effects), [(1, 0, "TRYAGAIN".into()), (1, 1, "OK".into())]);
     assert_eq!(sent(&effects), [(Some(TWO), 2, 1)]);
+}
+
+fn busy(node: NodeId, until: Instant) -> Input {
+    let mut transfers = LargeTransfers::default();
+    transfers.extend(Instant(0), node, until);
+    Input::LargeTransfers(Arc::new(transfers))
+}
+
+fn error_codes(effects: &[Effect]) -> Vec<&str> {
+    let codes = effects.iter().filter_map(|effect| match effect {
+        Effect::Answer { reply: Reply::Error(text), .. } => text.split(' ').next(),
+        _ => None,
+    });
+    codes.collect()
+}
+
+#[test]
+fn commands_wait_for_a_large_transfer_until_its_progress_stops() {
+    let mut case = Case::new(Some(TWO));
+    // The second command is parked behind the first.
+    case.submit(1, &[set_of(LARGE_TRANSFER_BYTES), request("a", true)]);
+    for second in 2..20 {
+        case.step(busy(TWO, ms(second * 1_000 + 500)));
+        assert_eq!(case.until(ms(second * 1_000)), []);
+    }
+    assert_eq!(error_codes(&case.until(ms(19_600))), ["TRYAGAIN", "UNCERTAIN"]);
+}
+
+#[test]
+fn a_large_transfer_extends_no_deadline_of_another_chain_or_of_a_suspected_head() {
+    for (busy_node, standing) in [(THREE, Standing::Up), (TWO, Standing::Suspect)] {
+        let mut case = Case::new(Some(TWO));
+        case.submit(1, &[request("a", true)]);
+        let mut next = dictionary(2, Some(TWO));
+        next.roster.get_mut(&TWO).expect("on the roster").standing = standing;
+        case.step(adopt(next));
+        case.step(busy(busy_node, ms(60_000)));
+        assert_eq!(error_codes(&case.until(ms(1_000) + PARK + GRACE)), ["UNCERTAIN"]);
+    }
 }

@@ -1,5 +1,5 @@
 //! What does not work in other nodes: each says it in its beacons, and the commander, who hears all, says it on in its own. So an operator
-//! learns of a full disk at whichever node is asked. Nothing is decided by it.
+//! learns of a full disk at whichever node is asked. Only `ARCHIVE_FAILED` moves ranges (`ownership`).
 
 use std::collections::BTreeMap;
 

@@ -387,7 +387,7 @@ impl Heartbeat {
         match message {
             HeartbeatMessage::Beacon(beacon) => self.on_beacon(now, from, beacon, effects),
             HeartbeatMessage::Grant(grant) => self.on_grant(now, from, &grant, effects),
-            HeartbeatMessage::Probe(_) | HeartbeatMessage::Probed(_) => {}
+            HeartbeatMessage::Probe(_) | HeartbeatMessage::Probed(_) | HeartbeatMessage::Transferring { .. } => {}
             HeartbeatMessage::Report { about, incarnation, why } => {
                 self.on_report(now, from.0, (about, incarnation), why, effects);
             }

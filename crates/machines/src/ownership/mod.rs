@@ -479,7 +479,10 @@ impl Machine for Ownership {
             }
             Input::Alive { node, incarnation, ailing } => {
                 self.tell_ailing(node, &ailing, effects);
-                self.on_verdict(now, |reign| reign.watch.on_alive(now, node, incarnation));
+                self.on_verdict(now, |reign| {
+                    reign.watch.on_alive(now, node, incarnation);
+                    reign.watch.on_problems(node, incarnation, &ailing);
+                });
             }
             Input::Apart { by, about, lasting } => {
                 let timing = self.published.as_ref().map(|known| known.dictionary.settings.timing).unwrap_or_default();

@@ -75,9 +75,18 @@ impl Reign {
     }
 
     /// Who may hold ranges: who is heard, and who may soon be back and keeps its place. Not who is to leave, be it `leaver` or
-    /// by the roster, unless nobody else is there.
+    /// by the roster, unless nobody else is there. A drone whose archive has failed keeps its share only if no healthy drone can take it.
     fn able(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
+        let has_healthy_drone = dictionary.drones().any(|member| {
+            !member.drains
+                && self.watch.can_be_given(dictionary, member)
+                && self.watch.is_healthy(member.node.id, member.node.incarnation)
+        });
         let is_there = |member: &&Member| {
+            let (node, incarnation) = (member.node.id, member.node.incarnation);
+            if self.watch.has_failed_archive(node, incarnation) {
+                return !has_healthy_drone && self.watch.hears(dictionary, node, incarnation);
+            }
             self.watch.can_be_given(dictionary, member)
                 || self.watch.may_return(now, dictionary, member.node.id)
                 || self.resting.contains(member.node.id)

@@ -486,7 +486,7 @@ impl Reign {
             if let Some(text) = words(dictionary, *why) {
                 let node = match why {
                     Why::Silent(node) | Why::Absent(node) | Why::Copy(node) | Why::Archive(node) => Some(*node),
-                    Why::Apart(node, _) => Some(*node),
+                    Why::Apart(node, _) | Why::ArchiveFailed(node) => Some(*node),
                     Why::Loading | Why::Busy | Why::Operator | Why::Drones => None,
                 };
                 effects.push(Effect::Note(Event {
@@ -592,6 +592,12 @@ fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
             "all replicas restarted, and the archive of {} may have the newest copy; restart it or drop it",
             dictionary.name_of(node)
         ),
+        Why::ArchiveFailed(node) => {
+            format!(
+                "{} cannot take a replica, because its archive has failed; check its disk",
+                dictionary.name_of(node)
+            )
+        }
         Why::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
         Why::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
     })

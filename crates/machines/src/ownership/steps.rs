@@ -87,6 +87,8 @@ pub(super) enum Why {
     Copy(NodeId),
     /// All who served have lost it from memory, and this node's archive is out of reach.
     Archive(NodeId),
+    /// The node that should receive a copy cannot archive it.
+    ArchiveFailed(NodeId),
     /// All who served are dead, and the operator's word is wanted.
     Operator,
     /// All who served are dead, and there is no drone to begin anew.
@@ -168,7 +170,22 @@ impl View<'_> {
         {
             return Some(Need::Wait(Why::Silent(silent.node)));
         }
-        self.part(range, chain)
+        self.part(range, chain).or_else(|| self.drop_failed(range, chain))
+    }
+
+    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains: when all
+    /// disks fill up together, dropping replicas would gain nothing. There is no handover, because its writes may never become clean.
+    fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<Need> {
+        let is_healthy = |holder: &Holder| self.hears(holder) && self.watch.is_healthy(holder.node, holder.incarnation);
+        let can_go = |holder: &&Holder| !holder.state.serves() || chain.serving().any(is_healthy);
+        let failed = chain.holders.iter().filter(|holder| self.has_failed_archive(holder.node)).rfind(can_go)?;
+        let cause = Cause::Lost { node: failed.node, evidence: "its archive has failed".into() };
+        let need = Need::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
+        Some(if failed.state.serves() { self.once_vouched(range, chain, failed, None, need) } else { need })
+    }
+
+    fn has_failed_archive(&self, node: NodeId) -> bool {
+        self.dictionary.member(node).is_some_and(|member| self.watch.has_failed_archive(node, member.node.incarnation))
     }
 
     /// Whether the head is parked in this epoch, or was told to be.
@@ -407,6 +424,7 @@ impl View<'_> {
         let stranger = self.stranger(chain, wanted);
         let why = match stranger {
             _ if !self.hears_node(wanted) => Some(Why::Absent(wanted)),
+            _ if self.has_failed_archive(wanted) => Some(Why::ArchiveFailed(wanted)),
             Some(other) => Some(Why::Apart(other, wanted)),
             None => None,
         };
@@ -450,7 +468,8 @@ impl View<'_> {
     /// The drone with the fewest ranges that is heard and reaches all members.
     fn substitute(&self, chain: &Chain) -> Option<NodeId> {
         let outside = |node: &NodeId| chain.holders.iter().all(|holder| holder.node != *node);
-        let nodes = self.able.iter().map(|drone| drone.node).filter(outside);
+        let nodes =
+            self.able.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
         let reaching = nodes.filter(|node| self.hears_node(*node) && self.stranger(chain, *node).is_none());
         reaching.min_by_key(|node| (self.dictionary.tally(*node).held, *node))
     }
@@ -478,7 +497,9 @@ impl View<'_> {
         let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
         self.dictionary.lacks_copies(chain)
             && !self.dictionary.drains(joiner)
-            && missing.any(|node| !self.hears_node(*node) || self.stranger(chain, *node).is_some())
+            && missing.any(|node| {
+                !self.hears_node(*node) || self.has_failed_archive(*node) || self.stranger(chain, *node).is_some()
+            })
     }
 
     fn leave(&self, range: RangeId, chain: &Chain, extra: &Holder) -> Need {

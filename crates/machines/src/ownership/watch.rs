@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::dictionary::Dictionary;
+use keyval_messages::heartbeat::ARCHIVE_FAILED;
 use keyval_messages::ownership::{Holder, Member, Role, Standing};
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
@@ -24,6 +25,14 @@ pub(super) struct Watch {
     expired: BTreeMap<NodeId, Incarnation>,
     /// Pairs of heard nodes of which one missed the other, lower id first.
     apart: BTreeMap<(NodeId, NodeId), Apart>,
+    /// The nodes that report problems of their own.
+    unhealthy: BTreeMap<NodeId, Unhealthy>,
+}
+
+#[derive(Debug)]
+struct Unhealthy {
+    incarnation: Incarnation,
+    archive_failed: bool,
 }
 
 /// That one heard node missed another. Once is no proof: whoever was paused missed everybody when it woke.
@@ -58,7 +67,14 @@ struct Sight {
 
 impl Watch {
     pub fn new(me: Life) -> Self {
-        Self { me, listed: BTreeMap::new(), sights: BTreeMap::new(), expired: BTreeMap::new(), apart: BTreeMap::new() }
+        Self {
+            me,
+            listed: BTreeMap::new(),
+            sights: BTreeMap::new(),
+            expired: BTreeMap::new(),
+            apart: BTreeMap::new(),
+            unhealthy: BTreeMap::new(),
+        }
     }
 
     /// Looks who is on the roster.
@@ -71,6 +87,26 @@ impl Watch {
 
     pub fn on_alive(&mut self, now: Instant, node: NodeId, incarnation: Incarnation) {
         self.judge(now, node, incarnation, None);
+    }
+
+    /// Records the problems that a node reports in its heartbeats.
+    pub fn on_problems(&mut self, node: NodeId, incarnation: Incarnation, problems: &[String]) {
+        if problems.is_empty() {
+            self.unhealthy.remove(&node);
+        } else {
+            let archive_failed = problems.iter().any(|problem| problem.starts_with(ARCHIVE_FAILED));
+            self.unhealthy.insert(node, Unhealthy { incarnation, archive_failed });
+        }
+    }
+
+    /// Whether a node has asked to be relieved of its ranges, because its archive takes no writes.
+    pub fn has_failed_archive(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.unhealthy.get(&node).is_some_and(|it| it.incarnation == incarnation && it.archive_failed)
+    }
+
+    /// Whether a node reports no problem.
+    pub fn is_healthy(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.unhealthy.get(&node).is_none_or(|it| it.incarnation != incarnation)
     }
 
     pub fn on_suspect(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, missed: Missed) {
@@ -167,9 +203,10 @@ impl Watch {
         self.has_heard(node, incarnation) || standing != Some(Standing::Suspect)
     }
 
-    /// The present lives that are heard, in their order; none at all while any two nodes may not reach each other.
+    /// The incarnations that are reachable and can archive, in order. Empty while any two nodes may not reach each other.
     pub fn sound(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
         let lives = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
+        let lives = lives.filter(|(node, life)| !self.has_failed_archive(*node, *life));
         lives.filter(|(node, life)| self.apart.is_empty() && self.hears(dictionary, *node, *life)).collect()
     }
 
@@ -177,7 +214,7 @@ impl Watch {
         self.hears(dictionary, holder.node, holder.incarnation)
     }
 
-    /// Whether a node can be given ranges: a drone that is heard. What this commander hears itself counts before the roster
+    /// Whether a node can be given ranges: a drone that is heard and can archive. What this commander hears itself counts before the roster
     /// says so: ranges would else be moved away from a node in the moment it is back.
     pub fn can_be_given(&self, dictionary: &Dictionary, member: &Member) -> bool {
         let node = &member.node;
@@ -185,7 +222,8 @@ impl Watch {
             Standing::Up | Standing::Draining => true,
             Standing::Joining | Standing::Suspect => self.has_heard(node.id, node.incarnation),
         };
-        node.role == Role::Drone && stands && self.hears(dictionary, node.id, node.incarnation)
+        let can_archive = !self.has_failed_archive(node.id, node.incarnation);
+        node.role == Role::Drone && stands && can_archive && self.hears(dictionary, node.id, node.incarnation)
     }
 
     /// Whether a life has been silent so long that it is given up (G24), whatever was seen of later ones.
@@ -232,6 +270,7 @@ impl Watch {
     pub fn forget_strangers(&mut self, dictionary: &Dictionary) {
         self.sights.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
+        self.unhealthy.retain(|node, _| dictionary.roster.contains_key(node));
         let known = |node: &NodeId| dictionary.roster.contains_key(node);
         self.apart.retain(|(one, other), _| known(one) && known(other));
     }

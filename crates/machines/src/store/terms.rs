@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use super::recall::Lookup;
 use crate::heartbeat::{Adoption, Leases};
+use crate::large_transfers::LargeTransfers;
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::{ChainFrame, Counted};
@@ -122,6 +123,8 @@ pub enum Input {
         /// From which place on.
         from: u64,
     },
+    /// These nodes are busy with large values.
+    LargeTransfers(Arc<LargeTransfers>),
 }
 
 /// What a store machine can ask for.

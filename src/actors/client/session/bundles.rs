@@ -181,10 +181,12 @@ impl Session {
         (!self.batch.may_have_request(range)).then_some(worker)
     }
 
-    /// Abandons the round if a worker has stalled.
+    /// Abandons the round if a worker has stalled, unless a large value may be the reason.
     pub(super) fn check_bundles(&mut self, context: &mut Context<Self>) {
         let timeout = self.worker.store().patience() + GRACE;
-        if self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + timeout) {
+        let is_overdue =
+            self.bundles.as_ref().is_some_and(|bundles| self.node.now().instant >= bundles.since + timeout);
+        if is_overdue && !self.node.has_large_transfer() {
             self.unpack_bundles(context);
             self.submit(context);
         }

@@ -31,6 +31,8 @@ pub(super) struct Lifecycle {
     draining: AtomicBool,
     /// Whether it had handed over all its ranges by then.
     drained: AtomicBool,
+    /// The final flush of the archive has failed.
+    unflushed: AtomicBool,
     /// Since when peers have reported that another process uses this node's id.
     duplicate_since: Mutex<Option<Instant>>,
 }
@@ -54,6 +56,11 @@ impl Node {
     /// From now on, removal from the roster is expected and not an error.
     pub fn mark_leaving(&self) {
         self.lifecycle.leaving.store(true, Ordering::SeqCst);
+    }
+
+    /// From now on the process exits with a failure, unless it has handed over all its ranges.
+    pub fn mark_unflushed(&self) {
+        self.lifecycle.unflushed.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn track_membership(&self, dictionary: &Dictionary) {
@@ -110,7 +117,11 @@ impl Node {
 
     /// How the process exits after leaving the roster.
     pub fn exit_after_leaving(&self) -> Exit {
-        if self.lifecycle.drained.load(Ordering::SeqCst) { Exit::Left } else { Exit::Dropped }
+        match () {
+            () if self.lifecycle.drained.load(Ordering::SeqCst) => Exit::Left,
+            () if self.lifecycle.unflushed.load(Ordering::SeqCst) => Exit::Removed,
+            () => Exit::Dropped,
+        }
     }
 
     /// Exits after the log has reported this node's removal.

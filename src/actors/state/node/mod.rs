@@ -6,6 +6,7 @@ mod exit;
 mod mesh;
 mod peers;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
@@ -21,6 +22,7 @@ use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::health::Health;
+use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown};
 use crate::actors::state::stats::WorkerStats;
@@ -47,6 +49,7 @@ pub struct Node {
     pub started: Instant,
     pub connections: ConnectionTable,
     pub lost_peers: LostPeers,
+    pub transfers: TransferTracker,
     pub clients: Clients,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
@@ -71,6 +74,7 @@ impl Node {
         Self {
             identity: Arc::new(identity(&settings, &me)),
             started: environment.now().instant,
+            transfers: TransferTracker::new(me.id),
             settings,
             environment,
             me,
@@ -96,6 +100,17 @@ impl Node {
 
     pub fn now(&self) -> Now {
         self.environment.now()
+    }
+
+    /// Suspends the deadlines of commands that depend on this node, if a message of this size counts as large.
+    #[inline]
+    pub fn record_progress(&self, message_bytes: usize) {
+        self.transfers.record_progress(message_bytes, || self.now().instant);
+    }
+
+    /// Whether any node is busy with a large value.
+    pub fn has_large_transfer(&self) -> bool {
+        self.transfers.is_active(self.now().instant)
     }
 
     pub fn set_actors(&self, actors: Actors) {
@@ -135,6 +150,16 @@ impl Node {
     /// The archive, if this node has one.
     pub fn archive(&self) -> Option<&ArchiveHandle> {
         self.archive.get()
+    }
+
+    /// Why the archive takes no writes, if it is failing or stalled.
+    pub fn archive_problem(&self) -> Option<String> {
+        self.health.archive_problem(self.now().instant, self.timing().failure_timeout * 2)
+    }
+
+    /// The total of a counter over all workers.
+    pub fn sum(&self, counter: fn(&WorkerStats) -> &AtomicU64) -> u64 {
+        self.stats.iter().map(|stats| counter(stats).load(Ordering::Relaxed)).sum()
     }
 
     pub fn send_to_archive(&self, message: WriterMessage) {

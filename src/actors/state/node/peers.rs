@@ -6,6 +6,7 @@ use super::Node;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::outbox::SendError;
 use crate::machines::{election, heartbeat, ownership};
+use crate::messages::heartbeat::HeartbeatMessage;
 use crate::messages::peer::PeerMessage;
 use crate::types::{Incarnation, NodeId, Version};
 use crate::wire::handshake::Known;
@@ -25,6 +26,10 @@ impl Node {
         match message {
             PeerMessage::Election(message) => {
                 self.election().is_some_and(|election| offer(election, election::Input::Peer { from, message }))
+            }
+            PeerMessage::Heartbeat(HeartbeatMessage::Transferring { for_ms }) => {
+                self.transfers.extend(self.now().instant, from, Duration::from_millis(for_ms.into()));
+                true
             }
             PeerMessage::Heartbeat(message) => {
                 offer(&self.actors().heartbeat, heartbeat::Input::Peer { from, incarnation, message })

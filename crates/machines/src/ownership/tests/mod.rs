@@ -1,6 +1,7 @@
 //! What the commander does, told in a small world.
 
 mod drain;
+mod failed_archives;
 mod homes;
 mod large;
 mod successor;

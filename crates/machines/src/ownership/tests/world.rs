@@ -211,6 +211,14 @@ impl World {
         self.drain();
     }
 
+    /// The commander receives a heartbeat with these problems.
+    pub fn report(&mut self, id: u64, problems: &[&str]) {
+        let (node, incarnation) = (NodeId(id), self.fake(id).life);
+        let ailing = problems.iter().map(ToString::to_string).collect();
+        self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing }));
+        self.drain();
+    }
+
     pub fn restart(&mut self, id: u64) {
         let life = self.nodes[&NodeId(id)].life.next();
         let archives = self.dictionary.member(NodeId(id)).is_some_and(|member| member.node.archives);

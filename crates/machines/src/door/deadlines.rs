@@ -1,0 +1,79 @@
+//! Times out parked and sent commands, except while they wait for a large value that is making progress.
+
+use std::time::Duration;
+
+use super::refusals::{self, Why};
+use super::traffic::{Destination, Route, Sent, Which};
+use super::{Door, Effect};
+use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_messages::ownership::Standing;
+use keyval_types::{Instant, RangeId};
+
+/// The head may hold a command for `client.park`. After that, a broken link or a stopped process has this long to be noticed.
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+
+/// How often suspended deadlines are checked.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Door {
+    pub(super) fn next_timeout(&self) -> Option<Instant> {
+        let parked = self.parked.first().map(|which| self.batches[&which.batch].end);
+        let sent = self.sent.first_key_value().map(|(_, sent)| self.deadline_of(sent));
+        let first = parked.into_iter().chain(sent).min()?;
+        Some(self.recheck_at.unwrap_or(first))
+    }
+
+    fn deadline_of(&self, sent: &Sent) -> Instant {
+        sent.at + self.config.park + GRACE
+    }
+
+    pub(super) fn time_out(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.recheck_at = None;
+        let overdue = self.parked.iter().take_while(|which| self.batches[&which.batch].end <= now);
+        for which in overdue.copied().collect::<Vec<_>>() {
+            if self.may_stay_parked(now, which) {
+                self.recheck_at = Some(now + RECHECK_INTERVAL);
+            } else {
+                self.refuse_parked(which, false, effects);
+            }
+        }
+        let overdue = self.sent.iter().take_while(|(_, sent)| self.deadline_of(sent) <= now);
+        for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if self.may_be_answered(now, &self.sent[&id]) {
+                self.recheck_at = Some(now + RECHECK_INTERVAL);
+            } else {
+                self.give_up_waiting(now, id, effects);
+            }
+        }
+    }
+
+    /// Whether a parked command is only queued behind a large value.
+    pub(super) fn may_stay_parked(&self, now: Instant, which: Which) -> bool {
+        let request = self.request(which);
+        let is_queued = match self.batches[&which.batch].commands[which.place as usize].why {
+            Why::Order => true,
+            // Each retry of a large command would count as progress, and extend its own deadline.
+            Why::Busy => refusals::bytes_of(request) < LARGE_TRANSFER_BYTES,
+            Why::Moving | Why::Held | Why::Unreachable => false,
+        };
+        is_queued && matches!(self.route(request.range), Route::To(head) if self.is_delayed(now, request.range, head))
+    }
+
+    fn may_be_answered(&self, now: Instant, sent: &Sent) -> bool {
+        sent.slots.iter().flatten().any(|which| self.is_delayed(now, self.request(*which).range, sent.to))
+    }
+
+    /// Whether this node or a replica of the range is busy with a large value. A suspected node is not waited for.
+    fn is_delayed(&self, now: Instant, range: RangeId, to: Destination) -> bool {
+        let Some(adoption) = &self.adoption else { return false };
+        let dictionary = &adoption.published.dictionary;
+        if let Destination::There(node, _) = to
+            && dictionary.member(node).is_none_or(|member| member.standing == Standing::Suspect)
+        {
+            return false;
+        }
+        let transfers = &self.large_transfers;
+        let chain = dictionary.chains.get(usize::from(range.0));
+        now < transfers.until(self.config.me) || chain.is_some_and(|chain| now < transfers.until_in(chain))
+    }
+}

@@ -1,0 +1,36 @@
+//! Tells the peers while this node is busy with a large value. This runs on the control thread, because the busy worker may be blocked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::sleep;
+
+use crate::actors::state::node::Node;
+use crate::messages::heartbeat::HeartbeatMessage;
+use crate::messages::peer::{Lane, PeerMessage};
+use crate::types::FeatureLevel;
+
+const NOTICE_INTERVAL: Duration = Duration::from_millis(200);
+
+pub async fn run(node: Arc<Node>) {
+    loop {
+        let left = node.transfers.renew(node.now().instant);
+        if left.is_zero() {
+            node.transfers.progress.notified().await;
+        } else {
+            notify_peers(&node, left);
+            sleep(NOTICE_INTERVAL).await; // not a guess: the interval
+        }
+    }
+}
+
+fn notify_peers(node: &Node, left: Duration) {
+    // An older node cannot decode the message.
+    if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::DATA_TYPES) {
+        return;
+    }
+    let notice = HeartbeatMessage::Transferring { for_ms: left.as_millis() as u32 };
+    for peer in node.connections.connected_peers(Lane::Control) {
+        let _ = node.send(peer, PeerMessage::Heartbeat(notice.clone()));
+    }
+}

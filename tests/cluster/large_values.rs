@@ -1,0 +1,66 @@
+//! A command with a large value may take longer than any timeout, as long as it makes progress.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::client::{Client, Reply};
+use crate::mesh::{Mesh, Plan, until};
+use crate::proxy::Weather;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn settled(plan: Plan) -> Mesh {
+    let mesh = Mesh::of(plan.hasty().with("KEYVAL__MESH__RANGES", "16"));
+    mesh.until_well(0, mesh.nodes.len(), PATIENCE);
+    mesh.until_spread(0, PATIENCE);
+    mesh
+}
+
+/// A key of which the first node has no replica, and its replicas.
+fn remote_key(mesh: &Mesh) -> (String, Vec<usize>) {
+    let mut keys = (0..).map(|number| format!("{{{number}}}")).map(|key| (mesh.holders(0, &key), key));
+    keys.find(|(replicas, _)| !replicas.contains(&0)).map(|(replicas, key)| (key, replicas)).expect("there is one")
+}
+
+fn connect(mesh: &Mesh, node: usize) -> Client {
+    Client::connect(&mesh.nodes[node].client, PATIENCE).expect("it runs")
+}
+
+/// Writes and reads a value through the first node, while another client keeps writing to the same range.
+fn assert_round_trip(mesh: &Mesh, key: &str, bytes: usize) {
+    let (mut client, mut bystander, value) = (connect(mesh, 0), connect(mesh, 0), "v".repeat(bytes));
+    thread::scope(|scope| {
+        let large = scope.spawn(|| {
+            assert_eq!(client.ask(&["SET", key, &value]).expect("a reply"), Reply::Simple("OK".into()));
+            match client.ask(&["GET", key]).expect("a reply") {
+                Reply::Bulk(read) => assert!(read == value),
+                other => panic!("{other:?}"),
+            }
+        });
+        until("the value has been written and read", PATIENCE, || {
+            let reply = bystander.ask(&["INCR", &format!("{key}counter")]).expect("a reply");
+            assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
+            large.is_finished()
+        });
+    });
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_large_value_is_forwarded_replicated_and_read_back_over_slow_links() {
+    let mesh = settled(Plan::of(3, 2).with_faults(1));
+    let (key, replicas) = remote_key(&mesh);
+    // The proxy holds 1 MiB at a time, so each of the three transfers takes longer than a command's 2.5 s.
+    let slow = Weather { cut: false, delay: Duration::from_millis(100) };
+    for (from, to) in [(0, replicas[0]), (replicas[0], replicas[1]), (replicas[0], 0)] {
+        mesh.proxy.as_ref().expect("planned").set(from, to, slow);
+    }
+    assert_round_trip(&mesh, &key, 48 << 20);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn the_largest_value_is_forwarded_replicated_archived_and_read_back() {
+    let mesh = settled(Plan::of(3, 2).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    assert_round_trip(&mesh, &remote_key(&mesh).0, 512 << 20);
+}
