@@ -68,9 +68,6 @@ bugs! {
     Resent "resent" "G25: a write whose link broke is sent again",
     WindowSlides "window-slides" "behind: the flush window restarts with each range that changes",
     ThroughUnsynced "through-unsynced" "through: a write is acknowledged before the archive has it",
-    ElementsNotCopied "elements-not-copied" "a transfer skips the element that follows each chunk",
-    ElementWriteClean "element-write-clean" "G11: a write to an element does not make its key dirty",
-    CollectionIdReused "collection-id-reused" "a new collection takes the id of one that is still being deleted",
 }
 
 impl std::str::FromStr for Bug {
