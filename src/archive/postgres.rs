@@ -214,7 +214,7 @@ impl Archive for Postgres {
     }
 
     fn set_feature_level(&self, level: FeatureLevel) {
-        self.may_migrate.fetch_or(level >= FeatureLevel::DATA_TYPES, Ordering::Relaxed);
+        self.may_migrate.fetch_or(level >= FeatureLevel::REJOINING, Ordering::Relaxed);
     }
 
     fn stale_ranges(&self) -> Result<Vec<RangeId>, ArchiveError> {

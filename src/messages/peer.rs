@@ -141,7 +141,7 @@ pub enum PeerRefusal {
     /// A message that may not be said now, as anything but the handshake before it has succeeded.
     Unexpected,
     /// The mesh removed the caller because it was absent, so it may join again as a new node. Sent only to callers that support
-    /// [`FeatureLevel::DATA_TYPES`]; older ones get `NotOnRoster`.
+    /// [`FeatureLevel::REJOINING`]; older ones get `NotOnRoster`.
     Expired {
         /// The dictionary version of the refusing side.
         version: Version,

@@ -21,8 +21,12 @@ impl FeatureLevel {
     /// The first level that the Raft log and its snapshots record.
     pub const RECORDED: Self = Self(2);
 
+    /// Lets a removed node rejoin under its name, adds transfer notices between nodes, and allows the PostgreSQL archive to
+    /// migrate its schema.
+    pub const REJOINING: Self = Self(3);
+
     /// Adds the data types besides strings, their commands, and the stored formats that hold them.
-    pub const DATA_TYPES: Self = Self(3);
+    pub const DATA_TYPES: Self = Self(4);
 
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.

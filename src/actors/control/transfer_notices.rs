@@ -26,7 +26,7 @@ pub async fn run(node: Arc<Node>) {
 
 fn notify_peers(node: &Node, left: Duration) {
     // An older node cannot decode the message.
-    if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::DATA_TYPES) {
+    if node.published().is_none_or(|published| published.dictionary.feature_level() < FeatureLevel::REJOINING) {
         return;
     }
     let notice = HeartbeatMessage::Transferring { for_ms: left.as_millis() as u32 };

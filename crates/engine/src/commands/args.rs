@@ -30,6 +30,21 @@ impl Args<'_> {
     pub fn integer(self, index: usize) -> Result<i64, CommandError> {
         integer(self.0[index])
     }
+
+    /// The argument at `index` as a double, which may be infinite.
+    ///
+    /// # Errors
+    /// When it is not one.
+    #[inline]
+    pub fn double(self, index: usize) -> Result<f64, CommandError> {
+        resp::parse_double(self.0[index]).ok_or(CommandError::NotAFloat)
+    }
+
+    /// Whether there is an argument at `index` and it equals `name`, in any case.
+    #[inline]
+    pub fn is(self, index: usize, name: &str) -> bool {
+        self.0.get(index).is_some_and(|argument| argument.eq_ignore_ascii_case(name.as_bytes()))
+    }
 }
 
 impl<'a> Deref for Args<'a> {

@@ -27,20 +27,24 @@ impl<'a> Call<'a> {
     /// The keys among the arguments.
     #[inline]
     pub fn keys(self) -> impl Iterator<Item = &'a [u8]> {
-        self.command.keys.places(self.args.len()).map(move |index| self.args.0[index])
+        self.command.key_places(self.args.0).map(move |index| self.args.0[index])
     }
 
-    /// The first key, if the command accesses only the keys among its arguments.
+    /// The first key, if the command accesses only the keys among its arguments. None if a malformed call names no key.
     #[inline(always)]
     pub fn first_key(self) -> Option<&'a [u8]> {
-        self.args.0.get(self.command.keys.first as usize).copied().filter(|_| self.command.is_keyed())
+        let index = match self.command.keys.first {
+            0 => self.command.work.movable_keys?.places(self.args.0).next()?,
+            first => first as usize,
+        };
+        self.args.0.get(index).copied().filter(|_| self.command.is_keyed())
     }
 
     /// The first key, if the call needs no planning: its keys share one slot and it is within its limit on arguments.
     #[inline(always)]
     pub fn routing_key(self) -> Option<&'a [u8]> {
         let first = self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments)?;
-        let has_one_key = self.command.keys.last == self.command.keys.first;
+        let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
         (has_one_key || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first))).then_some(first)
     }
 

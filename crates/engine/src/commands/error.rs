@@ -13,6 +13,21 @@ pub enum CommandError {
     /// An argument or a value is not a 64-bit integer.
     #[error("ERR value is not an integer or out of range")]
     NotAnInteger,
+    /// An argument or a value is not a floating-point number.
+    #[error("ERR value is not a valid float")]
+    NotAFloat,
+    /// A count is negative or not an integer.
+    #[error("ERR value is out of range, must be positive")]
+    MustBePositive,
+    /// The result of an increment does not fit in 64 bits.
+    #[error("ERR increment or decrement would overflow")]
+    Overflow,
+    /// The key holds another data type than the command works on.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The command needs a key that exists.
+    #[error("ERR no such key")]
+    NoSuchKey,
     /// The named command got too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     WrongArity(&'static str),

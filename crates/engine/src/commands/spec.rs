@@ -13,6 +13,8 @@ pub struct CommandSpec<W: 'static> {
     pub keys: KeyPlaces,
     /// How it accesses its keys, as `COMMAND INFO` reports it.
     pub key_flags: &'static [&'static str],
+    /// How it accesses the keys after the first, if that differs.
+    pub other_key_flags: &'static [&'static str],
     /// ACL categories besides those that the flags imply.
     pub categories: &'static [&'static str],
     /// Routing hints for cluster-aware clients.
@@ -120,13 +122,16 @@ impl Flags {
     pub const ALLOW_BUSY: Self = Self(1 << 9);
     /// Refused during asynchronous loading.
     pub const NO_ASYNC_LOADING: Self = Self(1 << 10);
+    /// May block the client.
+    pub const BLOCKING: Self = Self(1 << 11);
 
-    const NAMES: [(Self, &'static str); 11] = [
+    const NAMES: [(Self, &'static str); 12] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
         (Self::ADMIN, "admin"),
         (Self::NOSCRIPT, "noscript"),
+        (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
         (Self::STALE, "stale"),
         (Self::FAST, "fast"),
@@ -161,6 +166,7 @@ impl<W> CommandSpec<W> {
             flags: Flags::NONE,
             keys: KeyPlaces::NONE,
             key_flags: &[],
+            other_key_flags: &[],
             categories: &[],
             tips: &[],
             group: "server",
@@ -184,6 +190,7 @@ impl<W> CommandSpec<W> {
             flags,
             keys,
             key_flags,
+            other_key_flags: self.other_key_flags,
             categories,
             tips,
             group,
@@ -232,14 +239,23 @@ impl<W> CommandSpec<W> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 9] = [
+const CATEGORIES: [(&str, Option<Flags>); 18] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
+    ("set", None),
+    ("sortedset", None),
+    ("list", None),
+    ("hash", None),
     ("string", None),
+    ("bitmap", None),
+    ("hyperloglog", None),
+    ("geo", None),
+    ("stream", None),
     ("admin", Some(Flags::ADMIN)),
     ("fast", Some(Flags::FAST)),
     ("slow", None),
+    ("blocking", Some(Flags::BLOCKING)),
     ("dangerous", Some(Flags::ADMIN)),
     ("connection", None),
 ];

@@ -3,8 +3,8 @@
 use keyval_types::FeatureLevel;
 
 use super::{
-    Args, CommandError, CommandSpec, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic, scan, slot,
-    strings, usage,
+    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic,
+    scan, slot, strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
@@ -41,13 +41,25 @@ pub struct DataWork {
     pub max_arguments: usize,
     /// The command is refused until the mesh has committed this level.
     pub level: FeatureLevel,
+    /// Where it has keys besides those at fixed positions.
+    pub movable_keys: Option<MovableKeys>,
 }
 
 impl DataWork {
     /// A handler for the ranges of `route`.
     pub const fn new(route: Route, handler: Handler) -> Self {
         let max_arguments = if matches!(route, Route::Keys | Route::Slot) { MAX_ARGUMENTS } else { usize::MAX };
-        Self { route, handler, max_arguments, level: FeatureLevel::BASE }
+        Self { route, handler, max_arguments, level: FeatureLevel::BASE, movable_keys: None }
+    }
+
+    /// A handler for keys of one slot that needs [`FeatureLevel::DATA_TYPES`] and takes any number of arguments.
+    pub const fn typed(handler: Handler) -> Self {
+        Self { max_arguments: usize::MAX, level: FeatureLevel::DATA_TYPES, ..Self::new(Route::Keys, handler) }
+    }
+
+    /// The same for a command with keys whose positions depend on its arguments.
+    pub const fn with_keys(self, keys: MovableKeys) -> Self {
+        Self { movable_keys: Some(keys), ..self }
     }
 
     /// The same for a command that nodes below `level` lack.
@@ -60,6 +72,12 @@ impl DataCommand {
     /// The defaults of an entry. Every entry sets its own `name` and `work`.
     pub(super) const DEFAULTS: Self =
         Self::new(DataWork::new(Route::Keys, |_, _, _| unreachable!("a table entry lacks its handler")));
+
+    /// The indexes of the keys among these arguments: the fixed ones, then the movable ones.
+    #[inline]
+    pub fn key_places<A: AsRef<[u8]>>(&self, args: &[A]) -> impl Iterator<Item = usize> + Clone + use<A> {
+        self.keys.places(args.len()).chain(self.work.movable_keys.map_or(0..0, |keys| keys.places(args)))
+    }
 
     /// Whether the command accesses only the keys among its arguments.
     #[inline]

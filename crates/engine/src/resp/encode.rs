@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::Protocol;
+use super::{Protocol, format_double};
 use keyval_messages::client::Reply;
 
 /// So much of a value is copied at a time. For more glibc takes `rep movsb`, which is several times slower on AMD's processors where the target
@@ -36,8 +36,7 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
         }
         (Reply::Decimal(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
         (Reply::Decimal(text), Protocol::Resp3) => line(b',', text, out),
-        (Reply::Double(number), Protocol::Resp2) => bulk(b'$', double(*number).as_bytes(), out),
-        (Reply::Double(number), Protocol::Resp3) => line(b',', &double(*number), out),
+        (Reply::Double(number), _) => encode_double(format_double(*number).as_bytes(), protocol, out),
         (Reply::Boolean(truth), Protocol::Resp2) => head(b':', i64::from(*truth), out),
         (Reply::Boolean(truth), Protocol::Resp3) => out.put_slice(if *truth { b"#t\r\n" } else { b"#f\r\n" }),
         (Reply::Verbatim(text), Protocol::Resp2) => bulk(b'$', text.as_bytes(), out),
@@ -167,11 +166,19 @@ pub(crate) fn format_integer(number: i64, buffer: &mut [u8; 20]) -> &[u8] {
     &buffer[start..]
 }
 
-fn double(number: f64) -> String {
-    match number {
-        number if number.is_nan() => "nan".into(),
-        f64::INFINITY => "inf".into(),
-        f64::NEG_INFINITY => "-inf".into(),
-        number => number.to_string(),
+/// Appends the text of a number as a RESP3 double or a RESP2 bulk string.
+pub(crate) fn encode_double(text: &[u8], protocol: Protocol, out: &mut BytesMut) {
+    match protocol {
+        Protocol::Resp2 => bulk(b'$', text, out),
+        Protocol::Resp3 => {
+            out.put_u8(b',');
+            out.put_slice(text);
+            out.put_slice(b"\r\n");
+        }
     }
+}
+
+/// Appends the header of an aggregate whose type byte is `kind`.
+pub(crate) fn encode_header(kind: u8, length: usize, out: &mut BytesMut) {
+    head(kind, length as i64, out);
 }

@@ -7,6 +7,7 @@
 //! Not here: what the words mean (`commands`), when input is read and output written (`actors::session`).
 
 mod decode;
+mod double;
 mod encode;
 mod glance;
 mod inline;
@@ -16,8 +17,9 @@ mod parser;
 mod tests;
 
 pub use decode::decode;
+pub use double::{DoubleText, format_double, parse_double};
 pub use encode::{encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece};
-pub(crate) use encode::{encode_integer, format_integer};
+pub(crate) use encode::{encode_double, encode_header, encode_integer, format_integer};
 pub use glance::{Glance, borrow_arguments, glance, glance_along, glance_for};
 pub use parser::Parser;
 pub use parser::integer;

@@ -225,7 +225,7 @@ fn as_resp2(reply: Reply) -> Reply {
         Reply::Map(pairs) => {
             Reply::Array(pairs.into_iter().flat_map(|(key, value)| [as_resp2(key), as_resp2(value)]).collect())
         }
-        Reply::Double(number) => Reply::text(number.to_string()),
+        Reply::Double(number) => Reply::text(&*format_double(number)),
         Reply::Boolean(truth) => Reply::Integer(truth.into()),
         Reply::Verbatim(text) => Reply::text(text),
         other => other,

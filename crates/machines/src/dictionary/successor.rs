@@ -21,7 +21,7 @@ impl Dictionary {
     /// Gives the name of a node that is being removed to its successor. Older builds do not, and all nodes must apply a command alike.
     pub(super) fn pass_name_to_successor(&mut self, removed: NodeId) {
         let member = &self.roster[&removed];
-        if self.feature_level < FeatureLevel::DATA_TYPES || member.node.name != configured_name(&member.node) {
+        if self.feature_level < FeatureLevel::REJOINING || member.node.name != configured_name(&member.node) {
             return;
         }
         let Some(successor) = self.successor(member).map(|successor| successor.node.id) else { return };
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_successor_inherits_the_name_once_every_node_would_agree() {
-        let dictionary = after_removal(FeatureLevel::DATA_TYPES, returned(), Cause::Restarted);
+        let dictionary = after_removal(FeatureLevel::REJOINING, returned(), Cause::Restarted);
         assert_eq!(dictionary.name_of(returned().id), "n2");
         assert!(dictionary.shows(&returned()));
         assert_eq!(after_removal(FeatureLevel::BASE, returned(), Cause::Restarted).name_of(returned().id), "n2-0022");

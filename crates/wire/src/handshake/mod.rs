@@ -327,7 +327,7 @@ impl Known {
     }
 
     fn removed(&self, caller: &Greeting) -> PeerRefusal {
-        let knows_expiry = caller.versions.1 >= FeatureLevel::DATA_TYPES.protocol_version();
+        let knows_expiry = caller.versions.1 >= FeatureLevel::REJOINING.protocol_version();
         if knows_expiry && self.expired.contains(&caller.node) {
             PeerRefusal::Expired { version: self.version }
         } else {

@@ -37,7 +37,7 @@ pub fn archive(server: &Server, node: NodeId) -> Postgres {
 }
 
 fn at_level_3(archive: Postgres) -> Postgres {
-    archive.set_feature_level(FeatureLevel::DATA_TYPES);
+    archive.set_feature_level(FeatureLevel::REJOINING);
     archive
 }
 
