@@ -33,8 +33,7 @@ impl<'a> Scan<'a> {
     /// # Errors
     /// For an invalid cursor or option.
     pub fn parse(args: Args<'a>) -> Result<Self, CommandError> {
-        let cursor = std::str::from_utf8(args[1]).ok().and_then(|text| text.parse().ok());
-        let cursor = cursor.ok_or_else(|| CommandError::other("ERR invalid cursor"))?;
+        let cursor = parse_cursor(args[1])?;
         let mut scan = Self { cursor, count: DEFAULT_COUNT, pattern: None, wants_strings: true };
         for option in args.0[2..].chunks(2) {
             let [name, value] = *option else { return Err(CommandError::Syntax) };
@@ -66,6 +65,12 @@ impl<'a> Scan<'a> {
         }
         arguments
     }
+}
+
+/// Parses the cursor of `SCAN` or one of its relatives. Like Valkey, it accepts leading spaces, `+1`, `01` and `-0`.
+pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+    let cursor = std::str::from_utf8(text.trim_ascii_start()).ok().and_then(|text| text.parse::<i128>().ok());
+    cursor.and_then(|cursor| cursor.try_into().ok()).ok_or_else(|| CommandError::other("ERR invalid cursor"))
 }
 
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]

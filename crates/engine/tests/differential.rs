@@ -1,0 +1,122 @@
+//! Compares the engine with Valkey on random commands, without a node or a network. tests/differential at the root of the
+//! repository has the shared code and the templates.
+
+#[path = "../../../tests/differential/compare.rs"]
+mod compare;
+#[path = "../../../tests/differential/generator.rs"]
+mod generator;
+#[path = "../../../tests/differential/resp.rs"]
+mod resp;
+#[path = "../../../tests/differential/runner.rs"]
+mod runner;
+#[path = "../../../tests/differential/template.rs"]
+mod template;
+#[path = "../../../tests/differential/valkey.rs"]
+mod valkey;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use bytes::BytesMut;
+use keyval_engine::commands::{
+    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, ReplyWriter, SUBCOMMANDS, Txn,
+};
+use keyval_engine::keyspace::Keyspace;
+use keyval_engine::resp::{Protocol, encode};
+use keyval_types::Now;
+
+use crate::resp::{Command, Value};
+use crate::runner::Subject;
+
+/// Longer strings make the encoding writer fall back to a value.
+const MAX_COPIED_BYTES: usize = 1000;
+
+#[derive(Default)]
+struct Engine {
+    keyspace: Keyspace,
+    /// Receives only the changes.
+    replica: Keyspace,
+    log: ChangeLog,
+    protocol: Protocol,
+    encodes_in_place: bool,
+}
+
+impl Engine {
+    fn execute(&mut self, command: &Command) -> Value {
+        let arguments: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+        let Some(call) = Call::new(Args(&arguments)) else {
+            let error = lookup(command).map(|found| CommandError::WrongArity(found.name).to_string());
+            return Value::error(error.as_deref().unwrap_or("ERR unknown command"));
+        };
+        let output = self.run(call, self.encodes_in_place).or_else(|| self.run(call, false)).expect("a reply");
+        self.log.to_changes().iter().for_each(|change| self.replica.apply(change));
+        self.log.apply(&mut self.keyspace, drop);
+        self.log.finish(drop);
+        assert_eq!(self.replica.digest(), self.keyspace.digest(), "the replica differs from the head");
+        let mut rest = &output[..];
+        let reply = Value::read(&mut rest).expect("a complete reply");
+        assert!(rest.is_empty(), "bytes follow the reply {reply:?}");
+        reply
+    }
+
+    /// Returns the encoded reply, or None if it was too large to encode in place.
+    fn run(&mut self, call: Call<'_>, encodes_in_place: bool) -> Option<BytesMut> {
+        let mut output = BytesMut::new();
+        let mut reply = match encodes_in_place {
+            true => ReplyWriter::encoding(&mut output, self.protocol, MAX_COPIED_BYTES),
+            false => ReplyWriter::building(),
+        };
+        let now = Now { wall_ms: runner::wall_ms(), ..Now::default() };
+        let mut txn = Txn::new(&mut self.keyspace, &mut self.log, now);
+        if let Err(error) = call.run(&mut txn, &mut reply) {
+            self.log.roll_back(&mut self.keyspace);
+            reply.replace(error.into());
+        }
+        if reply.overflowed() {
+            self.log.roll_back(&mut self.keyspace);
+            return None;
+        }
+        if let Some(value) = reply.take_value() {
+            encode(&value, self.protocol, &mut output);
+        }
+        Some(output)
+    }
+}
+
+/// The table entry that a command names, whatever its arity.
+fn lookup(command: &Command) -> Option<&'static DataCommand> {
+    let names = [command[0].clone(), command[..command.len().min(2)].join(&b'|')];
+    let is_named = |entry: &&DataCommand| names.iter().any(|name| name.eq_ignore_ascii_case(entry.name.as_bytes()));
+    COMMANDS.into_iter().chain(SUBCOMMANDS).find(is_named)
+}
+
+impl Subject for Engine {
+    fn reset(&mut self, resp3: bool, variant: u64) -> String {
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        *self = Self { protocol, encodes_in_place: variant & 1 == 1, ..Self::default() };
+        format!("encodes_in_place {}", self.encodes_in_place)
+    }
+
+    /// Unknown subcommands and `HELP` are answered outside the engine.
+    fn accepts(&self, command: &Command) -> bool {
+        let parent = format!("{}|", String::from_utf8_lossy(&command[0]).to_lowercase());
+        !SUBCOMMANDS.iter().any(|entry| entry.name.starts_with(&parent)) || lookup(command).is_some()
+    }
+
+    fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
+        let mut replies = Vec::new();
+        for command in commands {
+            let Ok(reply) = catch_unwind(AssertUnwindSafe(|| self.execute(command))) else { break };
+            replies.push(reply);
+        }
+        replies.resize(commands.len(), Value::error("the engine panicked"));
+        replies
+    }
+}
+
+#[test]
+fn the_engine_replies_like_valkey() {
+    let Some(mut valkey) = valkey::Valkey::start() else { return };
+    let templates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/differential/templates");
+    runner::run(&mut Engine::default(), &mut valkey, &templates, 30_000);
+}

@@ -1,0 +1,71 @@
+//! Starts the reference server: a standalone Valkey on a private Unix socket.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::{self, Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use std::{env, fs};
+
+use crate::resp::Connection;
+
+const VERSION: &str = "v=9.1.";
+
+/// A running server, which is stopped on drop.
+pub struct Valkey {
+    pub connection: Connection<UnixStream>,
+    _process: Process,
+}
+
+struct Process {
+    child: Child,
+    folder: PathBuf,
+}
+
+impl Valkey {
+    /// Starts `KEYVAL_VALKEY`, or else `valkey-server`. None if Valkey 9.1 is not installed and the test may be skipped.
+    pub fn start() -> Option<Self> {
+        static STARTED: AtomicU32 = AtomicU32::new(0);
+        let program = program()?;
+        let name = format!("keyval-valkey-{}-{}", process::id(), STARTED.fetch_add(1, Ordering::Relaxed));
+        let folder = env::temp_dir().join(name);
+        fs::create_dir_all(&folder).expect("a temporary folder");
+        let child = Command::new(program)
+            .args(["--port", "0", "--unixsocket", "socket", "--save", "", "--databases", "1"])
+            // A template that asks for an endless reply ends the connection instead of filling the machine's memory.
+            .args(["--client-output-buffer-limit", "normal 256mb 0 0"])
+            .current_dir(&folder)
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("Valkey starts");
+        let mut process = Process { child, folder };
+        let log = BufReader::new(process.child.stdout.as_mut().expect("a pipe"));
+        let is_ready = log.lines().map_while(Result::ok).any(|line| line.contains("Ready to accept connections"));
+        assert!(is_ready, "Valkey exited during startup");
+        let stream = UnixStream::connect(process.folder.join("socket")).expect("Valkey listens");
+        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        Some(Self { connection: Connection::new(stream), _process: process })
+    }
+}
+
+fn program() -> Option<PathBuf> {
+    let chosen = env::var_os("KEYVAL_VALKEY");
+    let is_required = chosen.is_some() || env::var("CI").is_ok_and(|value| value == "true");
+    let program = PathBuf::from(chosen.unwrap_or_else(|| "valkey-server".into()));
+    let version = Command::new(&program).arg("--version").output();
+    if version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(VERSION)) {
+        return Some(program);
+    }
+    assert!(!is_required, "{} is missing or is not Valkey 9.1", program.display());
+    eprintln!("skipped: install valkey-server 9.1, or set KEYVAL_VALKEY to its path");
+    None
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}
