@@ -97,7 +97,7 @@ pub enum Reply {
     Boolean(bool),
     /// Text for people; in RESP2 bytes.
     Verbatim(String),
-    /// Null, which RESP2 writes as a null array. This variant and those below need feature level 3.
+    /// Null, which RESP2 writes as a null array. This variant and those below need feature level 4.
     NullArray,
     /// An array of two-element arrays; in RESP2 one flat array.
     Pairs(Vec<(Reply, Reply)>),
