@@ -49,10 +49,11 @@ else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-# Slow tests are the ignored ones in tests/cluster. Ignored tests elsewhere are manual measurements and tools, and do not run here.
-test-long: build ## Run the slow tests: real processes under load, the upgrade, 200 seeds, fuzzing and containers
+# Slow tests are the ignored ones in tests/cluster and tests/differential. Ignored tests elsewhere are manual measurements and tools, and do not run here.
+test-long: build ## Run the slow tests: real processes under load, the upgrade, a million commands against Valkey, 200 seeds, fuzzing and containers
 	released=$$(tests/released-binary.sh) && KEYVAL_RELEASED_BINARY=$$released KEYVAL_BINARY=$(TARGET)/release/keyval \
 		$(CARGO_TEST) --test cluster -- --include-ignored
+	KEYVAL_BINARY=$(TARGET)/release/keyval $(CARGO_TEST) --test differential -- --ignored
 	$(MAKE) --no-print-directory sim SEEDS=1..201
 	$(MAKE) --no-print-directory fuzz
 	KEYVAL_BUILT=1 $(MAKE) --no-print-directory test-docker

@@ -187,7 +187,8 @@ impl<'a> Round<'a> {
         let (started, started_ms) = (Instant::now(), wall_ms());
         let commands: Vec<_> = batch.iter().map(|(command, _)| command.clone()).collect();
         let ours = self.subject.pipeline(&commands);
-        let ours: Vec<_> = ours.into_iter().map(|reply| (!self.is_allowed(&reply)).then_some(reply)).collect();
+        let unless_allowed = |(reply, command)| (!self.is_allowed(command, &reply)).then_some(reply);
+        let ours: Vec<_> = ours.into_iter().zip(&commands).map(unless_allowed).collect();
         let mut forwarded = Vec::new();
         for ((mut command, (_, template)), reply) in commands.into_iter().zip(batch).zip(&ours) {
             let Some(reply) = reply else { continue };
@@ -201,9 +202,18 @@ impl<'a> Round<'a> {
         ours.into_iter().map(|ours| Some((ours?, theirs.next()?))).collect()
     }
 
-    fn is_allowed(&self, reply: &Value) -> bool {
+    fn is_allowed(&mut self, command: &Command, reply: &Value) -> bool {
+        if reply.is_error() && reply.bytes().starts_with(b"CROSSSLOT ") {
+            return self.may_cross_slots(command);
+        }
         let mut allowed = self.families.iter().flat_map(|family| &family.allowed_errors);
         reply.is_error() && allowed.any(|text| String::from_utf8_lossy(reply.bytes()).contains(text))
+    }
+
+    /// Whether Valkey finds a key without the common hash tag in a command, or finds the command malformed.
+    fn may_cross_slots(&mut self, mutant: &Command) -> bool {
+        let keys = self.ask_valkey(&[command("COMMAND GETKEYS"), mutant.clone()].concat());
+        keys.is_error() || keys.leaves().iter().any(|key| !key.starts_with(b"{t}"))
     }
 
     fn run_alone(&mut self, command: Command, template: &Template) -> Outcome {

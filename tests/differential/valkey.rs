@@ -33,6 +33,7 @@ impl Valkey {
         fs::create_dir_all(&folder).expect("a temporary folder");
         let child = Command::new(program)
             .args(["--port", "0", "--unixsocket", "socket", "--save", "", "--databases", "1"])
+            .args(["--locale-collate", "C"])
             // A template that asks for an endless reply ends the connection instead of filling the machine's memory.
             .args(["--client-output-buffer-limit", "normal 256mb 0 0"])
             .current_dir(&folder)

@@ -1,0 +1,120 @@
+//! Starts the keyval under test: real nodes on loopback, with their default archive.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use crate::resp::Connection;
+
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
+
+const SETTINGS: [(&str, &str); 4] = [
+    // A failover on a busy machine would make replies differ.
+    ("KEYVAL__FAILURE_TIMEOUT", "5s"),
+    ("KEYVAL__CLIENT__PARK", "30s"),
+    // Every round flushes, scans and verifies all ranges.
+    ("KEYVAL__MESH__RANGES", "16"),
+    ("KEYVAL__NODE__WORKERS", "2"),
+];
+
+/// A running mesh, whose nodes are killed on drop.
+pub struct Mesh {
+    nodes: Vec<Node>,
+    folder: tempfile::TempDir,
+}
+
+struct Node {
+    process: Child,
+    client: String,
+    peer: String,
+}
+
+impl Mesh {
+    /// Starts a mesh in which every node holds every range.
+    pub fn start(size: usize) -> Self {
+        let mut mesh = Self { nodes: Vec::new(), folder: tempfile::tempdir().expect("a temporary folder") };
+        (0..size).for_each(|_| mesh.add_node(size));
+        let deadline = Instant::now() + START_TIMEOUT;
+        while !(0..size).all(|node| mesh.is_ready(node)) {
+            assert!(Instant::now() < deadline, "the mesh is not ready: {:?}", mesh.ctl(0, "status"));
+            thread::sleep(Duration::from_millis(200)); // between looks
+        }
+        mesh
+    }
+
+    fn add_node(&mut self, copies: usize) {
+        let [client, cluster, console, peer] = [(); 4].map(|()| free_address());
+        let data_dir = self.folder.path().join(self.nodes.len().to_string());
+        let process = Command::new(binary())
+            .arg("node")
+            .envs(SETTINGS)
+            .env("KEYVAL__NODE__NAME", format!("node-{}", self.nodes.len()))
+            .env("KEYVAL__NODE__DATA_DIR", &data_dir)
+            .env("KEYVAL__CLIENT__LISTEN", &client)
+            .env("KEYVAL__CLUSTER__LISTEN", cluster)
+            .env("KEYVAL__CONSOLE__LISTEN", console)
+            .env("KEYVAL__PEER__LISTEN", &peer)
+            .env("KEYVAL__MESH__JOIN", self.nodes.first().map_or("", |founder| &founder.peer))
+            .env("KEYVAL__REPLICATION__FACTOR", copies.to_string())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(fs::File::create(data_dir.with_extension("log")).expect("a log file"))
+            .spawn()
+            .expect("a node starts");
+        self.nodes.push(Node { process, client, peer });
+    }
+
+    fn is_ready(&self, node: usize) -> bool {
+        let output = self.ctl(node, "status");
+        let Ok(status) = serde_json::from_slice::<serde_json::Value>(&output.stdout) else { return false };
+        output.status.success() && status["nodes"]["up"] == self.nodes.len() && status["ranges"]["loading"] == 0
+    }
+
+    fn ctl(&self, node: usize, subcommand: &str) -> Output {
+        let arguments = ["ctl", "--at", &self.nodes[node].client, "--json", subcommand];
+        Command::new(binary()).args(arguments).output().expect("ctl starts")
+    }
+
+    /// Connects to the client port of a node.
+    pub fn connect(&self, node: usize) -> Connection<TcpStream> {
+        let stream = TcpStream::connect(&self.nodes[node].client).expect("the node listens");
+        stream.set_read_timeout(Some(REPLY_TIMEOUT)).expect("a timeout");
+        stream.set_nodelay(true).expect("a socket option");
+        Connection::new(stream)
+    }
+
+    /// Panics unless all replicas of every range are equal.
+    pub fn verify(&self) {
+        let output = self.ctl(0, "verify");
+        assert!(output.status.success(), "ctl verify fails: {output:?}");
+    }
+}
+
+impl Drop for Mesh {
+    fn drop(&mut self) {
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            let _ = node.process.kill();
+            let _ = node.process.wait();
+            if thread::panicking() {
+                let log = fs::read_to_string(self.folder.path().join(format!("{index}.log"))).unwrap_or_default();
+                let lines: Vec<_> = log.lines().collect();
+                eprintln!("--- node-{index} ---\n{}", lines[lines.len().saturating_sub(8)..].join("\n"));
+            }
+        }
+    }
+}
+
+/// The binary built with the tests, or the one that `KEYVAL_BINARY` names.
+fn binary() -> String {
+    env::var("KEYVAL_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_keyval").into())
+}
+
+/// An address below the ephemeral ports, which outgoing connections cannot take before the node binds it.
+fn free_address() -> String {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(25_150);
+    let mut addresses = (0..50).map(|_| format!("127.0.0.1:{}", NEXT_PORT.fetch_add(1, Ordering::Relaxed)));
+    addresses.find(|address| TcpListener::bind(address).is_ok()).expect("a free port")
+}
