@@ -2,6 +2,7 @@
 //!
 //! Malformed arguments yield no movable keys. The handler then refuses them, without touching a key.
 
+use std::iter::StepBy;
 use std::ops::Range;
 
 use crate::resp;
@@ -14,6 +15,8 @@ pub enum MovableKeys {
         /// The index of the number.
         at: usize,
     },
+    /// A number of keys at index 1, followed by that many keys, each with a value.
+    CountedPairs,
     /// The first half of the arguments after `STREAMS`.
     Streams,
     /// The argument after the last `STORE` option of `SORT`.
@@ -28,20 +31,22 @@ pub enum MovableKeys {
 impl MovableKeys {
     /// The indexes of the movable keys among these arguments.
     #[inline(never)]
-    pub fn places(self, args: &[impl AsRef<[u8]>]) -> Range<usize> {
+    pub fn places(self, args: &[impl AsRef<[u8]>]) -> StepBy<Range<usize>> {
+        let step = if self == Self::CountedPairs { 2 } else { 1 };
         let places = match self {
-            Self::Counted { at } => counted(args, at),
+            Self::Counted { at } => counted(args, at, step),
+            Self::CountedPairs => counted(args, 1, step),
             Self::Streams => streams(args),
             Self::SortStore => destination(args, 2, &["STORE"], &[("LIMIT", 2), ("BY", 1), ("GET", 1)]),
             Self::GeoStore { from } => destination(args, from, &["STORE", "STOREDIST"], &[]),
         };
-        places.filter(|places| places.end <= args.len()).unwrap_or(0..0)
+        places.filter(|places| places.end <= args.len()).unwrap_or(0..0).step_by(step)
     }
 }
 
-fn counted(args: &[impl AsRef<[u8]>], at: usize) -> Option<Range<usize>> {
+fn counted(args: &[impl AsRef<[u8]>], at: usize, step: usize) -> Option<Range<usize>> {
     let count = usize::try_from(resp::integer(args.get(at)?.as_ref())?).ok()?;
-    Some(at + 1..count.checked_add(at + 1)?)
+    Some(at + 1..count.checked_mul(step)?.checked_add(at + 1)?)
 }
 
 fn streams(args: &[impl AsRef<[u8]>]) -> Option<Range<usize>> {
@@ -83,7 +88,7 @@ fn is(argument: &impl AsRef<[u8]>, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::MovableKeys::{Counted, GeoStore, SortStore, Streams};
+    use super::MovableKeys::{Counted, CountedPairs, GeoStore, SortStore, Streams};
 
     #[test]
     fn movable_keys_are_found_and_malformed_arguments_have_none() {
@@ -93,6 +98,8 @@ mod tests {
             (Counted { at: 1 }, "ZUNION -1 a", ""),
             (Counted { at: 1 }, "ZUNION x a", ""),
             (Counted { at: 1 }, "ZUNION 9223372036854775807 a", ""),
+            (CountedPairs, "MSETEX 2 a 1 b 2 NX", "a b"),
+            (CountedPairs, "MSETEX 2 a 1 b", ""),
             (Streams, "XREAD COUNT 1 streams a b 0 0", "a b"),
             (Streams, "XREADGROUP GROUP streams streams NOACK STREAMS streams >", "streams"),
             (Streams, "XREAD STREAMS a b 0", ""),
@@ -102,7 +109,8 @@ mod tests {
             (GeoStore { from: 5 }, "GEORADIUSBYMEMBER k store 1 km STORE a STOREDIST b", "b"),
         ] {
             let args: Vec<&str> = line.split(' ').collect();
-            assert_eq!(args[movable.places(&args)].join(" "), keys, "{line}");
+            let found: Vec<&str> = movable.places(&args).map(|index| args[index]).collect();
+            assert_eq!(found.join(" "), keys, "{line}");
         }
     }
 }

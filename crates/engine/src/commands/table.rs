@@ -76,7 +76,8 @@ impl DataCommand {
     /// The indexes of the keys among these arguments: the fixed ones, then the movable ones.
     #[inline]
     pub fn key_places<A: AsRef<[u8]>>(&self, args: &[A]) -> impl Iterator<Item = usize> + Clone + use<A> {
-        self.keys.places(args.len()).chain(self.work.movable_keys.map_or(0..0, |keys| keys.places(args)))
+        let movable = self.work.movable_keys.map_or((0..0).step_by(1), |keys| keys.places(args));
+        self.keys.places(args.len()).chain(movable)
     }
 
     /// Whether the command accesses only the keys among its arguments.
