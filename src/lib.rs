@@ -3,7 +3,12 @@
 //! This crate holds the node and the command line, and re-exports the workspace's other crates under their released paths.
 
 pub use keyval_commands as commands;
-pub use keyval_engine::keyspace;
+/// The keys of one range.
+pub mod keyspace {
+    pub use keyval_engine::keyspace::{
+        Amount, Approach, Entry, Hint, Keyspace, PLACE_BITS, Portion, Remains, Sample, Scanned,
+    };
+}
 pub use keyval_faults::{planted, sites};
 pub use keyval_messages as messages;
 pub use keyval_sim as sim;

@@ -1,7 +1,8 @@
-//! The data engine: the keyspace of one range, the RESP protocol, and the data commands. It knows nothing of replication.
+//! The data engine: the keyspace of one range, the data types, the RESP protocol, and the data commands. It knows nothing of replication.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod commands;
 pub mod keyspace;
 pub mod resp;
+pub mod values;

@@ -5,7 +5,7 @@ use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_types::{Now, Slot};
 
-use super::{Args, ChangeLog, CommandError, DataCommand, ReplyWriter, Txn, arg_list, errors, resolve};
+use super::{Args, ChangeLog, CommandError, DataCommand, Options, ReplyWriter, Txn, arg_list, errors, resolve};
 use crate::keyspace::Keyspace;
 
 /// A data command with arguments that fit its arity.
@@ -69,12 +69,19 @@ pub struct Executed {
 
 /// Executes a data command and rolls it back. Returns its reply, and its changes for the caller to apply.
 pub fn execute(keyspace: &mut Keyspace, now: Now, arguments: &[Bytes]) -> Executed {
+    execute_with(Options::default(), keyspace, now, arguments)
+}
+
+/// Like [`execute`], with other than the default options.
+pub fn execute_with(options: Options, keyspace: &mut Keyspace, now: Now, arguments: &[Bytes]) -> Executed {
     let args = arg_list(arguments);
     let Some(call) = Call::new(Args(&args)) else {
         return Executed { reply: errors::unknown_command(arguments), changes: Vec::new() };
     };
     let (mut log, mut reply) = (ChangeLog::default(), ReplyWriter::building());
-    let executed = match call.run(&mut Txn::new(keyspace, &mut log, now), &mut reply) {
+    let mut txn = Txn::new(keyspace, &mut log, now);
+    txn.configure(options);
+    let executed = match call.run(&mut txn, &mut reply) {
         Ok(()) => Executed { reply: reply.take_value().expect("every handler replies"), changes: log.to_changes() },
         Err(error) => Executed { reply: error.into(), changes: Vec::new() },
     };

@@ -6,11 +6,12 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use keyval_messages::chain::{COPIED, Change, ChangeRef, DataRef};
+use keyval_messages::chain::{COPIED, Change, ChangeRef, DataRef, RecordKind};
 use keyval_messages::changes::{LARGE, put_change};
 use keyval_messages::writes::WriteRef;
 
-use crate::keyspace::{Hint, Keyspace};
+use crate::keyspace::collection::{CollectionId, Stored};
+use crate::keyspace::{Element, Hint, Keyspace};
 
 /// Buffers that grew beyond these sizes are freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
@@ -20,7 +21,7 @@ const MAX_REUSED_CHANGES: usize = 256;
 #[derive(Clone, Debug, Default)]
 pub struct ChangeLog {
     staged: Vec<Staged>,
-    /// The keys and small values of the staged changes.
+    /// The keys and small values of the staged changes and of the undo records.
     bytes: Vec<u8>,
     /// One record for each change that is already applied. These are the first of `staged`.
     undo: Vec<Undo>,
@@ -28,6 +29,8 @@ pub struct ChangeLog {
     packed: Vec<u8>,
     /// How many expired keys the transaction found and deleted.
     pub(super) expired: u64,
+    /// The buffer in which a packed collection is edited.
+    pub(super) scratch: Vec<u8>,
 }
 
 #[derive(Clone, Debug)]
@@ -39,18 +42,19 @@ struct Staged {
 
 #[derive(Clone, Debug)]
 enum Action {
-    Put(Range<usize>, Option<u64>),
+    Put(RecordKind, Range<usize>, Option<u64>),
     /// The keyspace, the backlog and the archive share a large value.
-    PutShared(Bytes, Option<u64>),
+    PutShared(RecordKind, Bytes, Option<u64>),
     Delete,
+    DeleteElement,
     Expire(Option<u64>),
     Clear,
 }
 
 #[derive(Clone, Debug)]
 enum Undo {
-    /// The change that restores a key.
-    Key(Change),
+    /// The action that restores the key or the element of the change.
+    Record(Action),
     /// The keyspace before it was cleared.
     Keyspace(Box<Keyspace>),
 }
@@ -82,8 +86,8 @@ impl ChangeLog {
     #[inline]
     pub fn earliest_expiry(&self) -> Option<u64> {
         let expiry = |staged: &Staged| match staged.action {
-            Action::Put(_, expiry) | Action::PutShared(_, expiry) | Action::Expire(expiry) => expiry,
-            Action::Delete | Action::Clear => None,
+            Action::Put(.., expiry) | Action::PutShared(.., expiry) | Action::Expire(expiry) => expiry,
+            Action::Delete | Action::DeleteElement | Action::Clear => None,
         };
         self.staged.iter().filter_map(expiry).min()
     }
@@ -113,9 +117,8 @@ impl ChangeLog {
     pub fn apply(&self, keyspace: &mut Keyspace, mut discard: impl FnMut(Keyspace)) {
         for staged in &self.staged[self.undo.len()..] {
             match self.change(staged) {
-                ChangeRef::Put(key, data, expiry) => keyspace.set(staged.hint, key, data, expiry),
                 ChangeRef::Clear => discard(keyspace.take()),
-                change => keyspace.apply(change),
+                change => apply_at(keyspace, staged.hint, change),
             }
         }
     }
@@ -135,7 +138,9 @@ impl ChangeLog {
     pub fn roll_back(&mut self, keyspace: &mut Keyspace) {
         while let Some(undo) = self.undo.pop() {
             match undo {
-                Undo::Key(change) => keyspace.apply(&change),
+                Undo::Record(action) => {
+                    keyspace.apply(self.change(&Staged { action, ..self.staged[self.undo.len()].clone() }))
+                }
                 Undo::Keyspace(cleared) => *keyspace = *cleared,
             }
         }
@@ -163,33 +168,79 @@ impl ChangeLog {
 
     #[inline(never)]
     fn apply_with_undo(&mut self, keyspace: &mut Keyspace) {
-        while let Some(staged) = self.staged.get(self.undo.len()) {
-            let change = self.change(staged);
-            let Some(key) = change.key() else {
+        while self.undo.len() < self.staged.len() {
+            let Some(undo) = self.next_undo(keyspace) else {
                 self.undo.push(Undo::Keyspace(Box::new(keyspace.take())));
                 continue;
             };
-            let undo = match keyspace.peek_at(staged.hint, key) {
-                Some(entry) => Change::Put(entry.to_key(), entry.to_value()),
-                None => Change::Delete(Bytes::copy_from_slice(key)),
-            };
-            keyspace.apply(change);
-            self.undo.push(Undo::Key(undo));
+            let staged = &self.staged[self.undo.len()];
+            apply_at(keyspace, staged.hint, self.change(staged));
+            self.undo.push(Undo::Record(undo));
         }
     }
 
+    /// The action that undoes the first change that is not applied yet. None if that change clears the keyspace.
+    fn next_undo(&mut self, keyspace: &Keyspace) -> Option<Action> {
+        let staged = &self.staged[self.undo.len()];
+        let change = self.change(staged);
+        let key = change.key()?;
+        if change.is_element() {
+            return Some(match keyspace.element(key) {
+                Some(old) => self.put_action(RecordKind::Element, old.value, old.expires_ms),
+                None => Action::DeleteElement,
+            });
+        }
+        Some(match keyspace.peek_at(staged.hint, key).map(|entry| entry.as_change()) {
+            Some(ChangeRef::Put(_, data, expiry)) => self.put_action(RecordKind::String, data, expiry),
+            Some(ChangeRef::PutCollection(_, data, expiry)) => self.put_action(RecordKind::Collection, data, expiry),
+            _ => Action::Delete,
+        })
+    }
+
+    #[inline(always)]
+    fn put_action(&mut self, kind: RecordKind, data: DataRef<'_>, expiry: Option<u64>) -> Action {
+        match data {
+            DataRef::Alone(data) if data.len() > COPIED => Action::PutShared(kind, data.clone(), expiry),
+            DataRef::Among(data) if data.len() >= LARGE => {
+                Action::PutShared(kind, Bytes::copy_from_slice(data), expiry)
+            }
+            data => Action::Put(kind, self.store(data.slice()), expiry),
+        }
+    }
+
+    /// Stages a plain string, or the stored form of a collection.
     #[inline]
-    pub(super) fn put(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expiry: Option<u64>) {
+    pub(super) fn put(&mut self, kind: RecordKind, hint: Hint, key: &[u8], data: DataRef<'_>, expiry: Option<u64>) {
         // A put replaces the deletion of the expired key that the same command has just found.
         if self.undo.len() < self.staged.len() && self.ends_with_deletion(key) {
             self.staged.pop();
         }
-        let action = match data {
-            DataRef::Alone(data) if data.len() > COPIED => Action::PutShared(data.clone(), expiry),
-            DataRef::Among(data) if data.len() >= LARGE => Action::PutShared(Bytes::copy_from_slice(data), expiry),
-            data => Action::Put(self.store(data.slice()), expiry),
-        };
+        let action = self.put_action(kind, data, expiry);
         self.stage(hint, key, action);
+    }
+
+    #[inline]
+    pub(super) fn put_collection(&mut self, hint: Hint, key: &[u8], stored: Stored<'_>, expiry: Option<u64>) {
+        let start = self.bytes.len();
+        stored.encode(&mut self.bytes);
+        self.stage(hint, key, Action::Put(RecordKind::Collection, start..self.bytes.len(), expiry));
+    }
+
+    #[inline]
+    pub(super) fn put_element(&mut self, id: CollectionId, element: Element<'_>) {
+        let action = self.put_action(RecordKind::Element, element.value, element.expires_ms);
+        self.stage_element(id, element.subkey, action);
+    }
+
+    #[inline]
+    pub(super) fn delete_element(&mut self, id: CollectionId, subkey: &[u8]) {
+        self.stage_element(id, subkey, Action::DeleteElement);
+    }
+
+    #[inline]
+    fn stage_element(&mut self, id: CollectionId, subkey: &[u8], action: Action) {
+        let key = self.store(&id.to_bytes()).start..self.store(subkey).end;
+        self.staged.push(Staged { key, hint: Hint::default(), action });
     }
 
     pub(super) fn delete(&mut self, hint: Hint, key: &[u8]) {
@@ -225,11 +276,23 @@ impl ChangeLog {
     fn change<'a>(&'a self, staged: &'a Staged) -> ChangeRef<'a> {
         let key = &self.bytes[staged.key.clone()];
         match &staged.action {
-            Action::Put(data, expiry) => ChangeRef::Put(key, DataRef::Among(&self.bytes[data.clone()]), *expiry),
-            Action::PutShared(data, expiry) => ChangeRef::Put(key, DataRef::Alone(data), *expiry),
+            Action::Put(kind, data, expiry) => {
+                ChangeRef::put(*kind, key, DataRef::Among(&self.bytes[data.clone()]), *expiry)
+            }
+            Action::PutShared(kind, data, expiry) => ChangeRef::put(*kind, key, DataRef::Alone(data), *expiry),
+            Action::DeleteElement => ChangeRef::DeleteElement(key),
             Action::Delete => ChangeRef::Delete(key),
             Action::Expire(expiry) => ChangeRef::Expire(key, *expiry),
             Action::Clear => ChangeRef::Clear,
         }
+    }
+}
+
+#[inline(always)]
+fn apply_at(keyspace: &mut Keyspace, hint: Hint, change: ChangeRef<'_>) {
+    match change {
+        ChangeRef::Put(key, data, expiry) => keyspace.set(hint, key, data, expiry),
+        ChangeRef::PutCollection(key, data, expiry) => keyspace.set_collection(hint, key, data, expiry),
+        change => keyspace.apply(change),
     }
 }

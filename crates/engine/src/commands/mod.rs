@@ -38,7 +38,7 @@ mod usage;
 mod tests;
 
 pub use args::{ArgList, Args, arg_list};
-pub use call::{Call, Executed, execute};
+pub use call::{Call, Executed, execute, execute_with};
 pub use change_log::ChangeLog;
 pub use error::CommandError;
 pub use index::{NameIndex, concat, count};
@@ -46,4 +46,4 @@ pub use movable_keys::MovableKeys;
 pub use reply::ReplyWriter;
 pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route};
 pub use table::{COMMANDS, DataCommand, DataWork, Handler, SUBCOMMANDS, resolve};
-pub use txn::Txn;
+pub use txn::{Editor, Options, Txn};

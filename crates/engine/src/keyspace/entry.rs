@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use keyval_messages::chain::{DataRef, Value};
+use super::collection::{CollectionId, Kind, Stored};
+use keyval_messages::chain::{ChangeRef, DataRef, Value};
 
 /// A key, and what it holds.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -11,6 +12,7 @@ pub struct Entry<'a> {
     pub(super) value: DataRef<'a>,
     /// Milliseconds since 1970 at which it ends, if it does.
     pub expires_ms: Option<u64>,
+    pub(super) is_collection: bool,
 }
 
 impl<'a> Entry<'a> {
@@ -19,9 +21,41 @@ impl<'a> Entry<'a> {
         self.key.slice()
     }
 
-    /// The bytes of what it holds.
+    /// The bytes of a plain string, or the stored form of a collection.
     pub fn data(&self) -> &'a [u8] {
         self.value.slice()
+    }
+
+    /// False only for a plain string. A long string may be a collection of blocks.
+    #[inline]
+    pub fn is_collection(&self) -> bool {
+        self.is_collection
+    }
+
+    /// The data type.
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        if self.is_collection { Kind::of_value(self.data()) } else { Kind::String }
+    }
+
+    /// The change that writes this entry. It does not include the elements of a large collection.
+    #[inline]
+    pub fn as_change(&self) -> ChangeRef<'a> {
+        match self.is_collection {
+            true => ChangeRef::PutCollection(self.key(), self.value, self.expires_ms),
+            false => ChangeRef::Put(self.key(), self.value, self.expires_ms),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn stored(&self) -> Option<Stored<'a>> {
+        self.is_collection.then(|| Stored::decode(self.data()))
+    }
+
+    /// The id of a large collection.
+    #[inline]
+    pub(crate) fn collection_id(&self) -> Option<CollectionId> {
+        self.stored()?.id()
     }
 
     /// The key to keep: a copy of a short one, a share in a long one.

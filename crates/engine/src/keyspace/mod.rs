@@ -10,6 +10,7 @@
 //! In memory it is a B+-tree (Bayer and McCreight; Comer 1979) of a fixed height, so that it grows and shrinks by one small
 //! page at a time: a list of branches, each a list of pages, each some tens of records in one piece of memory. Why this shape:
 //! docs/decisions/0007-keyspace-in-pages.md.
+//! The elements of large collections lie beside the keys, in `collection`.
 //! Not here: what a command does (`commands`), who may write (`machines::chain`), what is evicted.
 
 use std::fmt;
@@ -23,12 +24,15 @@ mod access;
 mod append;
 mod approach;
 mod branch;
+pub(crate) mod collection;
 mod due;
+mod elements;
 mod entry;
 mod outside;
 mod page;
 mod place;
 mod record;
+mod records;
 mod remains;
 mod scan;
 
@@ -38,9 +42,12 @@ mod tests;
 use access::Access;
 pub use approach::{Approach, Hint};
 use branch::Branch;
+use collection::LargeTable;
+pub use collection::{Collection, Element, Elements, Kind};
 pub use entry::Entry;
 use page::Page;
 use place::Hash;
+pub use records::{RecordKey, Records};
 pub use remains::{Amount, Remains};
 pub use scan::{Portion, Sample, Scanned};
 
@@ -70,6 +77,7 @@ pub struct Keyspace {
     /// Uses so far: what chance comes from, the same in every run.
     uses: u64,
     hash: Hash,
+    large: LargeTable,
 }
 
 /// Where an entry stands, or would.
@@ -89,9 +97,7 @@ impl Default for Keyspace {
 /// What it holds, however it came about and lies in memory.
 impl fmt::Debug for Keyspace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map()
-            .entries(self.entries().map(|entry| (entry.to_key(), (entry.to_data(), entry.expires_ms))))
-            .finish()
+        f.debug_map().entries(self.keys().map(|entry| (entry.to_key(), (entry.to_data(), entry.expires_ms)))).finish()
     }
 }
 
@@ -102,8 +108,8 @@ impl Keyspace {
     }
 
     fn with_hash(hash: Hash) -> Self {
-        let (lows, branches) = (Vec::new(), SmallVec::new());
-        Self { lows, branches, count: 0, expiring: 0, data: 0, memory: 0, lists: 0, clock: 0, uses: 0, hash }
+        let (lows, branches, large) = (Vec::new(), SmallVec::new(), LargeTable::default());
+        Self { lows, branches, count: 0, expiring: 0, data: 0, memory: 0, lists: 0, clock: 0, uses: 0, hash, large }
     }
 
     /// What a key holds at this wall clock time. A key whose time has come is gone.
@@ -149,9 +155,9 @@ impl Keyspace {
         self.expiring
     }
 
-    /// How much memory it has allocated, what is not in use included.
+    /// The memory allocated for keys and their values, including unused capacity and excluding [`Keyspace::orphan_bytes`].
     pub fn bytes(&self) -> usize {
-        self.memory + self.lists
+        self.memory + self.lists + self.large.live().memory
     }
 
     fn list_bytes(&self) -> usize {
@@ -160,9 +166,9 @@ impl Keyspace {
         branches + self.lows.capacity() * (size_of::<Branch>() + size_of::<u64>())
     }
 
-    /// How many bytes keys and values have: the same on every member.
+    /// The total length of keys, values and elements, which is the same on every replica.
     pub fn data_bytes(&self) -> usize {
-        self.data
+        self.data + self.large.live().data_bytes + self.large.orphaned().data_bytes
     }
 
     /// How many keys are of a kind, those whose time has come included.
@@ -175,21 +181,38 @@ impl Keyspace {
     pub fn apply<'a>(&mut self, change: impl Into<ChangeRef<'a>>) {
         match change.into() {
             ChangeRef::Put(key, data, end) => self.set(self.hint(key), key, data, end),
+            ChangeRef::PutCollection(key, data, expires_ms) => {
+                self.set_collection(self.hint(key), key, data, expires_ms)
+            }
+            ChangeRef::PutElement(key, data, expires_ms) => self.large.put_element(key, data, expires_ms),
+            ChangeRef::DeleteElement(key) => self.large.delete_element(key),
             ChangeRef::Delete(key) => self.delete(key),
             ChangeRef::Expire(key, expires_ms) => self.expire(key, expires_ms),
             ChangeRef::Clear => self.clear(),
-            ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => unreachable!(),
         }
     }
 
-    /// A key shall hold this, until then if it has an end: the same as such a [`ChangeRef::Put`], for who has been near it.
-    ///
-    /// What fits into a page is copied there; the rest has memory of its own, which may be shared.
+    /// Applies a [`ChangeRef::Put`] to a key that was prefetched. A short value is copied into its page, and a long one may be shared.
     pub fn set(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, end: Option<u64>) {
+        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms: end, is_collection: false });
+    }
+
+    /// Like [`Keyspace::set`], for a [`ChangeRef::PutCollection`].
+    pub(crate) fn set_collection(&mut self, hint: Hint, key: &[u8], data: DataRef<'_>, expires_ms: Option<u64>) {
+        self.put(hint, Entry { key: DataRef::Among(key), value: data, expires_ms, is_collection: true });
+    }
+
+    #[inline(always)]
+    fn put(&mut self, hint: Hint, entry: Entry<'_>) {
+        let (key, data, end) = (entry.key(), entry.value, entry.expires_ms);
         let (clock, used) = (self.clock, self.using());
         let found = self.look_at(hint, key);
+        if entry.is_collection || !self.large.is_empty() {
+            let old = found.ok().and_then(|spot| self.page(spot).entry(spot.slot).collection_id());
+            self.large.change_owner(key, old, entry.collection_id());
+        }
         if let Ok(Spot { branch, page, slot }) = found
-            && self.branches[branch].pages[page].overwrite(slot, data, end, &used)
+            && self.branches[branch].pages[page].overwrite(slot, entry, &used)
         {
             return;
         }
@@ -207,9 +230,9 @@ impl Keyspace {
         match old {
             Some(_) => {
                 let access = used(page.access(spot.slot));
-                page.replace(spot.slot, key, data, (access, end));
+                page.replace(spot.slot, entry, access);
             }
-            None => page.insert(spot.slot, hint.hash, key, data, (Access::new(clock), end)),
+            None => page.insert(spot.slot, hint.hash, entry, Access::new(clock)),
         }
         self.memory = self.memory + page.memory() - before;
         match old {
@@ -256,6 +279,30 @@ impl Keyspace {
         Some(page.read(spot.slot, seconds))
     }
 
+    /// Like [`Keyspace::read`], and also returns the collection that the key holds.
+    #[inline]
+    pub(crate) fn read_collection(
+        &mut self,
+        hint: Hint,
+        key: &[u8],
+        seconds: u32,
+        counts: bool,
+    ) -> Option<(Entry<'_>, Option<Collection<'_>>)> {
+        let spot = self.look_at(hint, key).ok()?;
+        if counts {
+            self.clock = seconds;
+            self.touch_at(spot);
+        }
+        let entry = self.branches[spot.branch].pages[spot.page].read(spot.slot, seconds);
+        Some((entry, entry.stored().map(|stored| Collection::new(stored, &self.large))))
+    }
+
+    /// The next number of a deterministic pseudo-random sequence.
+    pub(crate) fn random(&mut self, seed: u64) -> u64 {
+        self.uses += 1;
+        XxHash3_64::oneshot_with_seed(seed, &self.uses.to_le_bytes())
+    }
+
     fn touch_at(&mut self, spot: Spot) {
         let used = self.using();
         self.branches[spot.branch].pages[spot.page].touch(spot.slot, used);
@@ -280,6 +327,7 @@ impl Keyspace {
         let before = page.memory();
         let entry = page.entry(spot.slot);
         let (end, data) = (entry.expires_ms, entry.key().len() + entry.data().len());
+        self.large.change_owner(entry.key(), entry.collection_id(), None);
         page.remove(spot.slot);
         self.memory = self.memory + page.memory() - before;
         self.data -= data;
@@ -390,10 +438,4 @@ impl Keyspace {
         self.lows.insert(at, low);
         self.branches.insert(at, branch);
     }
-}
-
-/// XXH3 (Collet) of an entry: its end and its key are the seed for the bytes of its value.
-fn digest_of(entry: &Entry<'_>) -> u64 {
-    let end = entry.expires_ms.unwrap_or(u64::MAX);
-    XxHash3_64::oneshot_with_seed(XxHash3_64::oneshot_with_seed(end, entry.key()), entry.data())
 }

@@ -47,7 +47,7 @@ impl Page {
                 ..=LONG => Part::Inside(bytes),
                 _ => Part::Outside(numbers.next().expect("they have no end")),
             });
-            let more = SLOT + Record { access, key, value, expires_ms: *expires_ms }.len();
+            let more = SLOT + Record { access, key, value, expires_ms: *expires_ms, is_collection: false }.len();
             if count > 0 && used + more > MOST_BYTES {
                 break;
             }
@@ -65,7 +65,7 @@ impl Page {
                 ..=LONG => Part::Inside(bytes),
                 _ => Part::Outside(page.keep_outside(std::mem::take(bytes))),
             });
-            let record = Record { access, key, value, expires_ms: *expires_ms };
+            let record = Record { access, key, value, expires_ms: *expires_ms, is_collection: false };
             page.set_slot(slot, upper(*hash), offset);
             record.write(&mut page.buffer[base + offset..][..record.len()]);
             offset += record.len();
@@ -184,8 +184,8 @@ impl Page {
     }
 
     #[inline(always)]
-    fn entry_of<'a>(&'a self, Record { key, value, expires_ms, .. }: Record<'a>) -> Entry<'a> {
-        Entry { key: self.held(key), value: self.held(value), expires_ms }
+    fn entry_of<'a>(&'a self, Record { key, value, expires_ms, is_collection, .. }: Record<'a>) -> Entry<'a> {
+        Entry { key: self.held(key), value: self.held(value), expires_ms, is_collection }
     }
 
     /// The key of an entry.
@@ -235,15 +235,16 @@ impl Page {
     }
 
     /// Writes a new entry before a slot.
-    pub fn insert(&mut self, slot: usize, hash: u64, key: &[u8], value: DataRef<'_>, rest: (Access, Option<u64>)) {
-        let (key, value) = (self.keep(DataRef::Among(key)), self.keep(value));
-        let record = Record { access: rest.0, key, value, expires_ms: rest.1 };
+    pub fn insert(&mut self, slot: usize, hash: u64, entry: Entry<'_>, access: Access) {
+        let (key, value) = (self.keep(entry.key), self.keep(entry.value));
+        let record = Record { access, key, value, expires_ms: entry.expires_ms, is_collection: entry.is_collection };
         let gap = self.open(slot, upper(hash), record.len());
         record.write(gap);
     }
 
     /// Writes another value for the key in a slot.
-    pub fn replace(&mut self, slot: usize, key: &[u8], value: DataRef<'_>, rest: (Access, Option<u64>)) {
+    pub fn replace(&mut self, slot: usize, entry: Entry<'_>, access: Access) {
+        let Entry { key, value, expires_ms, is_collection } = entry;
         let old = self.record(slot);
         let (old_key, old_value, old_len) = (outside(old.key), outside(old.value), old.len());
         let value = match (old_value, &mut self.outside) {
@@ -256,27 +257,21 @@ impl Page {
                 self.keep(value)
             }
         };
-        let key = old_key.map_or(Part::Inside(key), Part::Outside);
-        let record = Record { access: rest.0, key, value, expires_ms: rest.1 };
+        let key = old_key.map_or(Part::Inside(key.slice()), Part::Outside);
+        let record = Record { access, key, value, expires_ms, is_collection };
         let gap = self.resize(slot, old_len, record.len());
         record.write(gap);
     }
 
-    /// Writes a value over one that is as long and ends when this does, if this slot has such and nobody has a share in it: then nothing else changes.
+    /// Overwrites a value in place if it is not shared and the new one has the same length, expiry and form. Returns whether it did.
     #[inline]
-    pub fn overwrite(
-        &mut self,
-        slot: usize,
-        value: DataRef<'_>,
-        end: Option<u64>,
-        used: impl FnOnce(Access) -> Access,
-    ) -> bool {
+    pub fn overwrite(&mut self, slot: usize, entry: Entry<'_>, used: impl FnOnce(Access) -> Access) -> bool {
         let span = self.span(slot);
         let bytes = &mut self.buffer[span];
-        let Record { access, value: old, expires_ms, .. } = Record::read(bytes);
-        match (old, value) {
-            _ if expires_ms != end => return false,
-            (Part::Inside(old), _) if old.len() == value.slice().len() => {
+        let Record { access, value: old, expires_ms, is_collection, .. } = Record::read(bytes);
+        match (old, entry.value) {
+            _ if (expires_ms, is_collection) != (entry.expires_ms, entry.is_collection) => return false,
+            (Part::Inside(old), value) if old.len() == value.slice().len() => {
                 let from = bytes.len() - old.len();
                 bytes[from..].copy_from_slice(value.slice());
             }

@@ -16,6 +16,7 @@ const ENDS: u8 = 1;
 const ENDS_LATE: u8 = 2;
 const KEY_OUTSIDE: u8 = 4;
 const VALUE_OUTSIDE: u8 = 8;
+const COLLECTION: u8 = 16;
 /// Where the access stands in a record.
 const ACCESS: std::ops::Range<usize> = 1..5;
 
@@ -33,6 +34,8 @@ pub(super) struct Record<'a> {
     pub key: Part<'a>,
     pub value: Part<'a>,
     pub expires_ms: Option<u64>,
+    /// Whether the value is a packed collection or a header, and not a plain string.
+    pub is_collection: bool,
 }
 
 impl<'a> Record<'a> {
@@ -46,7 +49,7 @@ impl<'a> Record<'a> {
         let (expires_ms, at) = end(flags, bytes, at);
         let (key, at) = part(bytes, at, key, flags & KEY_OUTSIDE != 0);
         let (value, _) = part(bytes, at, value, flags & VALUE_OUTSIDE != 0);
-        Self { access, key, value, expires_ms }
+        Self { access, key, value, expires_ms, is_collection: flags & COLLECTION != 0 }
     }
 
     /// How many bytes it takes.
@@ -62,7 +65,8 @@ impl<'a> Record<'a> {
         to[0] = flag(end == 6, ENDS)
             | flag(end == 8, ENDS_LATE)
             | flag(self.key.is_outside(), KEY_OUTSIDE)
-            | flag(self.value.is_outside(), VALUE_OUTSIDE);
+            | flag(self.value.is_outside(), VALUE_OUTSIDE)
+            | flag(self.is_collection, COLLECTION);
         to[ACCESS].copy_from_slice(&self.access.0.to_le_bytes());
         let mut at = put_number(to, ACCESS.end, self.key.number());
         at = put_number(to, at, self.value.number());

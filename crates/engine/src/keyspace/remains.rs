@@ -2,18 +2,20 @@
 
 use super::Keyspace;
 use super::branch::Branch;
+use super::collection::LargeTable;
 
 /// The pages of a keyspace that nobody asks any more.
 #[derive(Clone, Debug)]
 pub struct Remains {
     branches: Vec<Branch>,
+    large: LargeTable,
     left: Amount,
 }
 
 /// So many keys, and so many bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Keys.
+    /// Keys, or elements of large collections.
     pub keys: usize,
     /// Bytes.
     pub bytes: usize,
@@ -32,8 +34,10 @@ impl Amount {
 
 impl From<Keyspace> for Remains {
     fn from(keyspace: Keyspace) -> Self {
-        let left = Amount { keys: keyspace.len(), bytes: keyspace.bytes() };
-        Self { branches: keyspace.branches.into_vec(), left }
+        let elements = keyspace.large.amount();
+        let left =
+            Amount { keys: keyspace.len() + elements.keys, bytes: keyspace.memory + keyspace.lists + elements.bytes };
+        Self { branches: keyspace.branches.into_vec(), large: keyspace.large, left }
     }
 }
 
@@ -56,6 +60,11 @@ impl Remains {
                 freed = Amount { keys: 1, bytes: freed.bytes - page.memory() };
             }
             freed.bytes += self.branches.pop_if(|branch| branch.pages.is_empty()).map_or(0, |branch| branch.memory());
+            (self.left, most) = (self.left.less(freed), most.less(freed));
+        }
+        while most.is_any()
+            && let Some(freed) = self.large.free_some()
+        {
             (self.left, most) = (self.left.less(freed), most.less(freed));
         }
         most

@@ -1,8 +1,9 @@
 //! Looking at many keys: in the order of their places, from one of them on.
 
 use bytes::Bytes;
+use twox_hash::XxHash3_64;
 
-use super::{Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, approach, digest_of, place};
+use super::{Collection, Entry, Keyspace, PLACE_BITS, PLACE_SHIFT, Spot, approach, place};
 use keyval_messages::chain::{ChangeRef, Contents, DataRef, Value};
 
 /// A step of a scan.
@@ -46,7 +47,7 @@ impl Keyspace {
     pub fn contents(&self, from: u64, to: Option<u64>) -> Contents {
         let mut contents = Contents::default();
         for (_, entry) in self.from(from).take_while(|(hash, _)| to.is_none_or(|to| place::at(*hash) < to)) {
-            contents.add(Contents { keys: 1, digest: digest_of(&entry) });
+            contents.add(Contents { keys: 1, digest: self.digest_of(entry) });
         }
         contents
     }
@@ -61,11 +62,20 @@ impl Keyspace {
             if full && last != Some(here) {
                 return (contents, Some(here));
             }
-            contents.add(Contents { keys: 1, digest: digest_of(&entry) });
+            contents.add(Contents { keys: 1, digest: self.digest_of(entry) });
             size += entry.key().len() + entry.data().len();
             last = Some(here);
         }
         (contents, None)
+    }
+
+    /// XXH3 (Collet) of an entry. Its expiry and its key are the seed for its value. Released backups depend on this for strings.
+    fn digest_of(&self, entry: Entry<'_>) -> u64 {
+        let seed = XxHash3_64::oneshot_with_seed(entry.expires_ms.unwrap_or(u64::MAX), entry.key());
+        match self.collection(entry) {
+            Some(collection) => XxHash3_64::oneshot_with_seed(!seed, &collection.digest().to_le_bytes()),
+            None => XxHash3_64::oneshot_with_seed(seed, entry.data()),
+        }
     }
 
     /// Looks at about `count` keys from `cursor` on; 0 begins. Keys of one place come together, so a step may have more.
@@ -83,27 +93,19 @@ impl Keyspace {
         Scanned { entries, next: None }
     }
 
-    /// The keys that follow `after` in the order of the keyspace, with what they hold, until they are `limit_bytes` or more.
-    /// A value that is larger than that by itself stands alone. `after` need not be there any more.
+    /// Like [`Keyspace::records`], for plain strings only. It skips collections.
     pub fn chunk(&self, after: Option<&Bytes>, limit_bytes: usize) -> Portion {
-        let spot = after.map_or(Spot::default(), |key| match self.find((self.hash)(key), key) {
+        let strings = self.keys_after(after.map(|key| &key[..])).filter(|entry| !entry.is_collection);
+        let (taken, last) = take_entries(strings, limit_bytes);
+        Portion { entries: together(&taken), last }
+    }
+
+    /// The entries that follow a key, which need not exist.
+    pub(super) fn keys_after(&self, key: Option<&[u8]>) -> impl Iterator<Item = Entry<'_>> + use<'_> {
+        self.entries_from(key.map_or(Spot::default(), |key| match self.find((self.hash)(key), key) {
             Ok(spot) => Spot { slot: spot.slot + 1, ..spot },
             Err(spot) => spot,
-        });
-        let (mut size, mut taken, mut last) = (0, Vec::new(), true);
-        for entry in self.entries_from(spot) {
-            if !taken.is_empty() && (size >= limit_bytes || entry.data().len() > limit_bytes) {
-                last = false;
-                break;
-            }
-            size += entry.key().len() + entry.data().len();
-            // It is sent in a moment, and lies anywhere.
-            if let DataRef::Alone(value) = entry.value {
-                approach::first_bytes(value);
-            }
-            taken.push(entry);
-        }
-        Portion { entries: together(&taken), last }
+        }))
     }
 
     /// Some keys from a place on, and from the first on after the last; each at most once. Who takes a place by chance has keys
@@ -152,18 +154,20 @@ impl Keyspace {
         let page = self.page(spot);
         let access = page.access(spot.slot);
         let (idle, frequency) = (access.idle(self.clock), access.frequency(self.clock));
-        Sample { entry: page.entry(spot.slot), idle, frequency, bytes: page.bytes_of(spot.slot) }
+        let entry = page.entry(spot.slot);
+        let elements = self.collection(entry).map_or(0, Collection::memory);
+        Sample { entry, idle, frequency, bytes: page.bytes_of(spot.slot) + elements }
     }
 
-    /// What makes the same out of an empty one.
+    /// One put for each key. [`Keyspace::for_each_record`] also covers the elements of large collections.
     pub fn as_changes(&self) -> impl Iterator<Item = ChangeRef<'_>> {
         let pages = self.branches.iter().flat_map(|branch| &branch.pages).inspect(|page| page.approach_all());
         let entries = pages.flat_map(|page| (0..page.count()).map(|slot| page.entry(slot)));
-        entries.map(|entry| ChangeRef::Put(entry.key(), entry.value, entry.expires_ms))
+        entries.map(|entry| entry.as_change())
     }
 
-    /// All entries.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    /// All keys, including those that have expired and are not deleted yet.
+    pub fn keys(&self) -> impl Iterator<Item = Entry<'_>> {
         self.entries_from(Spot::default())
     }
 
@@ -203,8 +207,25 @@ impl Keyspace {
     }
 }
 
+/// Takes entries until they reach `limit_bytes`, and returns whether none is left. A value above the limit is taken alone.
+pub(super) fn take_entries<'a>(entries: impl Iterator<Item = Entry<'a>>, limit_bytes: usize) -> (Vec<Entry<'a>>, bool) {
+    let (mut size, mut taken) = (0, Vec::new());
+    for entry in entries {
+        if !taken.is_empty() && (size >= limit_bytes || entry.data().len() > limit_bytes) {
+            return (taken, false);
+        }
+        size += entry.key().len() + entry.data().len();
+        // The value is about to be sent, and is probably not in the cache.
+        if let DataRef::Alone(value) = entry.value {
+            approach::first_bytes(value);
+        }
+        taken.push(entry);
+    }
+    (taken, true)
+}
+
 /// Entries to keep, for a moment: all that is copied shares one piece of memory.
-fn together(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
+pub(super) fn together(entries: &[Entry<'_>]) -> Vec<(Bytes, Value)> {
     let among = |data| if let DataRef::Among(slice) = data { Some(slice) } else { None };
     let copied = || entries.iter().flat_map(|entry| [entry.key, entry.value]).filter_map(among);
     let mut text = Vec::with_capacity(copied().map(<[u8]>::len).sum());

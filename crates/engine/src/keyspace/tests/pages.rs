@@ -22,7 +22,7 @@ impl Keyspace {
             branch.check(*low);
             memory += branch.pages.iter().map(Page::memory).sum::<usize>();
         }
-        for entry in self.entries() {
+        for entry in self.keys() {
             let here = ((self.hash)(entry.key()), entry.key());
             assert!(last.is_none_or(|last| last < here), "{last:?} before {here:?}");
             (last, count) = (Some(here), count + 1);
@@ -30,9 +30,9 @@ impl Keyspace {
         assert_eq!((self.memory, self.count), (memory, count));
         // The lists of a clone have no more room than they need.
         assert!(self.lists >= self.list_bytes(), "{} for {}", self.lists, self.list_bytes());
-        assert_eq!(self.expiring, self.entries().filter(|entry| entry.expires_ms.is_some()).count());
-        assert_eq!(self.next_expiry(), self.entries().filter_map(|entry| entry.expires_ms).min());
-        assert_eq!(self.data, self.entries().map(|entry| entry.key().len() + entry.data().len()).sum::<usize>());
+        assert_eq!(self.expiring, self.keys().filter(|entry| entry.expires_ms.is_some()).count());
+        assert_eq!(self.next_expiry(), self.keys().filter_map(|entry| entry.expires_ms).min());
+        assert_eq!(self.data, self.keys().map(|entry| entry.key().len() + entry.data().len()).sum::<usize>());
     }
 }
 
@@ -65,7 +65,7 @@ fn any_change() -> impl Strategy<Value = Change> {
 }
 
 fn all(keyspace: &Keyspace) -> Vec<(Bytes, Value)> {
-    keyspace.entries().map(|entry| (entry.to_key(), entry.to_value())).collect()
+    keyspace.keys().map(|entry| (entry.to_key(), entry.to_value())).collect()
 }
 
 /// The same of what a keyspace should hold.
@@ -296,7 +296,7 @@ fn a_copy_has_full_pages_and_the_very_memory_of_its_long_values() {
     let later = entries.split_off(320);
     [entries, later].into_iter().for_each(|chunk| copy.put_all(chunk));
     assert_eq!(copy.branches[0].pages.iter().map(Page::count).collect::<Vec<_>>(), [64; 10]);
-    assert_eq!(copy.entries().map(|entry| long(entry.data())).collect::<Vec<_>>(), places);
+    assert_eq!(copy.keys().map(|entry| long(entry.data())).collect::<Vec<_>>(), places);
 }
 
 #[test]

@@ -3,14 +3,36 @@
 //! - It reads its own writes.
 //! - It records its writes in a [`ChangeLog`], which the caller commits or rolls back.
 //! - An expired key is missing for it, and the deletion of that key becomes one of its changes, even in a read. Replicas never
-//!   expire keys by their own clocks (docs/protocol.md, G9).
+//!   expire keys by their own clocks (docs/protocol.md, G9). The same holds for the fields of a hash.
 
 use bytes::Bytes;
-use keyval_messages::chain::DataRef;
-use keyval_types::Now;
+use keyval_messages::chain::{COPIED, DataRef, RecordKind};
+use keyval_types::{FeatureLevel, Now};
 
 use super::ChangeLog;
 use crate::keyspace::{Entry, Hint, Keyspace};
+
+mod collections;
+mod editor;
+#[cfg(test)]
+mod tests;
+
+pub use editor::Editor;
+
+/// What decides how a transaction stores values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Options {
+    /// The feature level that the mesh has committed.
+    pub level: FeatureLevel,
+    /// A collection is packed while its elements take at most this many bytes.
+    pub packed_bytes: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED }
+    }
+}
 
 /// What a command handler reads and writes through.
 #[derive(Debug)]
@@ -19,6 +41,7 @@ pub struct Txn<'a> {
     log: &'a mut ChangeLog,
     now: Now,
     counts_reads: bool,
+    options: Options,
     /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
@@ -27,7 +50,30 @@ impl<'a> Txn<'a> {
     /// Begins a transaction, or continues the one whose changes are in `log`.
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
-        Self { keyspace, log, now, counts_reads: false, prefetched: None }
+        Self { keyspace, log, now, counts_reads: false, options: Options::default(), prefetched: None }
+    }
+
+    /// Replaces the default options.
+    #[inline]
+    pub fn configure(&mut self, options: Options) {
+        self.options = options;
+    }
+
+    /// Whether every node can store collections. Until then, the released string commands must write plain strings.
+    #[inline]
+    pub fn has_data_types(&self) -> bool {
+        self.options.level >= FeatureLevel::DATA_TYPES
+    }
+
+    /// See [`Options::packed_bytes`].
+    #[inline]
+    pub fn packed_bytes(&self) -> usize {
+        self.options.packed_bytes
+    }
+
+    /// A pseudo-random number. The sequence is deterministic, so that the simulator can repeat a run.
+    pub fn random(&mut self) -> u64 {
+        self.keyspace.random(self.now.wall_ms)
     }
 
     /// Makes every read raise the key's access frequency, which only eviction needs.
@@ -55,10 +101,10 @@ impl<'a> Txn<'a> {
         self.keyspace
     }
 
-    /// Reads a key, and counts that as an access for eviction.
+    /// Reads a key of any type, and counts that as an access for eviction.
     #[inline(always)]
     pub fn get(&mut self, key: &[u8]) -> Option<Entry<'_>> {
-        self.log.apply_early(self.keyspace);
+        self.prepare_read(key);
         let hint = self.hint(key);
         let entry = self.keyspace.read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
         unless_expired(entry, hint, self.now.wall_ms, self.log)
@@ -67,9 +113,18 @@ impl<'a> Txn<'a> {
     /// Reads a key without counting an access: for metadata, or ahead of a write, which counts by itself.
     #[inline(always)]
     pub fn peek(&mut self, key: &[u8]) -> Option<Entry<'_>> {
-        self.log.apply_early(self.keyspace);
+        self.prepare_read(key);
         let hint = self.hint(key);
         unless_expired(self.keyspace.peek_at(hint, key)?, hint, self.now.wall_ms, self.log)
+    }
+
+    /// Applies the transaction's writes so far, and deletes the key's expired fields.
+    #[inline(always)]
+    fn prepare_read(&mut self, key: &[u8]) {
+        self.log.apply_early(self.keyspace);
+        if self.has_passed(self.keyspace.next_field_expiry()) {
+            self.expire_fields(key);
+        }
     }
 
     /// Counts an access to a key under every eviction policy.
@@ -77,7 +132,7 @@ impl<'a> Txn<'a> {
         self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
     }
 
-    /// Sets a key. An expiry in the past deletes it.
+    /// Sets a key of any type to a plain string. An expiry in the past deletes it.
     #[inline]
     pub fn put(&mut self, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
         self.put_data(key, DataRef::Among(value), expires_ms);
@@ -93,7 +148,7 @@ impl<'a> Txn<'a> {
         if self.has_passed(expires_ms) {
             self.delete(key);
         } else {
-            self.log.put(self.hint(key), key, value, expires_ms);
+            self.log.put(RecordKind::String, self.hint(key), key, value, expires_ms);
         }
     }
 

@@ -1,0 +1,153 @@
+//! The stored and replicated form of collections. Lengths are LEB128 varints.
+//!
+//! | record | bytes |
+//! |---|---|
+//! | value of a packed collection | kind, number of elements (one byte), length of the metadata, metadata, elements |
+//! | packed element | length of the subkey, length of the value, subkey, value |
+//! | value of a header | kind with the top bit set, id, metadata |
+//! | key of a large collection's element | id, subkey |
+//!
+//! An id is eight bytes: a big-endian serial number, then the kind. So a replica can index an element before it has the header.
+//! Decoding never panics: a damaged value reads as a shorter or empty collection.
+
+use keyval_messages::chain::DataRef;
+
+use super::{Element, varint};
+
+const HEADER_BIT: u8 = 0x80;
+
+/// The data type of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A plain string, or a long string that is stored as a collection of blocks.
+    String = 0,
+    /// A list.
+    List = 1,
+    /// A set.
+    Set = 2,
+    /// A sorted set.
+    SortedSet = 3,
+    /// A hash.
+    Hash = 4,
+    /// A stream.
+    Stream = 5,
+}
+
+impl Kind {
+    /// Every kind.
+    pub const ALL: [Self; 6] = [Self::String, Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
+
+    /// The name that `TYPE` replies with.
+    pub fn name(self) -> &'static str {
+        ["string", "list", "set", "zset", "hash", "stream"][self as usize]
+    }
+
+    #[inline]
+    fn from_code(code: u8) -> Self {
+        Self::ALL.get(usize::from(code)).copied().unwrap_or(Self::String)
+    }
+
+    /// The kind of a packed collection or of a header.
+    #[inline]
+    pub(in crate::keyspace) fn of_value(value: &[u8]) -> Self {
+        Self::from_code(value.first().map_or(0, |first| first & !HEADER_BIT))
+    }
+}
+
+/// Names the elements of one large collection within its range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CollectionId(u64);
+
+impl CollectionId {
+    /// The lowest id of this kind whose serial number is above that of `highest`.
+    pub fn after(highest: Option<Self>, kind: Kind) -> Self {
+        Self((highest.map_or(0, |id| id.0 >> 8) + 1) << 8 | kind as u64)
+    }
+
+    #[inline]
+    pub fn kind(self) -> Kind {
+        Kind::from_code(self.0 as u8)
+    }
+
+    #[inline]
+    pub fn to_bytes(self) -> [u8; 8] {
+        self.0.to_be_bytes()
+    }
+
+    /// Splits an element key into the id and the subkey.
+    #[inline]
+    pub fn split(element_key: &[u8]) -> Option<(Self, &[u8])> {
+        element_key.split_first_chunk().map(|(id, subkey)| (Self(u64::from_be_bytes(*id)), subkey))
+    }
+
+    pub fn element_key(self, subkey: &[u8]) -> Vec<u8> {
+        [&self.to_bytes(), subkey].concat()
+    }
+}
+
+/// The value of a key that holds a collection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stored<'a> {
+    Packed { kind: Kind, len: u8, meta: &'a [u8], elements: &'a [u8] },
+    Header { id: CollectionId, meta: &'a [u8] },
+}
+
+impl<'a> Stored<'a> {
+    #[inline]
+    pub fn decode(value: &'a [u8]) -> Self {
+        let kind = Kind::of_value(value);
+        let decoded = match value {
+            [first, rest @ ..] if first & HEADER_BIT != 0 => {
+                CollectionId::split(rest).map(|(id, meta)| Self::Header { id, meta })
+            }
+            [_, len, rest @ ..] => varint::read(rest)
+                .and_then(|(meta_len, rest)| rest.split_at_checked(meta_len))
+                .map(|(meta, elements)| Self::Packed { kind, len: *len, meta, elements }),
+            _ => None,
+        };
+        decoded.unwrap_or(Self::Packed { kind, len: 0, meta: &[], elements: &[] })
+    }
+
+    #[inline]
+    pub fn encode(self, output: &mut Vec<u8>) {
+        match self {
+            Self::Packed { kind, len, meta, elements } => {
+                output.extend_from_slice(&[kind as u8, len]);
+                output.extend_from_slice(&varint::encode(meta.len()));
+                output.extend_from_slice(meta);
+                output.extend_from_slice(elements);
+            }
+            Self::Header { id, meta } => {
+                output.push(id.kind() as u8 | HEADER_BIT);
+                output.extend_from_slice(&id.to_bytes());
+                output.extend_from_slice(meta);
+            }
+        }
+    }
+
+    #[inline]
+    pub fn id(self) -> Option<CollectionId> {
+        match self {
+            Self::Header { id, .. } => Some(id),
+            Self::Packed { .. } => None,
+        }
+    }
+}
+
+/// Splits the first packed element off.
+#[inline(always)]
+pub(super) fn read_element(elements: &[u8]) -> Option<(Element<'_>, &[u8])> {
+    let (subkey_len, rest) = varint::read(elements)?;
+    let (value_len, rest) = varint::read(rest)?;
+    let (subkey, rest) = rest.split_at_checked(subkey_len)?;
+    let (value, rest) = rest.split_at_checked(value_len)?;
+    Some((Element { subkey, value: DataRef::Among(value), expires_ms: None }, rest))
+}
+
+/// Appends a packed element.
+#[inline]
+pub(super) fn write_element(elements: &mut Vec<u8>, subkey: &[u8], value: &[u8]) {
+    for part in [&varint::encode(subkey.len())[..], &varint::encode(value.len()), subkey, value] {
+        elements.extend_from_slice(part);
+    }
+}

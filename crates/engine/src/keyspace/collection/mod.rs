@@ -1,0 +1,234 @@
+//! Collections: the storage that hashes, lists, sets, sorted sets, streams and long strings share.
+//!
+//! A collection maps subkeys to values, and has a few bytes of metadata. It takes one of two forms, which [`Collection`] hides:
+//!
+//! - A *packed* collection lies in the value of its key, and is replicated whole.
+//! - A *large* collection has only a header there. Each element is a record of its own, so a write replicates and archives only the
+//!   elements that it changes, and the header.
+//!
+//! docs/decisions/0017-collections-as-flat-records.md has the reasons.
+
+use std::ops::Range;
+
+use keyval_messages::chain::DataRef;
+use twox_hash::XxHash3_64;
+
+mod format;
+mod large;
+pub(crate) mod packed;
+mod table;
+mod tree;
+mod varint;
+
+pub use format::Kind;
+pub(crate) use format::{CollectionId, Stored};
+use large::{Large, LargeElements};
+use packed::PackedElements;
+pub(super) use table::LargeTable;
+
+/// One element of a collection.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Element<'a> {
+    /// The field, member, position or id.
+    pub subkey: &'a [u8],
+    /// The value. Empty in a set, and the encoded score in a sorted set.
+    pub value: DataRef<'a>,
+    /// When a hash field expires, in Unix milliseconds.
+    pub expires_ms: Option<u64>,
+}
+
+/// A read-only view of a collection. Its operations take O(log n), or scan a packed collection.
+#[derive(Clone, Copy, Debug)]
+pub struct Collection<'a> {
+    kind: Kind,
+    len: usize,
+    meta: &'a [u8],
+    body: Body<'a>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Body<'a> {
+    Packed(&'a [u8]),
+    Large(&'a Large),
+}
+
+impl<'a> Collection<'a> {
+    #[inline]
+    pub(super) fn new(stored: Stored<'a>, table: &'a LargeTable) -> Self {
+        match stored {
+            Stored::Packed { kind, len, meta, elements } => {
+                Self { kind, len: len.into(), meta, body: Body::Packed(elements) }
+            }
+            Stored::Header { id, meta } => {
+                let (len, body) =
+                    table.get(id).map_or((0, Body::Packed(&[])), |large| (large.len(), Body::Large(large)));
+                Self { kind: id.kind(), len, meta, body }
+            }
+        }
+    }
+
+    /// The data type.
+    #[inline]
+    pub fn kind(self) -> Kind {
+        self.kind
+    }
+
+    /// The number of elements.
+    #[inline]
+    pub fn len(self) -> usize {
+        self.len
+    }
+
+    /// Whether there is no element. Only streams and strings are stored like that.
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.len == 0
+    }
+
+    /// Whether the elements lie in the value of the key.
+    #[inline]
+    pub fn is_packed(self) -> bool {
+        matches!(self.body, Body::Packed(_))
+    }
+
+    /// The metadata, which only the data type interprets.
+    #[inline]
+    pub fn meta(self) -> &'a [u8] {
+        self.meta
+    }
+
+    /// The total length of the subkeys and values.
+    pub fn data_bytes(self) -> usize {
+        match self.body {
+            Body::Packed(_) => self.iter().map(|element| element.data_bytes()).sum(),
+            Body::Large(large) => large.data_bytes(),
+        }
+    }
+
+    /// The element with this subkey.
+    #[inline]
+    pub fn get(self, subkey: &[u8]) -> Option<Element<'a>> {
+        match self.body {
+            Body::Packed(elements) => packed::find(elements, subkey).map(|(element, _)| element),
+            Body::Large(large) => large.get(subkey),
+        }
+    }
+
+    /// The elements with these ranks, as far as they exist.
+    ///
+    /// Lists, streams and strings are in the order of their subkeys, and sorted sets in the order of score and member. Hashes and sets
+    /// are in insertion order while they are packed, and otherwise in the order of a hash.
+    #[inline]
+    pub fn range(self, ranks: Range<usize>) -> Elements<'a> {
+        let ranks = ranks.start.min(self.len)..ranks.end.min(self.len);
+        Elements(match self.body {
+            Body::Packed(elements) => Source::Packed(PackedElements::new(elements, ranks)),
+            Body::Large(large) => Source::Large(large.range(ranks)),
+        })
+    }
+
+    /// All elements, in the order of [`Collection::range`].
+    #[inline]
+    pub fn iter(self) -> Elements<'a> {
+        self.range(0..self.len)
+    }
+
+    /// The element with this rank.
+    #[inline]
+    pub fn nth(self, rank: usize) -> Option<Element<'a>> {
+        self.range(rank..rank.saturating_add(1)).next()
+    }
+
+    /// The number of leading elements for which `is_before(subkey, score)` holds. The score is empty except in a sorted set.
+    ///
+    /// The predicate may also be asked about elements that were removed. Hashes and sets have no order to search.
+    pub fn partition_point(self, is_before: impl Fn(&[u8], &[u8]) -> bool) -> usize {
+        let score = |element: &Element<'a>| if self.kind == Kind::SortedSet { element.value.slice() } else { &[] };
+        match self.body {
+            Body::Packed(_) => self.iter().take_while(|element| is_before(element.subkey, score(element))).count(),
+            Body::Large(large) => large.partition_point(is_before),
+        }
+    }
+
+    /// One step of a cursor scan over a hash, set or sorted set: the next cursor, which is 0 at the end, and about `count` elements.
+    ///
+    /// A cursor is valid on every replica. A packed collection is returned whole.
+    pub fn scan(self, cursor: u64, count: usize) -> (u64, Vec<Element<'a>>) {
+        match self.body {
+            Body::Packed(_) => (0, self.iter().collect()),
+            Body::Large(large) => large.scan(cursor, count),
+        }
+    }
+
+    /// The number of hash fields that have expired and are not deleted yet.
+    pub(crate) fn expired_len(self, wall_ms: u64) -> usize {
+        self.large().map_or(0, |large| large.expired_len(wall_ms))
+    }
+
+    /// Those fields, earliest first.
+    pub(crate) fn expired(self, wall_ms: u64) -> impl Iterator<Item = &'a [u8]> {
+        self.large().into_iter().flat_map(move |large| large.expired(wall_ms))
+    }
+
+    /// The memory of the elements that lie outside the key's record.
+    pub(super) fn memory(self) -> usize {
+        self.large().map_or(0, Large::memory)
+    }
+
+    /// A digest of the kind, the metadata and the elements. It does not depend on the form or the id.
+    pub(super) fn digest(self) -> u64 {
+        let elements = match self.body {
+            Body::Packed(_) => self.iter().fold(0, |sum: u64, element| sum.wrapping_add(element.digest())),
+            Body::Large(large) => large.digest(),
+        };
+        XxHash3_64::oneshot_with_seed(elements.wrapping_add(self.kind as u64), self.meta)
+    }
+
+    fn large(self) -> Option<&'a Large> {
+        match self.body {
+            Body::Packed(_) => None,
+            Body::Large(large) => Some(large),
+        }
+    }
+}
+
+/// An iterator over consecutive elements of a collection.
+#[derive(Clone, Debug)]
+pub struct Elements<'a>(Source<'a>);
+
+#[derive(Clone, Debug)]
+enum Source<'a> {
+    Packed(PackedElements<'a>),
+    Large(LargeElements<'a>),
+}
+
+impl<'a> Iterator for Elements<'a> {
+    type Item = Element<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Element<'a>> {
+        match &mut self.0 {
+            Source::Packed(elements) => elements.next(),
+            Source::Large(elements) => elements.next(),
+        }
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        match &self.0 {
+            Source::Packed(elements) => elements.size_hint(),
+            Source::Large(elements) => elements.size_hint(),
+        }
+    }
+}
+
+impl<'a> DoubleEndedIterator for Elements<'a> {
+    #[inline]
+    fn next_back(&mut self) -> Option<Element<'a>> {
+        match &mut self.0 {
+            Source::Packed(elements) => elements.next_back(),
+            Source::Large(elements) => elements.next_back(),
+        }
+    }
+}
+
+impl ExactSizeIterator for Elements<'_> {}

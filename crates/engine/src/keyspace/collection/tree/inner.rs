@@ -1,0 +1,189 @@
+//! The nodes of the counted B-tree, and how they are split and merged.
+
+use bytes::Bytes;
+
+use super::Position;
+use super::leaf::Leaf;
+
+const MAX_CHILDREN: usize = 64;
+
+#[derive(Clone, Debug)]
+pub(super) enum Node {
+    Leaf(Leaf),
+    Inner(Box<Inner>),
+}
+
+/// Separator `i` is above every record of child `i`, and not above any record of child `i + 1`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inner {
+    /// The two parts of the separators. A search rarely needs the keys.
+    pub orders: Vec<u64>,
+    pub keys: Vec<Bytes>,
+    /// The number of records below each child.
+    pub counts: Vec<usize>,
+    pub children: Vec<Node>,
+}
+
+type Separator = (u64, Bytes);
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::Leaf(Leaf::default())
+    }
+}
+
+impl Node {
+    /// Lets `edit` change the leaf of a position, and rebalances the nodes below this one. Returns the change in the number of records.
+    pub fn edit(&mut self, position: Position<'_>, memory: &mut usize, edit: impl FnOnce(&mut Leaf)) -> isize {
+        match self {
+            Self::Leaf(leaf) => {
+                let (records, bytes) = (leaf.len(), leaf.memory());
+                edit(leaf);
+                *memory = *memory + leaf.memory() - bytes;
+                leaf.len() as isize - records as isize
+            }
+            Self::Inner(inner) => {
+                let child = inner.child_of(position);
+                let added = inner.children[child].edit(position, memory, edit);
+                inner.counts[child] = inner.counts[child].wrapping_add_signed(added);
+                if inner.children[child].is_overfull() {
+                    inner.split_child(child, memory);
+                } else if added < 0 && inner.children[child].is_underfull() {
+                    inner.merge_child(child, memory);
+                }
+                added
+            }
+        }
+    }
+
+    #[inline]
+    pub fn is_overfull(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.is_overfull(),
+            Self::Inner(inner) => inner.children.len() > MAX_CHILDREN,
+        }
+    }
+
+    #[inline]
+    fn is_underfull(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.is_underfull(),
+            Self::Inner(inner) => inner.children.len() < MAX_CHILDREN / 4,
+        }
+    }
+
+    /// Whether two siblings make a node that will not be split again soon.
+    fn can_merge(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Leaf(left), Self::Leaf(right)) => left.can_merge(right),
+            (Self::Inner(left), Self::Inner(right)) => {
+                left.children.len() + right.children.len() <= MAX_CHILDREN * 3 / 4
+            }
+            _ => false,
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.len(),
+            Self::Inner(inner) => inner.counts.iter().sum(),
+        }
+    }
+
+    /// The memory of the leaves below this node.
+    pub fn memory(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.memory(),
+            Self::Inner(inner) => inner.children.iter().map(Self::memory).sum(),
+        }
+    }
+
+    fn split(&mut self, memory: &mut usize) -> (Separator, Self) {
+        match self {
+            Self::Leaf(leaf) => {
+                let before = leaf.memory();
+                let right = leaf.split();
+                *memory = *memory + leaf.memory() + right.memory() - before;
+                ((right.record(0).position().order, right.first_key()), Self::Leaf(right))
+            }
+            Self::Inner(inner) => {
+                let at = inner.children.len() / 2;
+                let right = Inner {
+                    orders: inner.orders.split_off(at),
+                    keys: inner.keys.split_off(at),
+                    counts: inner.counts.split_off(at),
+                    children: inner.children.split_off(at),
+                };
+                let separator = inner.remove_separator(at - 1);
+                inner.keys.shrink_to_fit();
+                inner.children.shrink_to_fit();
+                (separator, Self::Inner(Box::new(right)))
+            }
+        }
+    }
+
+    fn append(&mut self, (order, key): Separator, right: Self, memory: &mut usize) {
+        match (self, right) {
+            (Self::Leaf(left), Self::Leaf(right)) => {
+                let before = left.memory() + right.memory();
+                left.append(right);
+                *memory = *memory + left.memory() - before;
+            }
+            (Self::Inner(left), Self::Inner(right)) => {
+                let Inner { orders, keys, counts, children } = *right;
+                left.orders.extend(std::iter::once(order).chain(orders));
+                left.keys.extend(std::iter::once(key).chain(keys));
+                left.counts.extend(counts);
+                left.children.extend(children);
+            }
+            _ => unreachable!("siblings have the same height"),
+        }
+    }
+}
+
+impl Inner {
+    /// A new root above a node that is overfull.
+    pub fn above(node: Node, memory: &mut usize) -> Self {
+        let mut root = Self { counts: vec![node.len()], children: vec![node], ..Self::default() };
+        root.split_child(0, memory);
+        root
+    }
+
+    #[inline]
+    pub fn child_of(&self, position: Position<'_>) -> usize {
+        let low = self.orders.partition_point(|order| *order < position.order);
+        if self.orders.get(low) != Some(&position.order) {
+            return low;
+        }
+        let high = self.orders.partition_point(|order| *order <= position.order);
+        low + self.keys[low..high].partition_point(|key| &key[..] <= position.key)
+    }
+
+    fn split_child(&mut self, child: usize, memory: &mut usize) {
+        let ((order, key), right) = self.children[child].split(memory);
+        self.counts[child] -= right.len();
+        self.orders.insert(child, order);
+        self.keys.insert(child, key);
+        self.counts.insert(child + 1, right.len());
+        self.children.insert(child + 1, right);
+    }
+
+    /// Removes a child that is empty, or merges it with a sibling if the two fit into one node.
+    fn merge_child(&mut self, child: usize, memory: &mut usize) {
+        let Some(last_pair) = self.children.len().checked_sub(2) else { return };
+        let left = child.min(last_pair);
+        if self.counts[child] == 0 {
+            self.remove_separator(left);
+            self.counts.remove(child);
+            *memory -= self.children.remove(child).memory();
+        } else if self.children[left].can_merge(&self.children[left + 1]) {
+            let (separator, right) = (self.remove_separator(left), self.children.remove(left + 1));
+            self.counts[left] += self.counts.remove(left + 1);
+            self.children[left].append(separator, right, memory);
+        }
+    }
+
+    fn remove_separator(&mut self, index: usize) -> Separator {
+        (self.orders.remove(index), self.keys.remove(index))
+    }
+}

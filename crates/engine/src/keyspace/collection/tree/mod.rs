@@ -1,0 +1,237 @@
+//! A counted B+-tree of byte records. Lookups by position and by rank, inserts and removals all take O(log n), and no operation
+//! touches more than one path of small nodes.
+//!
+//! Records are sorted by a 64-bit *order* and then by their key. The user chooses the order: a hash, a score, an expiry, or the
+//! first bytes of the key. Most comparisons are decided by the order alone, without reading a key.
+
+use std::ops::Range;
+
+use keyval_messages::chain::DataRef;
+
+use crate::keyspace::place::partition_point;
+
+mod inner;
+mod leaf;
+#[cfg(test)]
+mod tests;
+
+use inner::{Inner, Node};
+use leaf::Leaf;
+
+/// Where a record sorts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position<'a> {
+    pub order: u64,
+    pub key: &'a [u8],
+}
+
+/// A stored record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Record<'a> {
+    /// Big-endian.
+    pub order: &'a [u8; 8],
+    pub key: &'a [u8],
+    pub value: DataRef<'a>,
+    pub expires_ms: Option<u64>,
+}
+
+/// A record to be stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewRecord<'a> {
+    pub position: Position<'a>,
+    pub value: DataRef<'a>,
+    pub expires_ms: Option<u64>,
+}
+
+impl<'a> Record<'a> {
+    #[inline]
+    pub fn position(&self) -> Position<'a> {
+        Position { order: u64::from_be_bytes(*self.order), key: self.key }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Tree {
+    root: Node,
+    len: usize,
+    memory: usize,
+}
+
+impl Default for Tree {
+    fn default() -> Self {
+        let root = Node::default();
+        Self { memory: root.memory(), root, len: 0 }
+    }
+}
+
+impl Tree {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The bytes that the tree has allocated, approximately.
+    #[inline]
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
+    #[inline]
+    pub fn get(&self, position: Position<'_>) -> Option<Record<'_>> {
+        let mut node = &self.root;
+        loop {
+            match node {
+                Node::Inner(inner) => node = &inner.children[inner.child_of(position)],
+                Node::Leaf(leaf) => return leaf.find(position).ok().map(|slot| leaf.record(slot)),
+            }
+        }
+    }
+
+    /// Inserts or replaces a record. `replaced` sees the old one.
+    pub fn put(&mut self, record: NewRecord<'_>, replaced: impl FnOnce(Record<'_>)) {
+        self.edit(record.position, |leaf| match leaf.find(record.position) {
+            Ok(slot) => {
+                replaced(leaf.record(slot));
+                leaf.replace(slot, record);
+            }
+            Err(slot) => leaf.insert(slot, record),
+        });
+    }
+
+    /// Removes a record, if it exists. `removed` sees it.
+    pub fn remove(&mut self, position: Position<'_>, removed: impl FnOnce(Record<'_>)) {
+        self.edit(position, |leaf| {
+            if let Ok(slot) = leaf.find(position) {
+                removed(leaf.record(slot));
+                leaf.remove(slot);
+            }
+        });
+    }
+
+    /// The number of leading records for which `is_before` holds. It is also asked about records that were removed.
+    pub fn partition_point(&self, is_before: impl Fn(Position<'_>) -> bool) -> usize {
+        let (mut node, mut rank) = (&self.root, 0);
+        loop {
+            match node {
+                Node::Inner(inner) => {
+                    let separator = |index: usize| Position { order: inner.orders[index], key: &inner.keys[index] };
+                    let child = partition_point(0..inner.orders.len(), |index| is_before(separator(index)));
+                    rank += inner.counts[..child].iter().sum::<usize>();
+                    node = &inner.children[child];
+                }
+                Node::Leaf(leaf) => {
+                    return rank + partition_point(0..leaf.len(), |slot| is_before(leaf.record(slot).position()));
+                }
+            }
+        }
+    }
+
+    /// The records with these ranks, as far as they exist.
+    pub fn range(&self, ranks: Range<usize>) -> Records<'_> {
+        Records { tree: self, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
+    }
+
+    /// Frees the last leaf. Returns its records and its memory, or None if the tree is empty. Only for a tree that is being discarded.
+    pub fn free_leaf(&mut self) -> Option<(usize, usize)> {
+        let leaf = pop_leaf(&mut self.root).filter(|_| self.len > 0)?;
+        self.len -= leaf.len();
+        self.memory -= leaf.memory();
+        Some((leaf.len(), leaf.memory()))
+    }
+
+    fn edit(&mut self, position: Position<'_>, edit: impl FnOnce(&mut Leaf)) {
+        let added = self.root.edit(position, &mut self.memory, edit);
+        self.len = self.len.wrapping_add_signed(added);
+        if self.root.is_overfull() {
+            self.root = Node::Inner(Box::new(Inner::above(std::mem::take(&mut self.root), &mut self.memory)));
+        }
+        while let Node::Inner(inner) = &mut self.root
+            && let [only] = &mut inner.children[..]
+        {
+            self.root = std::mem::take(only);
+        }
+    }
+
+    /// The leaf that holds a rank, and the rank of its first record.
+    fn leaf_of(&self, rank: usize) -> (&Leaf, usize) {
+        let (mut node, mut ranks) = (&self.root, 0..self.len);
+        loop {
+            match node {
+                Node::Inner(inner) => {
+                    let child;
+                    (child, ranks) = child_by_rank(&inner.counts, ranks, rank);
+                    node = &inner.children[child];
+                }
+                Node::Leaf(leaf) => return (leaf, ranks.start),
+            }
+        }
+    }
+}
+
+/// The child that holds a rank, and the ranks of that child. Searches from the nearer end, because most reads are at an end.
+fn child_by_rank(counts: &[usize], Range { mut start, mut end }: Range<usize>, rank: usize) -> (usize, Range<usize>) {
+    if rank - start < end - rank {
+        let mut child = 0;
+        while start + counts[child] <= rank {
+            start += counts[child];
+            child += 1;
+        }
+        return (child, start..start + counts[child]);
+    }
+    let mut child = counts.len() - 1;
+    while end - counts[child] > rank {
+        end -= counts[child];
+        child -= 1;
+    }
+    (child, end - counts[child]..end)
+}
+
+fn pop_leaf(node: &mut Node) -> Option<Leaf> {
+    let inner = match node {
+        Node::Leaf(leaf) => return Some(std::mem::take(leaf)),
+        Node::Inner(inner) => inner,
+    };
+    let leaf = pop_leaf(inner.children.last_mut()?);
+    inner.children.pop_if(|last| !matches!(last, Node::Inner(inner) if !inner.children.is_empty()));
+    leaf
+}
+
+/// An iterator over consecutive records.
+#[derive(Clone, Debug)]
+pub(super) struct Records<'a> {
+    tree: &'a Tree,
+    ranks: Range<usize>,
+    /// The leaf that was read last, and the rank of its first record.
+    leaf: Option<(&'a Leaf, usize)>,
+}
+
+impl<'a> Records<'a> {
+    #[inline]
+    fn record(&mut self, rank: usize) -> Record<'a> {
+        let (leaf, first) = match self.leaf {
+            Some((leaf, first)) if rank.wrapping_sub(first) < leaf.len() => (leaf, first),
+            _ => *self.leaf.insert(self.tree.leaf_of(rank)),
+        };
+        leaf.record(rank - first)
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Record<'a>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Record<'a>> {
+        self.ranks.next().map(|rank| self.record(rank))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl<'a> DoubleEndedIterator for Records<'a> {
+    #[inline]
+    fn next_back(&mut self) -> Option<Record<'a>> {
+        self.ranks.next_back().map(|rank| self.record(rank))
+    }
+}

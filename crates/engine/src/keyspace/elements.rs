@@ -1,0 +1,79 @@
+//! The keyspace's view of collections, and the maintenance that a head does on them.
+
+use bytes::Bytes;
+use keyval_messages::chain::Change;
+
+use super::collection::{CollectionId, Stored};
+use super::{Amount, Collection, Element, Entry, Keyspace, Kind};
+
+impl Keyspace {
+    /// The collection that an entry of this keyspace holds. None for a plain string. It includes fields that have expired.
+    #[inline]
+    pub fn collection<'a>(&'a self, entry: Entry<'a>) -> Option<Collection<'a>> {
+        entry.stored().map(|stored| self.view(stored))
+    }
+
+    #[inline]
+    pub(crate) fn view<'a>(&'a self, stored: Stored<'a>) -> Collection<'a> {
+        Collection::new(stored, &self.large)
+    }
+
+    /// An element of a large collection, by the key that its changes have.
+    pub fn element(&self, element_key: &[u8]) -> Option<Element<'_>> {
+        let (id, subkey) = CollectionId::split(element_key)?;
+        self.large.get(id)?.get(subkey)
+    }
+
+    /// The number of elements in large collections, including orphans.
+    pub fn element_count(&self) -> usize {
+        self.large.live().elements + self.orphan_count()
+    }
+
+    /// The number of orphans: elements of large collections that no key refers to.
+    #[inline]
+    pub fn orphan_count(&self) -> usize {
+        self.large.orphaned().elements
+    }
+
+    /// The memory of the orphans, which the head is about to delete.
+    pub fn orphan_bytes(&self) -> usize {
+        self.large.orphaned().memory
+    }
+
+    /// The memory of the elements of large collections, without orphans. It is part of [`Keyspace::bytes`].
+    pub fn element_bytes(&self) -> usize {
+        self.large.live().memory
+    }
+
+    pub(crate) fn unused_id(&self, kind: Kind) -> CollectionId {
+        self.large.unused_id(kind)
+    }
+
+    /// The write that deletes some orphans, and at least one if there is any.
+    pub fn sweep(&self, limit: Amount) -> Vec<Change> {
+        self.large.sweep(limit)
+    }
+
+    /// When the first field of any hash expires, in Unix milliseconds.
+    #[inline]
+    pub fn next_field_expiry(&self) -> Option<u64> {
+        self.large.next_expiry()
+    }
+
+    /// The write that deletes up to `limit` expired fields, earliest first. A hash whose fields have all expired is deleted.
+    pub fn expire_fields(&self, wall_ms: u64, limit: usize) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (key, id, hash) in self.large.with_expired_fields(wall_ms) {
+            let Some((room @ 1.., entry)) = limit.checked_sub(changes.len()).zip(self.peek(key)) else { break };
+            if hash.expired_len(wall_ms) == hash.len() {
+                changes.push(Change::Delete(entry.to_key()));
+                continue;
+            }
+            let fields = hash.expired(wall_ms).take(room);
+            changes.extend(fields.map(|field| Change::DeleteElement(Bytes::from(id.element_key(field)))));
+            // Writing the header marks the key as dirty.
+            changes.push(entry.as_change().to_change());
+        }
+        changes
+    }
+}

@@ -1,0 +1,87 @@
+//! Copying a keyspace record by record: first all keys, then all elements of large collections.
+
+use bytes::{Bytes, BytesMut};
+use keyval_messages::chain::{Change, ChangeRef, DataRef, RecordKind, Value};
+
+use super::Keyspace;
+use super::scan::{take_entries, together};
+
+/// Where a copy continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordKey {
+    /// The key or element key of the last record that was copied. The record need not exist any more.
+    pub key: Bytes,
+    /// Whether that record is an element.
+    pub is_element: bool,
+}
+
+/// Consecutive records.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Records {
+    /// One put for each record. They are all keys or all elements.
+    pub changes: Vec<Change>,
+    /// Whether no record follows.
+    pub is_last: bool,
+}
+
+impl Records {
+    /// The key of the last record.
+    pub fn last_key(&self) -> Option<RecordKey> {
+        let last = ChangeRef::from(self.changes.last()?);
+        Some(RecordKey { key: Bytes::copy_from_slice(last.key()?), is_element: last.is_element() })
+    }
+}
+
+impl Keyspace {
+    /// The records that follow `after`, until they reach `limit_bytes`. A value above that limit is returned alone.
+    pub fn records(&self, after: Option<&RecordKey>, limit_bytes: usize) -> Records {
+        if let Some(RecordKey { key, is_element: true }) = after {
+            return self.element_records(Some(key), limit_bytes);
+        }
+        let (entries, is_last_key) = take_entries(self.keys_after(after.map(|after| &after.key[..])), limit_bytes);
+        if entries.is_empty() {
+            return self.element_records(None, limit_bytes);
+        }
+        let kinds =
+            entries.iter().map(|entry| if entry.is_collection { RecordKind::Collection } else { RecordKind::String });
+        let changes = kinds.zip(together(&entries)).map(|(kind, (key, value))| Change::put(kind, key, value)).collect();
+        Records { changes, is_last: is_last_key && self.element_count() == 0 }
+    }
+
+    fn element_records(&self, after: Option<&[u8]>, limit_bytes: usize) -> Records {
+        let (mut changes, mut size, mut buffer) = (Vec::new(), 0, BytesMut::new());
+        // The short keys and values share a few allocations.
+        let mut copy = |parts: [&[u8]; 2]| {
+            if buffer.capacity() < parts[0].len() + parts[1].len() {
+                buffer = BytesMut::with_capacity(parts[0].len() + parts[1].len() + limit_bytes.min(16 << 10));
+            }
+            parts.iter().for_each(|part| buffer.extend_from_slice(part));
+            buffer.split().freeze()
+        };
+        for (id, element) in self.large.elements_after(after) {
+            if !changes.is_empty() && (size >= limit_bytes || element.value.slice().len() > limit_bytes) {
+                return Records { changes, is_last: false };
+            }
+            let key = copy([&id.to_bytes(), element.subkey]);
+            let data = match element.value {
+                DataRef::Among(value) => copy([value, &[]]),
+                DataRef::Alone(value) => value.clone(),
+            };
+            size += key.len() + data.len();
+            changes.push(Change::PutElement(key, Value { data, expires_ms: element.expires_ms }));
+        }
+        Records { changes, is_last: true }
+    }
+
+    /// Visits the puts that make this keyspace from an empty one.
+    pub fn for_each_record(&self, mut visit: impl FnMut(ChangeRef<'_>)) {
+        self.as_changes().for_each(&mut visit);
+        let mut key = Vec::new();
+        for (id, element) in self.large.elements_after(None) {
+            key.clear();
+            key.extend_from_slice(&id.to_bytes());
+            key.extend_from_slice(element.subkey);
+            visit(ChangeRef::PutElement(&key, element.value, element.expires_ms));
+        }
+    }
+}

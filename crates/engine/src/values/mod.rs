@@ -1,0 +1,3 @@
+//! The data types, as encodings of subkeys, values and metadata on top of collections. Nothing here knows of RESP.
+
+pub mod score;
