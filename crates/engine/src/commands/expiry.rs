@@ -42,7 +42,11 @@ impl Unit {
     /// The expiry of a key that has not expired, in this unit: -1 without one, -2 for a missing key.
     pub(super) fn expiry_of(self, entry: Option<Entry<'_>>, wall_ms: u64) -> i64 {
         let Some(entry) = entry else { return -2 };
-        let Some(expiry) = entry.expires_ms else { return -1 };
+        entry.expires_ms.map_or(-1, |expiry| self.convert(expiry, wall_ms))
+    }
+
+    /// Converts an expiry in Unix milliseconds, which must not have passed, to this unit.
+    pub(super) fn convert(self, expiry: u64, wall_ms: u64) -> i64 {
         let time = if self.absolute { expiry } else { expiry - wall_ms };
         (if self.millis { time } else { time.saturating_add(500) / 1000 }) as i64
     }

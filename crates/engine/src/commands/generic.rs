@@ -25,7 +25,7 @@ fn touch(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
 
 /// The options of `EXPIRE`.
 #[derive(Default)]
-struct Conditions {
+pub(super) struct Conditions {
     if_none: bool,
     if_set: bool,
     if_later: bool,
@@ -33,7 +33,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(options: &[&[u8]]) -> Result<Self, CommandError> {
+    pub(super) fn parse(options: &[&[u8]]) -> Result<Self, CommandError> {
         let mut conditions = Self::default();
         for option in options {
             let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
@@ -58,7 +58,7 @@ impl Conditions {
     }
 
     /// Whether the expiry may change from `old` to `new`. No expiry counts as later than any.
-    fn allow(&self, old: Option<u64>, new: i64) -> bool {
+    pub(super) fn allow(&self, old: Option<u64>, new: i64) -> bool {
         match old {
             None => !self.if_set && !self.if_later,
             Some(old) => !(self.if_none || self.if_later && new <= old as i64 || self.if_earlier && new >= old as i64),

@@ -8,10 +8,10 @@ use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route
 /// How many keys a call examines by default.
 pub const DEFAULT_COUNT: usize = 10;
 /// The cap on `COUNT`, so that no call takes long.
-const MAX_COUNT: usize = 10_000;
+pub(super) const MAX_COUNT: usize = 10_000;
 /// A call ends early after this many pattern-matching steps, about 20 ms. That should be rare, because it wastes what the
 /// following ranges have found.
-const MAX_MATCH_STEPS: usize = 4 << 20;
+pub(super) const MAX_MATCH_STEPS: usize = 4 << 20;
 /// One key may take [`MAX_MATCH_STEPS`] and this many more per byte. Only a long pattern that nearly matches again and again takes more.
 const STEPS_PER_KEY_BYTE: usize = 16;
 
@@ -104,7 +104,7 @@ fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 }
 
 /// Whether a key matches the pattern, and how many steps that took.
-fn matches(pattern: &[u8], key: &[u8]) -> Result<(bool, usize), CommandError> {
+pub(super) fn matches(pattern: &[u8], key: &[u8]) -> Result<(bool, usize), CommandError> {
     glob::matches_within(pattern, key, MAX_MATCH_STEPS + STEPS_PER_KEY_BYTE * key.len()).ok_or_else(|| {
         let length = key.len();
         CommandError::other(format!(

@@ -4,11 +4,20 @@ use keyval_types::FeatureLevel;
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic,
-    scan, slot, strings, usage,
+    hash_expiry, hashes, scan, set_algebra, sets, slot, strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
-const FAMILIES: &[&[DataCommand]] = &[strings::COMMANDS, generic::COMMANDS, scan::COMMANDS, flush::COMMANDS];
+const FAMILIES: &[&[DataCommand]] = &[
+    strings::COMMANDS,
+    hashes::COMMANDS,
+    hash_expiry::COMMANDS,
+    sets::COMMANDS,
+    set_algebra::COMMANDS,
+    generic::COMMANDS,
+    scan::COMMANDS,
+    flush::COMMANDS,
+];
 
 /// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.
 const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[usage::SUBCOMMANDS, slot::SUBCOMMANDS];

@@ -1,0 +1,188 @@
+//! Intersection, union and difference of sets.
+//!
+//! Each operation visits or looks up at most as many members as its distinct keys hold together, however often a key is repeated.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use super::sets::{SET, sort_if_integers};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::keyspace::{Collection, Element, Kind};
+use crate::resp;
+
+/// Reads the sets at these keys and combines them.
+type Operation = for<'t> fn(&'t mut Txn<'_>, &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError>;
+
+fn intersection<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
+    Ok(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).collect())
+}
+
+/// The members of the smallest set that all others contain. None if a set is missing.
+fn common_members(sets: Vec<Option<Collection<'_>>>) -> impl Iterator<Item = Element<'_>> {
+    let mut sets = sets.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
+    sets.sort_by_key(|set| set.len());
+    let candidates = sets.first().copied().into_iter().flat_map(Collection::iter);
+    candidates.filter(move |member| sets[1..].iter().all(|set| set.get(member.subkey).is_some()))
+}
+
+fn union<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
+    let mut sets: Vec<_> = txn.read_all(&distinct(keys), &[Kind::Set])?.into_iter().flatten().collect();
+    sets.sort_by_key(|set| Reverse(set.len()));
+    let Some((largest, others)) = sets.split_first() else { return Ok(Vec::new()) };
+    // The largest set is searched in place, so that only the members of the others need an index.
+    let mut seen = BTreeSet::new();
+    let is_new = |member: &Element<'t>| largest.get(member.subkey).is_none() && seen.insert(member.subkey);
+    Ok(largest.iter().chain(others.iter().flat_map(|set| set.iter()).filter(is_new)).collect())
+}
+
+fn difference<'t>(txn: &'t mut Txn<'_>, keys: &[&[u8]]) -> Result<Vec<Element<'t>>, CommandError> {
+    let mut sets = txn.read_all(&distinct(keys), &[Kind::Set])?.into_iter();
+    let subtracts_itself = keys[1..].contains(&keys[0]);
+    let Some(first) = sets.next().flatten().filter(|_| !subtracts_itself) else { return Ok(Vec::new()) };
+    // Listing the smaller sets and searching the larger ones makes each cost the lesser of its size and the first set's.
+    let (smaller, larger): (Vec<_>, Vec<_>) = sets.flatten().partition(|set| set.len() < first.len());
+    let excluded: BTreeSet<_> = smaller.into_iter().flat_map(Collection::iter).map(|member| member.subkey).collect();
+    let remains = |member: &[u8]| !excluded.contains(member) && larger.iter().all(|set| set.get(member).is_none());
+    Ok(first.iter().filter(|member| remains(member.subkey)).collect())
+}
+
+/// The first occurrence of each key.
+fn distinct<'k>(keys: &[&'k [u8]]) -> Vec<&'k [u8]> {
+    let mut seen = BTreeSet::new();
+    keys.iter().copied().filter(|key| seen.insert(*key)).collect()
+}
+
+/// SINTER key [key ...], and likewise SUNION and SDIFF
+fn list(
+    txn: &mut Txn<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+    operation: Operation,
+) -> Result<(), CommandError> {
+    let mut members = operation(txn, &args[1..])?;
+    sort_if_integers(&mut members);
+    reply.set(members.len());
+    members.iter().for_each(|member| reply.bulk(member.subkey));
+    Ok(())
+}
+
+/// SINTERSTORE destination key [key ...], and likewise SUNIONSTORE and SDIFFSTORE
+fn store(
+    txn: &mut Txn<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+    operation: Operation,
+) -> Result<(), CommandError> {
+    // The members are copied, into one buffer, because they borrow from the keyspace that is about to change.
+    let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+    for member in operation(txn, &args[2..])? {
+        spans.push(bytes.len()..bytes.len() + member.subkey.len());
+        bytes.extend_from_slice(member.subkey);
+    }
+    reply.count(spans.len());
+    let mut destination = txn.replace(args[1], Kind::Set);
+    spans.into_iter().for_each(|span| destination.put_new(&bytes[span], b""));
+    destination.save();
+    Ok(())
+}
+
+/// SINTERCARD numkeys key [key ...] [LIMIT limit]
+fn sintercard(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let count = parse_unsigned(args[1]).filter(|&count| count > 0);
+    let count = count.ok_or_else(|| CommandError::other("ERR numkeys should be greater than 0"))?;
+    let too_many = || CommandError::other("ERR Number of keys can't be greater than number of args");
+    let (keys, options) = args[2..].split_at_checked(count).ok_or_else(too_many)?;
+    let limit = parse_limit(options)?;
+    reply.count(common_members(txn.read_all(&distinct(keys), &[Kind::Set])?).take(limit).count());
+    Ok(())
+}
+
+/// The last `LIMIT` counts, and 0 means no limit.
+fn parse_limit(options: &[&[u8]]) -> Result<usize, CommandError> {
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        limit = match *option {
+            [name, value] if name.eq_ignore_ascii_case(b"LIMIT") => {
+                parse_unsigned(value).ok_or_else(|| CommandError::other("ERR LIMIT can't be negative"))?
+            }
+            _ => return Err(CommandError::Syntax),
+        };
+    }
+    Ok(if limit == 0 { usize::MAX } else { limit })
+}
+
+fn parse_unsigned(text: &[u8]) -> Option<usize> {
+    usize::try_from(resp::integer(text)?).ok()
+}
+
+const INTERSECTION_COST: &str = "O(M K log N) for K sets, where M is the size of the smallest and N of the largest";
+const LIST: DataCommand = DataCommand {
+    arity: -2,
+    flags: Flags::READONLY,
+    keys: KeyPlaces::ALL,
+    key_flags: &["RO", "access"],
+    tips: &["nondeterministic_output_order"],
+    complexity: "O(N log N) in the total size of the sets",
+    ..SET
+};
+const STORE: DataCommand = DataCommand {
+    arity: -3,
+    flags: Flags::WRITE.and(Flags::DENYOOM),
+    key_flags: &["OW", "update"],
+    other_key_flags: &["RO", "access"],
+    tips: &[],
+    ..LIST
+};
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "sinter",
+        summary: "Returns the members that are in all of the sets.",
+        complexity: INTERSECTION_COST,
+        work: DataWork::typed(|txn, args, reply| list(txn, args, reply, intersection)),
+        ..LIST
+    },
+    DataCommand {
+        name: "sinterstore",
+        summary: "Stores the members that are in all of the sets.",
+        complexity: INTERSECTION_COST,
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, intersection)),
+        ..STORE
+    },
+    DataCommand {
+        name: "sunion",
+        summary: "Returns the members that are in any of the sets.",
+        work: DataWork::typed(|txn, args, reply| list(txn, args, reply, union)),
+        ..LIST
+    },
+    DataCommand {
+        name: "sunionstore",
+        summary: "Stores the members that are in any of the sets.",
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, union)),
+        ..STORE
+    },
+    DataCommand {
+        name: "sdiff",
+        summary: "Returns the members of the first set that are in none of the others.",
+        work: DataWork::typed(|txn, args, reply| list(txn, args, reply, difference)),
+        ..LIST
+    },
+    DataCommand {
+        name: "sdiffstore",
+        summary: "Stores the members of the first set that are in none of the others.",
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, difference)),
+        ..STORE
+    },
+    DataCommand {
+        name: "sintercard",
+        arity: -3,
+        flags: Flags::READONLY,
+        keys: KeyPlaces::NONE,
+        key_flags: &["RO", "access"],
+        since: "7.0.0",
+        summary: "Counts the members that are in all of the sets, optionally up to a limit.",
+        complexity: INTERSECTION_COST,
+        work: DataWork::typed(sintercard).with_keys(MovableKeys::Counted { at: 1 }),
+        ..SET
+    },
+];
