@@ -140,6 +140,9 @@ fn random_commands_get_the_same_replies() {
         match (&ours, &theirs) {
             // Ends that were counted from now on; the test takes less than a minute.
             (Reply::Integer(ours), Reply::Integer(theirs)) if ours.abs_diff(*theirs) < 60_000 && *ours > 1 << 30 => {}
+            // Like Valkey, and unlike Redis 7.0, GETEX checks its expiry even if the key is missing.
+            (Reply::Error(error), Reply::Null)
+                if words[0] == "GETEX" && (error.contains("expire time") || error.contains("not an integer")) => {}
             _ => assert_eq!(shown(&ours), shown(&theirs), "command {number}: {words:?}"),
         }
     }

@@ -12,6 +12,7 @@
 //! Leases, replication and routing are not here, nor are the commands that concern a connection or the mesh (`keyval-commands`).
 
 mod args;
+mod bitmaps;
 mod call;
 mod change_log;
 pub mod deprecated;
@@ -24,6 +25,7 @@ mod generic;
 pub mod glob;
 mod hash_expiry;
 mod hashes;
+mod hyperloglog;
 mod index;
 pub mod long_double;
 mod movable_keys;
@@ -36,11 +38,15 @@ mod set_algebra;
 mod sets;
 pub mod slot;
 mod spec;
+mod string_numbers;
+mod string_parts;
 mod strings;
 mod table;
 mod txn;
 mod usage;
 
+#[cfg(test)]
+mod string_tests;
 #[cfg(test)]
 mod tests;
 

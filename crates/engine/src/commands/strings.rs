@@ -1,19 +1,37 @@
-//! String commands.
+//! Commands that read and write whole strings.
 
-use bytes::Bytes;
+use keyval_messages::chain::DataRef;
 
 use super::args::integer;
 use super::expiry::Unit;
-use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, ReplyWriter, Route, Txn};
-use crate::resp::{self, Limits};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, MovableKeys, ReplyWriter, Route, Txn};
+use crate::values::string::Str;
 
 /// The bytes of values that one `MGET` may read from a range, not counting the longest. They are copied or forwarded in one step.
 const MAX_MGET_BYTES: usize = 64 << 20;
 
 /// GET key
 fn get(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.value(txn.get(args[1]));
+    match txn.get(args[1]) {
+        Some(entry) if entry.is_collection() => return get_collection(txn, args[1], reply),
+        entry => reply.value(entry),
+    }
     Ok(())
+}
+
+#[cold]
+fn get_collection(txn: &mut Txn<'_>, key: &[u8], reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    reply_string(Str::peek(txn, key)?, reply);
+    Ok(())
+}
+
+/// Replies with a string, or with null for a missing key.
+#[inline]
+fn reply_string(string: Option<Str<'_>>, reply: &mut ReplyWriter<'_>) {
+    match string {
+        Some(string) if string.has_blocks() => reply.data(DataRef::Alone(&string.to_bytes())),
+        plain => reply.value(plain.map(Str::entry)),
+    }
 }
 
 #[derive(Default)]
@@ -32,12 +50,12 @@ enum Condition<'a> {
 }
 
 impl Condition<'_> {
-    fn is_met(self, old: Option<&[u8]>) -> bool {
-        match self {
-            Self::Absent => old.is_none(),
-            Self::Present => old.is_some(),
-            Self::Equal(value) => old == Some(value),
-        }
+    fn is_met(self, txn: &mut Txn<'_>, key: &[u8]) -> Result<bool, CommandError> {
+        Ok(match self {
+            Self::Absent => txn.peek(key).is_none(),
+            Self::Present => txn.peek(key).is_some(),
+            Self::Equal(value) => Str::peek(txn, key)?.is_some_and(|old| old.equals(value)),
+        })
     }
 }
 
@@ -69,28 +87,32 @@ impl<'a> SetOptions<'a> {
         }
         Ok(options)
     }
+
+    /// The expiry that the options give, in Unix milliseconds.
+    #[inline]
+    fn expires_ms(&self, wall_ms: u64, command: &'static str) -> Result<Option<u64>, CommandError> {
+        self.expiry.map(|(unit, time)| unit.positive(integer(time)?, wall_ms, command)).transpose()
+    }
+
+    #[inline(always)]
+    fn put(&self, txn: &mut Txn<'_>, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
+        let expires_ms = if self.keeps_ttl { txn.peek(key).and_then(|entry| entry.expires_ms) } else { expires_ms };
+        txn.put(key, value, expires_ms);
+    }
 }
 
 /// SET key value [NX | XX | IFEQ value] \[GET\] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
 fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (key, options) = (args[1], SetOptions::parse(&args[3..])?);
-    let mut expires_ms = match options.expiry {
-        Some((unit, time)) => Some(unit.positive(integer(time)?, txn.wall_ms(), "set")?),
-        None => None,
-    };
-    let needs_old = options.condition.is_some() || options.returns_old || options.keeps_ttl;
-    let old = if needs_old { txn.peek(key) } else { None };
-    let is_met = options.condition.is_none_or(|condition| condition.is_met(old.map(|entry| entry.data())));
-    if options.keeps_ttl {
-        expires_ms = old.and_then(|entry| entry.expires_ms);
-    }
+    let expires_ms = options.expires_ms(txn.wall_ms(), "set")?;
+    let is_met = options.condition.map_or(Ok(true), |condition| condition.is_met(txn, key))?;
     match (options.returns_old, is_met) {
-        (true, _) => reply.value(old),
+        (true, _) => reply_string(Str::peek(txn, key)?, reply),
         (false, true) => reply.ok(),
         (false, false) => reply.null(),
     }
     if is_met {
-        txn.put(key, args[2], expires_ms)
+        options.put(txn, key, args[2], expires_ms)
     } else {
         txn.touch(key)
     }
@@ -123,15 +145,22 @@ fn set_with_ttl(
 
 /// GETSET key value
 fn getset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.value(txn.peek(args[1]));
+    reply_string(Str::peek(txn, args[1])?, reply);
     txn.put(args[1], args[2], None);
     Ok(())
 }
 
 /// GETDEL key
 fn getdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.value(txn.peek(args[1]));
+    reply_string(Str::peek(txn, args[1])?, reply);
     txn.delete(args[1]);
+    Ok(())
+}
+
+/// DELIFEQ key value
+fn delifeq(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let is_equal = Str::read(txn, args[1])?.is_some_and(|old| old.equals(args[2]));
+    reply.integer((is_equal && txn.delete(args[1])).into());
     Ok(())
 }
 
@@ -161,36 +190,18 @@ impl<'a> ExpiryOption<'a> {
 /// GETEX key [EX seconds | PX milliseconds | EXAT time | PXAT time | PERSIST]
 fn getex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (key, option) = (args[1], ExpiryOption::parse(&args[2..])?);
-    let entry = txn.peek(key);
-    reply.value(entry);
-    let Some(has_expiry) = entry.map(|entry| entry.expires_ms.is_some()) else { return Ok(()) };
+    let expires_ms = match option {
+        ExpiryOption::Set(unit, time) => Some(unit.positive(integer(time)?, txn.wall_ms(), "getex")?),
+        ExpiryOption::Persist | ExpiryOption::Keep => None,
+    };
+    let string = Str::peek(txn, key)?;
+    reply_string(string, reply);
+    let Some(has_expiry) = string.map(|string| string.expires_ms().is_some()) else { return Ok(()) };
     match option {
-        ExpiryOption::Set(unit, time) => {
-            txn.set_expiry(key, Some(unit.positive(integer(time)?, txn.wall_ms(), "getex")?));
-        }
+        ExpiryOption::Set(..) => txn.set_expiry(key, expires_ms),
         ExpiryOption::Persist if has_expiry => txn.set_expiry(key, None),
         ExpiryOption::Persist | ExpiryOption::Keep => txn.touch(key),
     }
-    Ok(())
-}
-
-/// APPEND key value
-fn append(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (old, expires_ms) = txn.peek(args[1]).map_or((&[][..], None), |entry| (entry.data(), entry.expires_ms));
-    let length = old.len() + args[2].len();
-    // Key and value are replicated in one frame, like those of a SET.
-    if length > Limits::CLIENT.word || args[1].len() + length > Limits::CLIENT.command {
-        return Err(CommandError::other("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
-    }
-    let value = Bytes::from([old, args[2]].concat());
-    txn.put_owned(args[1], &value, expires_ms);
-    reply.integer(length as i64);
-    Ok(())
-}
-
-/// STRLEN key
-fn strlen(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.integer(txn.get(args[1]).map_or(0, |entry| entry.data().len() as i64));
     Ok(())
 }
 
@@ -199,13 +210,16 @@ fn mget(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     let (mut total, mut longest) = (0, 0);
     reply.array(args.len() - 1);
     for key in &args[1..] {
-        let entry = txn.get(key);
-        let length = entry.map_or(0, |entry| entry.data().len());
+        let string = match txn.get(key) {
+            Some(entry) if entry.is_collection() => Str::peek(txn, key).unwrap_or(None),
+            entry => entry.map(|entry| Str::of(entry, None)),
+        };
+        let length = string.map_or(0, Str::len);
         (total, longest) = (total + length, longest.max(length));
         if total - longest > MAX_MGET_BYTES {
             return Err(CommandError::ReplyTooLong(MAX_MGET_BYTES));
         }
-        reply.value(entry);
+        reply_string(string, reply);
     }
     Ok(())
 }
@@ -220,29 +234,50 @@ fn mset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     Ok(())
 }
 
-/// DECRBY key decrement
-fn decrby(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let increment =
-        args.integer(2)?.checked_neg().ok_or_else(|| CommandError::other("ERR decrement would overflow"))?;
-    add(txn, args[1], increment, reply)
+/// MSETNX key value [key value ...]
+fn msetnx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    if args.len().is_multiple_of(2) {
+        return Err(CommandError::WrongArity("msetnx"));
+    }
+    set_all(txn, &args[1..], &SetOptions { condition: Some(Condition::Absent), ..SetOptions::default() }, None, reply)
 }
 
-fn add(txn: &mut Txn<'_>, key: &[u8], increment: i64, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (old, expires_ms) = match txn.peek(key) {
-        Some(entry) => (integer(entry.data())?, entry.expires_ms),
-        None => (0, None),
-    };
-    let overflow = || CommandError::other("ERR increment or decrement would overflow");
-    let sum = old.checked_add(increment).ok_or_else(overflow)?;
-    txn.put(key, resp::format_integer(sum, &mut [0; 20]), expires_ms);
-    reply.integer(sum);
+/// MSETEX numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
+fn msetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let count = args.integer(1).ok().filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or_else(|| CommandError::other("ERR invalid numkeys value or out of range"))?;
+    let (pairs, options) = args[2..].split_at_checked(count as usize * 2).ok_or(CommandError::Syntax)?;
+    let options = SetOptions::parse(options)?;
+    if options.returns_old || matches!(options.condition, Some(Condition::Equal(_))) {
+        return Err(CommandError::Syntax);
+    }
+    let expires_ms = options.expires_ms(txn.wall_ms(), "msetex")?;
+    set_all(txn, pairs, &options, expires_ms, reply)
+}
+
+/// Sets all keys if each meets the condition, and replies whether it did.
+fn set_all(
+    txn: &mut Txn<'_>,
+    pairs: &[&[u8]],
+    options: &SetOptions<'_>,
+    expires_ms: Option<u64>,
+    reply: &mut ReplyWriter<'_>,
+) -> Result<(), CommandError> {
+    for key in pairs.iter().step_by(2) {
+        if !options.condition.map_or(Ok(true), |condition| condition.is_met(txn, key))? {
+            reply.integer(0);
+            return Ok(());
+        }
+    }
+    pairs.chunks_exact(2).for_each(|pair| options.put(txn, pair[0], pair[1], expires_ms));
+    reply.integer(1);
     Ok(())
 }
 
-const READ: Flags = Flags::READONLY.and(Flags::FAST);
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
-const WRITE_FAST: Flags = WRITE.and(Flags::FAST);
-const STRING: DataCommand =
+pub(super) const READ: Flags = Flags::READONLY.and(Flags::FAST);
+pub(super) const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM);
+pub(super) const WRITE_FAST: Flags = WRITE.and(Flags::FAST);
+pub(super) const STRING: DataCommand =
     DataCommand { group: "string", keys: KeyPlaces::ONE, categories: &["string"], ..DataCommand::DEFAULTS };
 
 pub(super) const COMMANDS: &[DataCommand] = &[
@@ -324,27 +359,6 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         ..STRING
     },
     DataCommand {
-        name: "append",
-        arity: 3,
-        flags: WRITE_FAST,
-        key_flags: &["RW", "insert"],
-        since: "2.0.0",
-        summary: "Appends to the value of a key, creating the key if needed.",
-        complexity: "O(N) in the length of the value",
-        work: DataWork::new(Route::Keys, append),
-        ..STRING
-    },
-    DataCommand {
-        name: "strlen",
-        arity: 2,
-        flags: READ,
-        key_flags: &["RO"],
-        since: "2.2.0",
-        summary: "Returns the length of a value in bytes.",
-        work: DataWork::new(Route::Keys, strlen),
-        ..STRING
-    },
-    DataCommand {
         name: "mget",
         arity: -2,
         flags: READ,
@@ -370,39 +384,38 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         ..STRING
     },
     DataCommand {
-        name: "incr",
-        arity: 2,
-        flags: WRITE_FAST,
-        key_flags: &["RW", "access", "update"],
-        summary: "Increments an integer value by one.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| add(txn, args[1], 1, reply)),
+        name: "msetnx",
+        arity: -3,
+        flags: WRITE,
+        keys: KeyPlaces::PAIRS,
+        key_flags: &["OW", "insert"],
+        since: "1.0.1",
+        summary: "Sets several keys of one slot, only if none of them exists.",
+        complexity: "O(N) in the number of keys",
+        work: DataWork::typed(msetnx),
         ..STRING
     },
     DataCommand {
-        name: "decr",
-        arity: 2,
-        flags: WRITE_FAST,
-        key_flags: &["RW", "access", "update"],
-        summary: "Decrements an integer value by one.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| add(txn, args[1], -1, reply)),
+        name: "msetex",
+        arity: -4,
+        flags: WRITE,
+        keys: KeyPlaces::NONE,
+        key_flags: &["OW", "update"],
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        since: "9.1.0",
+        summary: "Sets several keys of one slot, optionally with a condition and an expiry.",
+        complexity: "O(N) in the number of keys",
+        work: DataWork::typed(msetex).with_keys(MovableKeys::CountedPairs),
         ..STRING
     },
     DataCommand {
-        name: "incrby",
+        name: "delifeq",
         arity: 3,
-        flags: WRITE_FAST,
-        key_flags: &["RW", "access", "update"],
-        summary: "Increments an integer value by a number.",
-        work: DataWork::new(Route::Keys, |txn, args, reply| add(txn, args[1], args.integer(2)?, reply)),
-        ..STRING
-    },
-    DataCommand {
-        name: "decrby",
-        arity: 3,
-        flags: WRITE_FAST,
-        key_flags: &["RW", "access", "update"],
-        summary: "Decrements an integer value by a number.",
-        work: DataWork::new(Route::Keys, decrby),
+        flags: Flags::WRITE.and(Flags::FAST),
+        key_flags: &["RM", "delete"],
+        since: "9.0.0",
+        summary: "Deletes a key if it has the given value.",
+        work: DataWork::typed(delifeq),
         ..STRING
     },
 ];

@@ -3,13 +3,18 @@
 use keyval_types::FeatureLevel;
 
 use super::{
-    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, concat, count, flush, generic,
-    hash_expiry, hashes, scan, set_algebra, sets, slot, strings, usage,
+    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
+    generic, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, string_numbers, string_parts, strings,
+    usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
 const FAMILIES: &[&[DataCommand]] = &[
     strings::COMMANDS,
+    string_parts::COMMANDS,
+    string_numbers::COMMANDS,
+    bitmaps::COMMANDS,
+    hyperloglog::COMMANDS,
     hashes::COMMANDS,
     hash_expiry::COMMANDS,
     sets::COMMANDS,

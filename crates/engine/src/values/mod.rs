@@ -1,3 +1,7 @@
 //! The data types, as encodings of subkeys, values and metadata on top of collections. Nothing here knows of RESP.
 
+pub mod bitmap;
+pub mod hyperloglog;
+pub mod lcs;
 pub mod score;
+pub mod string;

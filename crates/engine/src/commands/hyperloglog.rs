@@ -1,0 +1,120 @@
+//! HyperLogLog commands.
+
+use super::strings::{WRITE, WRITE_FAST};
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
+use crate::values::hyperloglog::{self, HyperLogLog, Invalid, Stored, Union};
+use crate::values::string::{Str, StrMut};
+
+/// The most keys in one union. Each costs a pass over 16,384 registers.
+const MAX_UNION_KEYS: usize = 10_000;
+
+impl From<Invalid> for CommandError {
+    fn from(invalid: Invalid) -> Self {
+        Self::other(match invalid {
+            Invalid::Header => "WRONGTYPE Key is not a valid HyperLogLog string value.",
+            Invalid::Runs => "INVALIDOBJ Corrupted HLL object detected",
+        })
+    }
+}
+
+fn read<'a>(txn: &'a mut Txn<'_>, key: &[u8]) -> Result<Option<Stored<'a>>, CommandError> {
+    Ok(Str::read(txn, key)?.map(Stored::new).transpose()?)
+}
+
+fn union(txn: &mut Txn<'_>, keys: &[&[u8]]) -> Result<Union, CommandError> {
+    if keys.len() > MAX_UNION_KEYS {
+        return Err(CommandError::other(format!("ERR too many keys: a union takes at most {MAX_UNION_KEYS}")));
+    }
+    let mut union = Union::default();
+    for key in keys {
+        if let Some(stored) = read(txn, key)? {
+            union.include(&stored.load()?)?;
+        }
+    }
+    Ok(union)
+}
+
+/// The HyperLogLog of a key, which is empty if the key is missing, and the key's expiry.
+fn load(string: Option<Str<'_>>) -> Result<(HyperLogLog, Option<u64>), Invalid> {
+    string.map_or_else(|| Ok(Default::default()), |string| Ok((Stored::new(string)?.load()?, string.expires_ms())))
+}
+
+/// PFADD key [element ...]
+fn pfadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (key, elements) = (args[1], &args[2..]);
+    let old = Str::peek(txn, key)?;
+    if old.map(Stored::new).transpose()?.is_some_and(Stored::is_dense) {
+        let changed = StrMut::edit(txn, key, |string| hyperloglog::add_to_dense(string, elements))?;
+        reply.integer(changed.into());
+        return Ok(());
+    }
+    let (mut sketch, expires_ms) = load(old)?;
+    let changed = sketch.add(elements)? || old.is_none();
+    if changed {
+        txn.put(key, sketch.as_bytes(), expires_ms);
+    } else {
+        txn.touch(key);
+    }
+    reply.integer(changed.into());
+    Ok(())
+}
+
+/// PFCOUNT key [key ...]
+fn pfcount(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let estimate = match args[1..] {
+        [key] => read(txn, key)?.map_or(Ok(0), Stored::estimate)?,
+        _ => union(txn, &args[1..])?.estimate(),
+    };
+    reply.integer(estimate as i64);
+    Ok(())
+}
+
+/// PFMERGE destination [source ...]
+fn pfmerge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let union = union(txn, &args[1..])?;
+    let (mut sketch, expires_ms) = load(Str::peek(txn, args[1])?)?;
+    sketch.merge(&union)?;
+    txn.put(args[1], sketch.as_bytes(), expires_ms);
+    reply.ok();
+    Ok(())
+}
+
+const HYPERLOGLOG: DataCommand = DataCommand {
+    arity: -2,
+    keys: KeyPlaces::ALL,
+    categories: &["hyperloglog"],
+    group: "hyperloglog",
+    since: "2.8.9",
+    complexity: "O(N) in the number of keys",
+    ..DataCommand::DEFAULTS
+};
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "pfadd",
+        flags: WRITE_FAST,
+        keys: KeyPlaces::ONE,
+        key_flags: &["RW", "insert"],
+        summary: "Adds elements to a HyperLogLog, creating it if needed.",
+        complexity: "O(1) for each element",
+        work: DataWork::typed(pfadd),
+        ..HYPERLOGLOG
+    },
+    DataCommand {
+        name: "pfcount",
+        flags: Flags::READONLY,
+        key_flags: &["RW", "access"],
+        summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
+        work: DataWork::typed(pfcount),
+        ..HYPERLOGLOG
+    },
+    DataCommand {
+        name: "pfmerge",
+        flags: WRITE,
+        key_flags: &["RW", "access", "insert"],
+        other_key_flags: &["RO", "access"],
+        summary: "Adds the elements of other HyperLogLogs to the first.",
+        work: DataWork::typed(pfmerge),
+        ..HYPERLOGLOG
+    },
+];

@@ -1,0 +1,202 @@
+//! Strings as arrays of bits. Bit 0 is the most significant bit of the first byte.
+//!
+//! The work of each operation grows with the bytes that are stored, not with the runs of zeros between them.
+
+use std::ops::Range;
+
+use super::string::{BLOCK_BYTES, Blocks, Str, StrMut};
+
+/// The number of set bits in a range of bits.
+pub fn count_ones(string: Str<'_>, bits: Range<u64>) -> u64 {
+    let count = |(offset, piece): (usize, &[u8])| {
+        let (words, rest) = piece.as_chunks::<8>();
+        let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
+        let in_rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
+        let before = piece[0] & !mask_from(bits.start, offset);
+        let after = piece[piece.len() - 1] & mask_from(bits.end, offset + piece.len() - 1);
+        in_words + u64::from(in_rest) - u64::from(before.count_ones() + after.count_ones())
+    };
+    string.pieces(bytes_of(&bits)).map(count).sum()
+}
+
+/// The position of the first bit with this value in a range of bits.
+pub fn find(string: Str<'_>, bit: bool, bits: Range<u64>) -> Option<u64> {
+    let skipped = if bit { 0 } else { u8::MAX };
+    // No bit of the range before this one matches.
+    let mut next = bits.start;
+    for (offset, piece) in string.pieces(bytes_of(&bits)) {
+        if !bit && next < offset as u64 * 8 {
+            break;
+        }
+        let mut candidates = (offset..).zip(piece).filter(|(_, byte)| **byte != skipped);
+        let found = candidates.find_map(|(index, byte)| {
+            let matches = (byte ^ skipped) & mask_from(bits.start, index);
+            (matches != 0).then(|| index as u64 * 8 + u64::from(matches.leading_zeros()))
+        });
+        if found.is_some() {
+            return found.filter(|position| *position < bits.end);
+        }
+        next = (offset + piece.len()) as u64 * 8;
+    }
+    (!bit && next < bits.end).then_some(next)
+}
+
+/// The bytes that hold a range of bits.
+fn bytes_of(bits: &Range<u64>) -> Range<usize> {
+    (bits.start / 8) as usize..bits.end.div_ceil(8) as usize
+}
+
+/// The bits of the byte at `index` whose positions are `first` or later.
+fn mask_from(first: u64, index: usize) -> u8 {
+    (0xff_u16 >> first.saturating_sub(index as u64 * 8).min(8)) as u8
+}
+
+/// A bitwise operation on whole strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// The bits that are set in every source.
+    And,
+    /// The bits that are set in any source.
+    Or,
+    /// The bits that are set in an odd number of sources.
+    Xor,
+    /// The bits that are clear in the one source.
+    Not,
+}
+
+impl Operation {
+    /// Combines strings, each padded with zeros to `len` bytes. None if that would read more than `max_bytes`.
+    pub fn apply(self, sources: &[Option<Str<'_>>], len: usize, max_bytes: u64) -> Option<Blocks> {
+        let max_blocks = (max_bytes / (BLOCK_BYTES * sources.len()) as u64) as usize;
+        let numbers = self.blocks_to_compute(sources, len, max_blocks)?;
+        let blocks = numbers.into_iter().map(|number| (number, self.compute_block(sources, number, len)));
+        Some(blocks.filter(|(_, block)| block.iter().any(|byte| *byte != 0)).collect())
+    }
+
+    /// The numbers of the blocks in which the result may have set bits. None if there are more than `max_blocks`.
+    fn blocks_to_compute(self, sources: &[Option<Str<'_>>], len: usize, max_blocks: usize) -> Option<Vec<usize>> {
+        let mut is_needed = vec![self == Self::Not; len.div_ceil(BLOCK_BYTES)];
+        let mut needed = if self == Self::Not { is_needed.len() } else { 0 };
+        let deciding = if self == Self::And { &sources[..1] } else { sources };
+        for (offset, piece) in deciding.iter().flatten().flat_map(|source| source.pieces(0..len)) {
+            for block in &mut is_needed[offset / BLOCK_BYTES..(offset + piece.len()).div_ceil(BLOCK_BYTES)] {
+                needed += usize::from(!std::mem::replace(block, true));
+            }
+            if needed > max_blocks {
+                return None;
+            }
+        }
+        (needed <= max_blocks).then(|| (0..is_needed.len()).filter(|number| is_needed[*number]).collect())
+    }
+
+    fn compute_block(self, sources: &[Option<Str<'_>>], number: usize, len: usize) -> Vec<u8> {
+        let initial = if matches!(self, Self::And | Self::Not) { u8::MAX } else { 0 };
+        let mut result = vec![initial; BLOCK_BYTES.min(len - number * BLOCK_BYTES)];
+        for source in sources {
+            let block = source.map_or(&[][..], |source| source.block(number));
+            if self == Self::And {
+                result.truncate(block.len());
+            }
+            let pairs = result.iter_mut().zip(block);
+            match self {
+                Self::And => pairs.for_each(|(byte, other)| *byte &= other),
+                Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
+                Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+            }
+        }
+        result
+    }
+}
+
+/// What to do with a value that does not fit its field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overflow {
+    /// Keep its low bits.
+    Wrap,
+    /// Use the nearest value that fits.
+    Saturate,
+    /// Leave the field as it is.
+    Fail,
+}
+
+/// A big-endian integer at any bit of a string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Field {
+    /// The position of its first bit.
+    pub offset: u64,
+    /// Its bits: 1 to 64 if it is signed, otherwise 1 to 63.
+    pub width: u32,
+    /// Whether it is in two's complement.
+    pub is_signed: bool,
+}
+
+impl Field {
+    /// The single bit at `offset`.
+    pub fn bit(offset: u64) -> Self {
+        Self { offset, width: 1, is_signed: false }
+    }
+
+    /// The bytes that hold the field: at most nine.
+    pub fn bytes(self) -> Range<usize> {
+        bytes_of(&(self.offset..self.offset + u64::from(self.width)))
+    }
+
+    /// The field's value in a string, or in a missing key.
+    pub fn get(self, string: Option<Str<'_>>) -> i64 {
+        string.map_or(0, |string| self.extract(self.window(|offset, buffer| string.copy_to(offset, buffer))))
+    }
+
+    /// Replaces the field's value with the result of `change`, unless that is None. Returns the old value and the new one.
+    pub fn update(self, string: &mut StrMut<'_>, change: impl FnOnce(i64) -> Option<i64>) -> (i64, Option<i64>) {
+        let window = self.window(|offset, buffer| string.copy_to(offset, buffer));
+        let old = self.extract(window);
+        let new = change(old);
+        if let Some(new) = new {
+            let flipped = ((old ^ new) as u128) << (128 - self.width) >> (self.offset % 8);
+            string.write(self.bytes().start, &(window ^ flipped).to_be_bytes()[..self.bytes().len()]);
+        }
+        (old, new)
+    }
+
+    /// What to store when `value` is set. None if the field is to stay as it is.
+    pub fn fit_set(self, value: i64, overflow: Overflow) -> Option<i64> {
+        // As in Valkey, a negative value is too large if the field is unsigned, or if its distance to the maximum overflows.
+        let wraps_around = !self.is_signed || self.width < 64 && self.max().checked_sub(value).is_none();
+        self.fit(if wraps_around { (value as u64).into() } else { value.into() }, overflow)
+    }
+
+    /// What to store when `increment` is added to `old`. None if the field is to stay as it is.
+    pub fn fit_sum(self, old: i64, increment: i64, overflow: Overflow) -> Option<i64> {
+        self.fit(i128::from(old) + i128::from(increment), overflow)
+    }
+
+    fn fit(self, value: i128, overflow: Overflow) -> Option<i64> {
+        let min = if self.is_signed { !self.max() } else { 0 };
+        let nearest = value.clamp(min.into(), self.max().into());
+        match overflow {
+            Overflow::Wrap => Some(self.top_bits((value as u128) << (128 - self.width))),
+            Overflow::Saturate => Some(nearest as i64),
+            Overflow::Fail => (nearest == value).then_some(nearest as i64),
+        }
+    }
+
+    fn max(self) -> i64 {
+        ((1_u64 << (self.width - u32::from(self.is_signed))) - 1) as i64
+    }
+
+    /// The bytes that hold the field, as the most significant ones of a number.
+    fn window(self, copy_to: impl FnOnce(usize, &mut [u8])) -> u128 {
+        let mut window = [0; 16];
+        copy_to(self.bytes().start, &mut window[..self.bytes().len()]);
+        u128::from_be_bytes(window)
+    }
+
+    fn extract(self, window: u128) -> i64 {
+        self.top_bits(window << (self.offset % 8))
+    }
+
+    fn top_bits(self, bits: u128) -> i64 {
+        let shift = 128 - self.width;
+        if self.is_signed { (bits as i128 >> shift) as i64 } else { (bits >> shift) as i64 }
+    }
+}
