@@ -38,6 +38,7 @@ mod set_algebra;
 mod sets;
 pub mod slot;
 mod spec;
+mod streams;
 mod string_numbers;
 mod string_parts;
 mod strings;

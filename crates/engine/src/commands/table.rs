@@ -4,8 +4,8 @@ use keyval_types::FeatureLevel;
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, string_numbers, string_parts, strings,
-    usage,
+    generic, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, streams, string_numbers, string_parts,
+    strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
@@ -22,10 +22,14 @@ const FAMILIES: &[&[DataCommand]] = &[
     generic::COMMANDS,
     scan::COMMANDS,
     flush::COMMANDS,
+    streams::entries::COMMANDS,
+    streams::read::COMMANDS,
+    streams::pending::COMMANDS,
 ];
 
 /// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.
-const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[usage::SUBCOMMANDS, slot::SUBCOMMANDS];
+const SUBCOMMAND_FAMILIES: &[&[DataCommand]] =
+    &[usage::SUBCOMMANDS, slot::SUBCOMMANDS, streams::groups::SUBCOMMANDS, streams::info::SUBCOMMANDS];
 
 /// Every top-level data command.
 pub const COMMANDS: [&DataCommand; count(FAMILIES)] = concat(FAMILIES);

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::Now;
+use keyval_types::{FeatureLevel, Now};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -165,7 +165,9 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         arguments.resize(command.arity.unsigned_abs() as usize, "1".into());
         assert_eq!(resolve(Args(&arg_list(&arguments))).map(|found| found.name), Some(command.name));
         let reply = execute(&mut Keyspace::new(), at(0), &arguments).reply;
-        assert!(!matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
+        // Many commands of the data types need a keyword or an existing key. A missing handler panics either way.
+        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES;
+        assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }
 

@@ -4,4 +4,5 @@ pub mod bitmap;
 pub mod hyperloglog;
 pub mod lcs;
 pub mod score;
+pub mod stream;
 pub mod string;

@@ -1,0 +1,249 @@
+//! `XREAD` and `XREADGROUP`.
+//!
+//! A read first selects a [`Batch`] from each stream and records the deliveries. It then replies with the batches, because the
+//! reply begins with their number. If there is none, a blocking read would wait.
+
+use std::ops::RangeInclusive;
+
+use super::READER;
+use super::parse::{self, has_option};
+use super::replies::{self, quoted};
+use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::values::stream::{Pending, Stream, StreamId, StreamMut};
+
+/// Stands for the ID `>`. As in Valkey, the greatest ID means the same.
+const UNDELIVERED: StreamId = StreamId::MAX;
+
+struct Request<'a> {
+    keys: &'a [&'a [u8]],
+    /// One for each key.
+    ids: &'a [&'a [u8]],
+    /// The most entries from each stream.
+    count: usize,
+    blocks: bool,
+    /// None for `XREAD`.
+    reader: Option<GroupReader<'a>>,
+}
+
+#[derive(Clone, Copy)]
+struct GroupReader<'a> {
+    group: &'a [u8],
+    consumer: &'a [u8],
+    /// False with `NOACK`.
+    tracks_pending: bool,
+}
+
+/// What one stream contributes to the reply.
+enum Batch {
+    /// The first entries within this range, up to the request's count.
+    Range(RangeInclusive<StreamId>),
+    /// Pending entries of the consumer, which may have been deleted from the stream.
+    History(Vec<StreamId>),
+}
+
+impl<'a> Request<'a> {
+    fn parse(args: Args<'a>, has_group: bool, wall_ms: u64) -> Result<Self, CommandError> {
+        let (mut count, mut blocks, mut names, mut tracks_pending, mut index) = (0, false, None, true, 1);
+        let require_group = |option: &str| match has_group {
+            true => Ok(()),
+            false => Err(CommandError::other(format!(
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+            ))),
+        };
+        while !has_option(args, index, "STREAMS") {
+            if has_option(args, index, "BLOCK") {
+                check_timeout(args, index + 1, wall_ms)?;
+                (blocks, index) = (true, index + 2);
+            } else if has_option(args, index, "COUNT") {
+                (count, index) = (parse::at_least_zero(args, index + 1)?, index + 2);
+            } else if args.is(index, "GROUP") && index + 2 < args.len() {
+                require_group("GROUP")?;
+                (names, index) = (Some((args[index + 1], parse::name(args[index + 2])?)), index + 3);
+            } else if args.is(index, "NOACK") {
+                require_group("NOACK")?;
+                (tracks_pending, index) = (false, index + 1);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+        }
+
+        let streams = &args.0[index + 1..];
+        let (keys, ids) = streams.split_at(streams.len() / 2);
+        if keys.len() != ids.len() {
+            let (name, symbol) = if has_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            return Err(CommandError::other(format!(
+                "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{symbol}' must be specified."
+            )));
+        }
+        if has_group && names.is_none() {
+            return Err(CommandError::other("ERR Missing GROUP option for XREADGROUP"));
+        }
+        parse::limit_repeats(keys, "key")?;
+        let reader = names.map(|(group, consumer)| GroupReader { group, consumer, tracks_pending });
+        Ok(Self { keys, ids, count: if count == 0 { usize::MAX } else { count }, blocks, reader })
+    }
+
+    /// Checks each key and its ID. Returns the IDs after which to read.
+    fn positions(&self, txn: &mut Txn<'_>) -> Result<Vec<StreamId>, CommandError> {
+        let check = |(key, id): (&&[u8], &&[u8])| {
+            let stream = Stream::read(txn, key)?;
+            match self.reader {
+                None => position(stream, id),
+                Some(reader) if stream.is_some_and(|stream| stream.group(reader.group).is_some()) => group_position(id),
+                Some(reader) => Err(CommandError::other(format!(
+                    "{} in XREADGROUP with GROUP option",
+                    replies::no_key_or_group(key, reader.group)
+                ))),
+            }
+        };
+        self.keys.iter().zip(self.ids).map(check).collect()
+    }
+
+    fn select(&self, txn: &mut Txn<'_>, key: &[u8], after: StreamId) -> Result<Option<Batch>, CommandError> {
+        let Some(reader) = self.reader else {
+            let ids = Stream::read(txn, key)?.and_then(|stream| unread(stream, after));
+            return Ok(ids.map(Batch::Range));
+        };
+        let wall_ms = txn.wall_ms();
+        let Some(mut stream) = StreamMut::existing(txn, key)? else { return Ok(None) };
+        let batch = match after.next() {
+            Some(start) => Some(reader.redeliver(&mut stream, start, self.count, wall_ms)),
+            // Only `UNDELIVERED` has no successor.
+            None => reader.deliver(&mut stream, self.count, wall_ms),
+        };
+        let is_active = reader.tracks_pending && matches!(batch, Some(Batch::Range(_)));
+        stream.touch_consumer(reader.group, reader.consumer, is_active);
+        stream.save();
+        Ok(batch)
+    }
+}
+
+impl GroupReader<'_> {
+    /// Moves the group past its next entries, and makes them pending for this consumer.
+    fn deliver(self, stream: &mut StreamMut<'_, '_>, count: usize, wall_ms: u64) -> Option<Batch> {
+        let view = stream.view();
+        let group = view.group(self.group)?;
+        let unread = unread(view, group.last_id)?;
+        let ids: Vec<StreamId> = view.entries(unread.clone()).take(count).map(|entry| entry.id).collect();
+        let extent = view.extent();
+        stream.set_group(self.group, ids.iter().fold(group, |group, &id| extent.advance(group, id)));
+        if self.tracks_pending {
+            for id in ids {
+                stream.set_pending(
+                    self.group,
+                    Pending { id, consumer: self.consumer, delivered_ms: wall_ms, deliveries: 1 },
+                );
+            }
+        }
+        Some(Batch::Range(unread))
+    }
+
+    /// Delivers this consumer's pending entries again. One that was deleted from the stream does not count as delivered.
+    fn redeliver(self, stream: &mut StreamMut<'_, '_>, start: StreamId, count: usize, wall_ms: u64) -> Batch {
+        let ids: Vec<_> =
+            stream.view().owned_ids(self.group, self.consumer, start..=StreamId::MAX).take(count).collect();
+        for &id in &ids {
+            let view = stream.view();
+            if let Some(old) = view.entry(id).and_then(|_| view.pending_entry(self.group, id)) {
+                let deliveries = old.deliveries.wrapping_add(1);
+                stream.set_pending(
+                    self.group,
+                    Pending { id, consumer: self.consumer, delivered_ms: wall_ms, deliveries },
+                );
+            }
+        }
+        Batch::History(ids)
+    }
+}
+
+/// The IDs after `after`, if the stream has an entry among them.
+fn unread(stream: Stream<'_>, after: StreamId) -> Option<RangeInclusive<StreamId>> {
+    Some(after.next()?..=StreamId::MAX).filter(|ids| stream.entries(ids.clone()).len() > 0)
+}
+
+fn check_timeout(args: Args<'_>, index: usize, wall_ms: u64) -> Result<(), CommandError> {
+    match args.integer(index) {
+        Err(_) => Err(CommandError::other("ERR timeout is not an integer or out of range")),
+        Ok(..0) => Err(CommandError::other("ERR timeout is negative")),
+        Ok(ms) if ms.checked_add_unsigned(wall_ms).is_none() => Err(CommandError::other("ERR timeout is out of range")),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Parses an ID of `XREAD`.
+fn position(stream: Option<Stream<'_>>, text: &[u8]) -> Result<StreamId, CommandError> {
+    let last_id = || stream.map_or(StreamId::MIN, |stream| stream.meta().last_id);
+    match text {
+        b"$" => Ok(last_id()),
+        b"+" => Ok(last_id().previous().unwrap_or(StreamId::MIN)),
+        b">" => Err(CommandError::other(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+        )),
+        _ => parse::id(text),
+    }
+}
+
+/// Parses an ID of `XREADGROUP`.
+fn group_position(text: &[u8]) -> Result<StreamId, CommandError> {
+    match text {
+        b">" => Ok(UNDELIVERED),
+        b"$" | b"+" => Err(CommandError::other(format!(
+            "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+             specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty result set.",
+            quoted(text)
+        ))),
+        _ => parse::id(text),
+    }
+}
+
+/// `XREAD [COUNT count] [BLOCK ms] STREAMS key [key ...] id [id ...]`, and `XREADGROUP`, which adds
+/// `GROUP group consumer [NOACK]`.
+fn read(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, has_group: bool) -> Result<(), CommandError> {
+    let request = Request::parse(args, has_group, txn.wall_ms())?;
+    let mut batches = Vec::new();
+    for (&key, after) in request.keys.iter().zip(request.positions(txn)?) {
+        batches.extend(request.select(txn, key, after)?.map(|batch| (key, batch)));
+    }
+    match batches.len() {
+        0 if request.blocks => {
+            return Err(CommandError::other(
+                "ERR blocking is not supported and there is nothing to read; poll without BLOCK",
+            ));
+        }
+        0 => reply.null_array(),
+        streams => reply.nested_map(streams),
+    }
+    for (key, batch) in batches {
+        let stream = Stream::read(txn, key)?.ok_or(CommandError::NoSuchKey)?;
+        reply.nested_entry();
+        reply.bulk(key);
+        match batch {
+            Batch::Range(ids) => replies::entries(reply, stream.entries(ids).take(request.count)),
+            Batch::History(ids) => replies::entries_by_id(reply, stream, &ids),
+        }
+    }
+    Ok(())
+}
+
+pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "xread",
+        arity: -4,
+        flags: Flags::READONLY.and(Flags::BLOCKING),
+        keys: KeyPlaces::NONE,
+        summary: "Returns the entries after a given ID from each of several streams.",
+        complexity: "O(log N + M) for each stream with M returned entries",
+        work: DataWork::typed(|txn, args, reply| read(txn, args, reply, false)).with_keys(MovableKeys::Streams),
+        ..READER
+    },
+    DataCommand {
+        name: "xreadgroup",
+        arity: -7,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: KeyPlaces::NONE,
+        summary: "Delivers a group's next entries to a consumer, or delivers that consumer's pending entries again.",
+        complexity: "O(log N) for each stream and each returned entry",
+        work: DataWork::typed(|txn, args, reply| read(txn, args, reply, true)).with_keys(MovableKeys::Streams),
+        ..READER
+    },
+];

@@ -1,0 +1,65 @@
+//! The replies and errors that several stream commands share.
+
+use std::io::{Cursor, Write};
+
+use crate::commands::{CommandError, ReplyWriter};
+use crate::values::stream::{Stream, StreamEntry, StreamId};
+
+pub(super) fn id(reply: &mut ReplyWriter<'_>, id: StreamId) {
+    let mut text = Cursor::new([0; 41]);
+    write!(text, "{id}").expect("two 64-bit numbers and a hyphen fit");
+    reply.bulk(&text.get_ref()[..text.position() as usize]);
+}
+
+pub(super) fn ids(reply: &mut ReplyWriter<'_>, ids: &[StreamId]) {
+    reply.array(ids.len());
+    ids.iter().for_each(|&each| id(reply, each));
+}
+
+pub(super) fn entry(reply: &mut ReplyWriter<'_>, entry: StreamEntry<'_>) {
+    reply.array(2);
+    id(reply, entry.id);
+    reply.array(2 * entry.fields.clone().count());
+    for (field, value) in entry.fields {
+        reply.bulk(field);
+        reply.bulk(value);
+    }
+}
+
+pub(super) fn entries<'a>(reply: &mut ReplyWriter<'_>, entries: impl ExactSizeIterator<Item = StreamEntry<'a>>) {
+    reply.array(entries.len());
+    entries.for_each(|each| entry(reply, each));
+}
+
+/// The entries with these IDs. One that was deleted has null for its fields.
+pub(super) fn entries_by_id(reply: &mut ReplyWriter<'_>, stream: Stream<'_>, ids: &[StreamId]) {
+    reply.array(ids.len());
+    for &each in ids {
+        if let Some(found) = stream.entry(each) {
+            entry(reply, found);
+        } else {
+            reply.array(2);
+            id(reply, each);
+            reply.null_array();
+        }
+    }
+}
+
+/// An argument as an error quotes it.
+pub(super) fn quoted(argument: &[u8]) -> String {
+    String::from_utf8_lossy(argument).replace(['\r', '\n'], " ")
+}
+
+pub(super) fn no_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
+    CommandError::other(format!("NOGROUP No such key '{}' or consumer group '{}'", quoted(key), quoted(group)))
+}
+
+pub(super) fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+    CommandError::other(format!("NOGROUP No such consumer group '{}' for key name '{}'", quoted(group), quoted(key)))
+}
+
+/// The error for invalid options of a subcommand.
+pub(super) fn subcommand_syntax(parent: &str, subcommand: &[u8]) -> CommandError {
+    let name = quoted(subcommand);
+    CommandError::other(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {parent} HELP."))
+}

@@ -1,0 +1,185 @@
+//! Changes a stream, and keeps the owner index in step with the pending entries.
+
+use super::encoding::prefix;
+use super::{Consumer, Fields, Group, Meta, Pending, Stream, StreamId};
+use crate::commands::{CommandError, Editor, Txn};
+use crate::keyspace::Kind;
+
+/// Approximate trimming removes multiples of this many entries: the default size of a node in Valkey.
+const TRIM_STEP: usize = 100;
+
+/// Which of the oldest entries to remove.
+#[derive(Clone, Copy, Debug)]
+pub struct Trim {
+    /// What is to remain.
+    pub target: TrimTarget,
+    /// Whether to stop short of the target at a multiple of 100 entries, unless the stream is emptied.
+    pub is_approximate: bool,
+    /// No more entries than this are removed.
+    pub limit: usize,
+}
+
+/// What remains after trimming.
+#[derive(Clone, Copy, Debug)]
+pub enum TrimTarget {
+    /// This many of the newest entries.
+    MaxLength(usize),
+    /// The entries from this ID on.
+    MinId(StreamId),
+}
+
+/// A stream that is being changed. Nothing is complete before [`Self::save`].
+#[derive(Debug)]
+pub struct StreamMut<'t, 'a>(Editor<'t, 'a>);
+
+impl<'t, 'a> StreamMut<'t, 'a> {
+    /// Opens the stream at a key, or a new one.
+    ///
+    /// # Errors
+    /// When the key holds another type.
+    pub fn edit(txn: &'t mut Txn<'a>, key: &'t [u8]) -> Result<Self, CommandError> {
+        txn.edit(key, Kind::Stream).map(Self)
+    }
+
+    /// Opens the stream at a key, if the key exists.
+    ///
+    /// # Errors
+    /// When the key holds another type.
+    pub fn existing(txn: &'t mut Txn<'a>, key: &'t [u8]) -> Result<Option<Self>, CommandError> {
+        Ok(Some(Self::edit(txn, key)?).filter(Self::existed))
+    }
+
+    /// Begins an empty stream that replaces whatever the key holds.
+    pub fn replace(txn: &'t mut Txn<'a>, key: &'t [u8]) -> Self {
+        Self(txn.replace(key, Kind::Stream))
+    }
+
+    /// Whether the key held this stream before.
+    pub fn existed(&self) -> bool {
+        self.0.existed()
+    }
+
+    /// The stream with the changes so far.
+    pub fn view(&mut self) -> Stream<'_> {
+        Stream::of(self.0.view())
+    }
+
+    /// Completes the changes. A new stream is created even if it is empty.
+    pub fn save(mut self) {
+        if !self.existed() && self.0.meta().is_empty() {
+            self.set_meta(Meta::default());
+        }
+        self.0.save();
+    }
+
+    /// The metadata.
+    pub fn meta(&self) -> Meta {
+        Meta::decode(self.0.meta())
+    }
+
+    /// Sets the metadata. The last ID must not be less than that of any entry.
+    pub fn set_meta(&mut self, meta: Meta) {
+        self.0.set_meta(&meta.encode());
+    }
+
+    /// Adds an entry. Its ID must be greater than the last ID.
+    pub fn append<'f>(&mut self, id: StreamId, fields: impl Iterator<Item = (&'f [u8], &'f [u8])>) {
+        let meta = self.meta();
+        self.put_entry(id, fields);
+        self.set_meta(Meta { last_id: id, entries_added: meta.entries_added.wrapping_add(1), ..meta });
+    }
+
+    pub(super) fn put_entry<'f>(&mut self, id: StreamId, fields: impl Iterator<Item = (&'f [u8], &'f [u8])>) {
+        self.0.put(&prefix::entries().key_id(id), &Fields::encode(fields));
+    }
+
+    /// Deletes an entry, which stays pending wherever it is. Returns whether it existed.
+    pub fn delete(&mut self, id: StreamId) -> bool {
+        let meta = self.meta();
+        let existed = self.0.remove(&prefix::entries().key_id(id));
+        if existed && id > meta.max_deleted_id {
+            self.set_meta(Meta { max_deleted_id: id, ..meta });
+        }
+        existed
+    }
+
+    /// Removes the oldest entries. Returns how many.
+    pub fn trim(&mut self, trim: Trim) -> usize {
+        let stream = self.view();
+        let ranks = stream.ranks(&prefix::entries());
+        let kept = match trim.target {
+            TrimTarget::MaxLength(length) => length,
+            TrimTarget::MinId(id) => stream.entries(id..=StreamId::MAX).len(),
+        };
+        let mut count = ranks.len().saturating_sub(kept).min(trim.limit);
+        if trim.is_approximate && count < ranks.len() {
+            count -= count % TRIM_STEP;
+        }
+        self.0.remove_range(ranks.start..ranks.start + count);
+        count
+    }
+
+    /// Creates a group or moves it.
+    pub fn set_group(&mut self, name: &[u8], group: Group) {
+        self.0.put(&prefix::groups().name(name), &group.encode());
+    }
+
+    /// Removes a group with its consumers and pending entries. Returns whether it existed.
+    pub fn remove_group(&mut self, name: &[u8]) -> bool {
+        for prefix in [prefix::owner_index(name), prefix::pending(name), prefix::consumers(name)] {
+            self.remove_prefix(&prefix);
+        }
+        self.0.remove(&prefix::groups().name(name))
+    }
+
+    /// Creates or updates a consumer of a group that exists.
+    pub fn set_consumer(&mut self, group: &[u8], name: &[u8], consumer: Consumer) {
+        self.0.put(&prefix::consumers(group).name(name), &consumer.encode());
+    }
+
+    /// Records that a consumer tried to read or claim, and whether it got a pending entry. Creates it if necessary.
+    pub fn touch_consumer(&mut self, group: &[u8], name: &[u8], is_active: bool) {
+        let seen_ms = self.0.wall_ms();
+        let active_ms =
+            if is_active { Some(seen_ms) } else { self.view().consumer(group, name).and_then(|old| old.active_ms) };
+        self.set_consumer(group, name, Consumer { seen_ms, active_ms });
+    }
+
+    /// Removes a consumer with its pending entries. Returns how many it had.
+    pub fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> usize {
+        let ids: Vec<StreamId> = self.view().owned_ids(group, name, StreamId::ALL).collect();
+        self.remove_prefix(&prefix::owned(group, name));
+        for &id in &ids {
+            self.0.remove(&prefix::pending(group).key_id(id));
+        }
+        self.0.remove(&prefix::consumers(group).name(name));
+        ids.len()
+    }
+
+    /// Creates or updates a pending entry, and takes it from its previous owner. The caller creates the consumer.
+    pub fn set_pending(&mut self, group: &[u8], pending: Pending<'_>) {
+        let Pending { id, consumer, .. } = pending;
+        let old_index = self.view().pending_entry(group, id).map(|old| prefix::owned(group, old.consumer).key_id(id));
+        let index = prefix::owned(group, consumer).key_id(id);
+        if old_index.as_deref() != Some(&index) {
+            if let Some(old_index) = old_index {
+                self.0.remove(&old_index);
+            }
+            self.0.put(&index, b"");
+        }
+        self.0.put(&prefix::pending(group).key_id(id), &pending.encode());
+    }
+
+    /// Removes a pending entry. Returns whether it existed.
+    pub fn remove_pending(&mut self, group: &[u8], id: StreamId) -> bool {
+        let Some(pending) = self.view().pending_entry(group, id) else { return false };
+        let index = prefix::owned(group, pending.consumer).key_id(id);
+        self.0.remove(&index);
+        self.0.remove(&prefix::pending(group).key_id(id))
+    }
+
+    fn remove_prefix(&mut self, prefix: &[u8]) {
+        let ranks = self.view().ranks(prefix);
+        self.0.remove_range(ranks);
+    }
+}

@@ -1,0 +1,194 @@
+//! Encodes and decodes the subkeys, values and metadata that the parent module describes.
+
+use std::ops::Deref;
+
+use smallvec::SmallVec;
+
+use super::{Consumer, Group, Meta, Pending, StreamId};
+
+const GROUP: u8 = 1;
+const CONSUMER: u8 = 2;
+const PENDING: u8 = 3;
+const OWNER_INDEX: u8 = 4;
+/// The greatest tag, so that a new entry is the last element of the collection.
+const ENTRY: u8 = 5;
+
+/// A subkey, a prefix of subkeys, or a value.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Encoded(SmallVec<[u8; 128]>);
+
+impl Encoded {
+    fn tag(tag: u8) -> Self {
+        Self::default().name(&[tag])
+    }
+
+    pub(super) fn name(mut self, name: &[u8]) -> Self {
+        self.0.extend_from_slice(name);
+        self
+    }
+
+    pub(super) fn key_id(self, id: StreamId) -> Self {
+        self.name(&id.to_bytes())
+    }
+
+    fn number(mut self, mut number: u64) -> Self {
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.push(number as u8);
+        self
+    }
+
+    fn optional(self, number: Option<u64>) -> Self {
+        number.into_iter().fold(self, Self::number)
+    }
+
+    fn id(self, id: StreamId) -> Self {
+        self.number(id.ms).number(id.seq)
+    }
+
+    fn string(self, string: &[u8]) -> Self {
+        self.number(string.len() as u64).name(string)
+    }
+}
+
+impl Deref for Encoded {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// The prefixes of subkeys. A name or a key ID completes each.
+pub(super) mod prefix {
+    use super::{CONSUMER, ENTRY, Encoded, GROUP, OWNER_INDEX, PENDING};
+
+    pub fn groups() -> Encoded {
+        Encoded::tag(GROUP)
+    }
+
+    pub fn consumers(group: &[u8]) -> Encoded {
+        Encoded::tag(CONSUMER).string(group)
+    }
+
+    pub fn pending(group: &[u8]) -> Encoded {
+        Encoded::tag(PENDING).string(group)
+    }
+
+    /// Covers [`owned`] for every consumer of the group.
+    pub fn owner_index(group: &[u8]) -> Encoded {
+        Encoded::tag(OWNER_INDEX).string(group)
+    }
+
+    pub fn owned(group: &[u8], consumer: &[u8]) -> Encoded {
+        owner_index(group).string(consumer)
+    }
+
+    pub fn entries() -> Encoded {
+        Encoded::tag(ENTRY)
+    }
+}
+
+/// The ID that a subkey ends with.
+pub(super) fn key_id(subkey: &[u8]) -> StreamId {
+    subkey.last_chunk().map_or(StreamId::MIN, |bytes| StreamId::from_bytes(*bytes))
+}
+
+/// The bytes that are not decoded yet.
+#[derive(Clone, Copy, Debug)]
+struct Decoder<'a>(&'a [u8]);
+
+impl<'a> Decoder<'a> {
+    fn optional(&mut self) -> Option<u64> {
+        let mut number = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    fn number(&mut self) -> u64 {
+        self.optional().unwrap_or(0)
+    }
+
+    fn id(&mut self) -> StreamId {
+        StreamId { ms: self.number(), seq: self.number() }
+    }
+
+    fn string(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.optional()?).ok()?;
+        self.0.split_off(..length)
+    }
+}
+
+impl Meta {
+    pub(super) fn encode(self) -> Encoded {
+        Encoded::default().id(self.last_id).id(self.max_deleted_id).number(self.entries_added)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        let mut decoder = Decoder(bytes);
+        Self { last_id: decoder.id(), max_deleted_id: decoder.id(), entries_added: decoder.number() }
+    }
+}
+
+impl Group {
+    pub(super) fn encode(self) -> Encoded {
+        Encoded::default().id(self.last_id).optional(self.entries_read)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        let mut decoder = Decoder(bytes);
+        Self { last_id: decoder.id(), entries_read: decoder.optional() }
+    }
+}
+
+impl Consumer {
+    pub(super) fn encode(self) -> Encoded {
+        Encoded::default().number(self.seen_ms).optional(self.active_ms)
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Self {
+        let mut decoder = Decoder(bytes);
+        Self { seen_ms: decoder.number(), active_ms: decoder.optional() }
+    }
+}
+
+impl<'a> Pending<'a> {
+    pub(super) fn encode(self) -> Encoded {
+        Encoded::default().number(self.delivered_ms).number(self.deliveries).name(self.consumer)
+    }
+
+    pub(super) fn decode(id: StreamId, bytes: &'a [u8]) -> Self {
+        let mut decoder = Decoder(bytes);
+        Self { id, delivered_ms: decoder.number(), deliveries: decoder.number(), consumer: decoder.0 }
+    }
+}
+
+/// The fields of an entry with their values, in the order in which they were added. A field may repeat.
+#[derive(Clone, Debug)]
+pub struct Fields<'a>(Decoder<'a>);
+
+impl<'a> Fields<'a> {
+    pub(super) fn encode(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Encoded {
+        fields.fold(Encoded::default(), |encoded, (field, value)| encoded.string(field).string(value))
+    }
+
+    pub(super) fn decode(bytes: &'a [u8]) -> Self {
+        Self(Decoder(bytes))
+    }
+}
+
+impl<'a> Iterator for Fields<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        Some((self.0.string()?, self.0.string()?))
+    }
+}

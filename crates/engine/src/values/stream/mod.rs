@@ -1,0 +1,94 @@
+//! Streams: entries in the order of their IDs, and the consumer groups that read them.
+//!
+//! A stream is one collection of `Kind::Stream`, ordered by subkey. The encodings below are a stored format: they are
+//! replicated, archived and backed up.
+//!
+//! | Element | Subkey | Value |
+//! |---|---|---|
+//! | group | `01`, group name | last delivered ID, optional entries read |
+//! | consumer | `02`, group, consumer name | seen time, optional active time |
+//! | pending entry | `03`, group, key ID | delivery time, delivery count, consumer name |
+//! | owner index | `04`, group, consumer, key ID | empty |
+//! | entry | `05`, key ID | field, value, field, value, ... |
+//!
+//! The metadata is the last ID, the greatest deleted ID, and the number of entries ever added.
+//!
+//! - A number is unsigned LEB128. A time is a number of Unix milliseconds. An optional number comes last, or is left out.
+//! - An ID is two numbers. A *key ID* is two big-endian 64-bit integers, so that it sorts.
+//! - A group, consumer, field or value is its length as a number, then its bytes. A *name* has no length and ends the encoding.
+//!
+//! Invariants:
+//!
+//! - Each pending entry has exactly one element in the owner index, under its consumer, and that consumer exists.
+//! - No count is stored. Each is the distance between two ranks, which takes O(log n).
+//!
+//! Elements from a damaged backup may break all of this. Decoding never fails: whatever is missing reads as zero or empty.
+
+mod edit;
+mod encoding;
+mod id;
+mod lag;
+mod snapshot;
+mod view;
+
+#[cfg(test)]
+mod tests;
+
+pub use edit::{StreamMut, Trim, TrimTarget};
+pub use encoding::Fields;
+pub use id::StreamId;
+pub use lag::Extent;
+pub use snapshot::{ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamSnapshot};
+pub use view::{Stream, StreamEntry};
+
+/// The limit on the name of a group or consumer, which is stored with each of its pending entries.
+pub const MAX_NAME_BYTES: usize = 1024;
+
+/// What a stream remembers of entries that it may no longer hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Meta {
+    /// Every new entry gets a greater ID than this.
+    pub last_id: StreamId,
+    /// The greatest ID that was deleted other than by trimming.
+    pub max_deleted_id: StreamId,
+    /// The number of entries ever added.
+    pub entries_added: u64,
+}
+
+/// The position of a consumer group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// The last entry that was delivered to the group.
+    pub last_id: StreamId,
+    /// How many of the entries ever added lie at or before `last_id`, if that is known.
+    pub entries_read: Option<u64>,
+}
+
+/// The activity of a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Consumer {
+    /// When it last tried to read or claim.
+    pub seen_ms: u64,
+    /// When it last got a pending entry.
+    pub active_ms: Option<u64>,
+}
+
+/// An entry that was delivered and is not acknowledged yet. The entry itself may have been deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pending<'a> {
+    /// The ID of the entry.
+    pub id: StreamId,
+    /// The name of the consumer that owns it.
+    pub consumer: &'a [u8],
+    /// When it was last delivered.
+    pub delivered_ms: u64,
+    /// How often it was delivered.
+    pub deliveries: u64,
+}
+
+impl Pending<'_> {
+    /// The time since the last delivery. Zero if the clock has gone back past it.
+    pub fn idle_ms(self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_sub(self.delivered_ms)
+    }
+}
