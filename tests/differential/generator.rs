@@ -133,7 +133,9 @@ pub fn generate<'a>(family: &'a Family, random: &mut Random) -> (Command, &'a Te
     let mut command = expand(&template.pattern, family, &[], random);
     if !template.rules.is_fixed && random.below(8) == 0 {
         let mutant = mutate(command.clone(), random);
-        if durations(&mutant).all(|duration| durations(&command).any(|original| original == duration)) {
+        // Valkey's HGETEX and HSETEX mistake a key named FIELDS for the keyword.
+        let key_is_keyword = mutant.get(1).is_some_and(|key| key == b"FIELDS");
+        if !key_is_keyword && durations(&mutant).all(|duration| durations(&command).any(|old| old == duration)) {
             command = mutant;
         }
     }

@@ -1,7 +1,5 @@
 //! Commands on keys of any type.
 
-use keyval_messages::client::Reply;
-
 use super::expiry::Unit;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, ReplyWriter, Route, Txn};
 
@@ -103,7 +101,7 @@ fn persist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 
 /// TYPE key
 fn value_type(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.reply(Reply::Simple(if txn.peek(args[1]).is_some() { "string" } else { "none" }.into()));
+    reply.simple(txn.peek(args[1]).map_or("none", |entry| entry.kind().name()));
     Ok(())
 }
 

@@ -47,6 +47,8 @@ mod txn;
 mod usage;
 
 #[cfg(test)]
+mod hash_and_set_tests;
+#[cfg(test)]
 mod string_tests;
 #[cfg(test)]
 mod tests;
