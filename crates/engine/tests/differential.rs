@@ -19,10 +19,11 @@ use std::path::Path;
 
 use bytes::BytesMut;
 use keyval_engine::commands::{
-    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, ReplyWriter, SUBCOMMANDS, Txn,
+    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Options, ReplyWriter, SUBCOMMANDS, Txn,
 };
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::resp::{Protocol, encode};
+use keyval_messages::chain::COPIED;
 use keyval_types::Now;
 
 use crate::resp::{Command, Value};
@@ -30,6 +31,10 @@ use crate::runner::Subject;
 
 /// Longer strings make the encoding writer fall back to a value.
 const MAX_COPIED_BYTES: usize = 1000;
+/// Small limits make large collections of a few elements.
+const PACKED_BYTES: [usize; 4] = [0, 24, 100, COPIED];
+/// So little is swept after each command that commands run beside the elements of deleted collections.
+const SWEEP: Amount = Amount { keys: 2, bytes: usize::MAX };
 
 #[derive(Default)]
 struct Engine {
@@ -38,7 +43,10 @@ struct Engine {
     replica: Keyspace,
     log: ChangeLog,
     protocol: Protocol,
+    options: Options,
     encodes_in_place: bool,
+    /// Every command is rolled back once before it counts, as on a head that has to block it.
+    retries: bool,
 }
 
 impl Engine {
@@ -48,15 +56,28 @@ impl Engine {
             let error = lookup(command).map(|found| CommandError::WrongArity(found.name).to_string());
             return Value::error(error.as_deref().unwrap_or("ERR unknown command"));
         };
+        if self.retries {
+            self.run(call, false);
+            self.log.roll_back(&mut self.keyspace);
+        }
         let output = self.run(call, self.encodes_in_place).or_else(|| self.run(call, false)).expect("a reply");
-        self.log.to_changes().iter().for_each(|change| self.replica.apply(change));
-        self.log.apply(&mut self.keyspace, drop);
-        self.log.finish(drop);
-        assert_eq!(self.replica.digest(), self.keyspace.digest(), "the replica differs from the head");
+        self.commit();
         let mut rest = &output[..];
         let reply = Value::read(&mut rest).expect("a complete reply");
         assert!(rest.is_empty(), "bytes follow the reply {reply:?}");
         reply
+    }
+
+    fn commit(&mut self) {
+        self.log.to_changes().iter().for_each(|change| self.replica.apply(change));
+        self.log.apply(&mut self.keyspace, drop);
+        self.log.finish(drop);
+        for change in &self.keyspace.sweep(SWEEP) {
+            self.keyspace.apply(change);
+            self.replica.apply(change);
+        }
+        let contents = |keyspace: &Keyspace| (keyspace.digest(), keyspace.element_count(), keyspace.data_bytes());
+        assert_eq!(contents(&self.replica), contents(&self.keyspace), "the replica differs from the head");
     }
 
     /// Returns the encoded reply, or None if it was too large to encode in place.
@@ -68,6 +89,7 @@ impl Engine {
         };
         let now = Now { wall_ms: runner::wall_ms(), ..Now::default() };
         let mut txn = Txn::new(&mut self.keyspace, &mut self.log, now);
+        txn.configure(self.options);
         if let Err(error) = call.run(&mut txn, &mut reply) {
             self.log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
@@ -93,8 +115,11 @@ fn lookup(command: &Command) -> Option<&'static DataCommand> {
 impl Subject for Engine {
     fn reset(&mut self, resp3: bool, variant: u64) -> String {
         let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        *self = Self { protocol, encodes_in_place: variant & 1 == 1, ..Self::default() };
-        format!("encodes_in_place {}", self.encodes_in_place)
+        let (encodes_in_place, retries) = (variant & 1 != 0, variant & 2 != 0);
+        let packed_bytes = PACKED_BYTES[(variant >> 2) as usize % PACKED_BYTES.len()];
+        let options = Options { packed_bytes, ..Options::default() };
+        *self = Self { protocol, options, encodes_in_place, retries, ..Self::default() };
+        format!("packed_bytes {packed_bytes}, encodes_in_place {encodes_in_place}, retries {retries}")
     }
 
     /// Unknown subcommands and `HELP` are answered outside the engine.
