@@ -105,6 +105,54 @@ fn value_type(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) ->
     Ok(())
 }
 
+/// RENAME key newkey
+fn rename(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    txn.peek(args[1]).ok_or(CommandError::NoSuchKey)?;
+    if args[1] != args[2] {
+        txn.rename(args[1], args[2]);
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// RENAMENX key newkey
+fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    txn.peek(args[1]).ok_or(CommandError::NoSuchKey)?;
+    let is_renamed = txn.peek(args[2]).is_none() && txn.rename(args[1], args[2]);
+    reply.integer(is_renamed.into());
+    Ok(())
+}
+
+/// COPY source destination [DB 0] [REPLACE]
+fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (mut replaces, mut index) = (false, 3);
+    while index < args.len() {
+        if args.is(index, "REPLACE") {
+            replaces = true;
+            index += 1;
+        } else if args.is(index, "DB") && index + 1 < args.len() {
+            check_database(args.integer(index + 1)?)?;
+            index += 2;
+        } else {
+            return Err(CommandError::Syntax);
+        }
+    }
+    if args[1] == args[2] {
+        return Err(CommandError::other("ERR source and destination objects are the same"));
+    }
+    let is_copied = (replaces || txn.peek(args[2]).is_none()) && txn.copy(args[1], args[2]);
+    reply.integer(is_copied.into());
+    Ok(())
+}
+
+fn check_database(number: i64) -> Result<(), CommandError> {
+    match i32::try_from(number) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(CommandError::other("ERR DB index is out of range")),
+        Err(_) => Err(CommandError::other("ERR value is out of range, value must between -2147483648 and 2147483647")),
+    }
+}
+
 const READ: Flags = Flags::READONLY.and(Flags::FAST);
 const WRITE: Flags = Flags::WRITE.and(Flags::FAST);
 const GENERIC: DataCommand =
@@ -114,6 +162,13 @@ const MANY: DataCommand = DataCommand {
     keys: KeyPlaces::ALL,
     tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
     complexity: "O(N) in the number of keys",
+    ..GENERIC
+};
+const SOURCE_AND_DESTINATION: DataCommand = DataCommand {
+    arity: 3,
+    keys: KeyPlaces { first: 1, last: 2, step: 1 },
+    key_flags: &["RW", "access", "delete"],
+    other_key_flags: &["OW", "update"],
     ..GENERIC
 };
 
@@ -250,5 +305,31 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         summary: "Returns the type of the value of a key.",
         work: DataWork::new(Route::Keys, value_type),
         ..GENERIC
+    },
+    DataCommand {
+        name: "rename",
+        flags: Flags::WRITE,
+        summary: "Renames a key within its slot, and overwrites the destination.",
+        work: DataWork::typed(rename),
+        ..SOURCE_AND_DESTINATION
+    },
+    DataCommand {
+        name: "renamenx",
+        flags: WRITE,
+        other_key_flags: &["OW", "insert"],
+        summary: "Renames a key within its slot, unless the destination exists.",
+        work: DataWork::typed(renamenx),
+        ..SOURCE_AND_DESTINATION
+    },
+    DataCommand {
+        name: "copy",
+        arity: -3,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        key_flags: &["RO", "access"],
+        since: "6.2.0",
+        summary: "Copies the value and expiry of a key to another key in the same slot.",
+        complexity: "O(N) in the size of the value",
+        work: DataWork::typed(copy),
+        ..SOURCE_AND_DESTINATION
     },
 ];

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::args::integer;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, ReplyWriter, Route, Txn, glob};
+use crate::keyspace::Kind;
 
 /// How many keys a call examines by default.
 pub const DEFAULT_COUNT: usize = 10;
@@ -23,8 +24,8 @@ pub struct Scan<'a> {
     /// How many keys to examine.
     pub count: usize,
     pattern: Option<&'a [u8]>,
-    /// False if `TYPE` names another type than string, which no key has.
-    wants_strings: bool,
+    /// The `TYPE` of the wanted keys, in lower case.
+    type_name: Option<&'static str>,
 }
 
 impl<'a> Scan<'a> {
@@ -34,7 +35,7 @@ impl<'a> Scan<'a> {
     /// For an invalid cursor or option.
     pub fn parse(args: Args<'a>) -> Result<Self, CommandError> {
         let cursor = parse_cursor(args[1])?;
-        let mut scan = Self { cursor, count: DEFAULT_COUNT, pattern: None, wants_strings: true };
+        let mut scan = Self { cursor, count: DEFAULT_COUNT, pattern: None, type_name: None };
         for option in args.0[2..].chunks(2) {
             let [name, value] = *option else { return Err(CommandError::Syntax) };
             match &name.to_ascii_uppercase()[..] {
@@ -44,7 +45,7 @@ impl<'a> Scan<'a> {
                 },
                 b"MATCH" if value.len() > glob::LONGEST => return Err(glob::too_long()),
                 b"MATCH" => scan.pattern = Some(value),
-                b"TYPE" => scan.wants_strings = value.eq_ignore_ascii_case(b"string"),
+                b"TYPE" => scan.type_name = Some(type_name(value)),
                 _ => return Err(CommandError::Syntax),
             }
         }
@@ -60,11 +61,17 @@ impl<'a> Scan<'a> {
         if let Some(pattern) = self.pattern {
             arguments.extend(["MATCH".into(), Bytes::copy_from_slice(pattern)]);
         }
-        if !self.wants_strings {
-            arguments.extend(["TYPE".into(), "none".into()]);
+        if let Some(name) = self.type_name {
+            arguments.extend(["TYPE".into(), name.into()]);
         }
         arguments
     }
+}
+
+/// The name of a type, or `none` if the argument is no type, so that it matches no key.
+fn type_name(argument: &[u8]) -> &'static str {
+    let names = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream].map(Kind::name);
+    names.into_iter().find(|name| argument.eq_ignore_ascii_case(name.as_bytes())).unwrap_or("none")
 }
 
 /// Parses the cursor of `SCAN` or one of its relatives. Like Valkey, it accepts leading spaces, `+1`, `01` and `-0`.
@@ -83,7 +90,7 @@ fn scan(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     let (mut found, mut examined, mut total_steps) = (Vec::new(), 0, 0);
     while let Some(entry) = page.entries.get(examined).copied() {
         examined += 1;
-        if !scan.wants_strings || entry.is_over(wall_ms) {
+        if scan.type_name.is_some_and(|name| name != entry.kind().name()) || entry.is_over(wall_ms) {
             continue;
         }
         let (is_match, steps) = scan.pattern.map_or(Ok((true, 0)), |pattern| matches(pattern, entry.key()))?;

@@ -1,7 +1,7 @@
 //! The subcommands of `OBJECT` and `MEMORY` that inspect a key. None of them counts as an access.
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Route, Txn};
-use crate::keyspace::Sample;
+use crate::keyspace::{Collection, Kind, Sample};
 use crate::resp;
 
 /// The longest string that Redis reports as `embstr`.
@@ -24,21 +24,44 @@ fn statistic(
 
 /// OBJECT ENCODING key
 fn encoding(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    match txn.peek(args[2]).map(|entry| entry.data()) {
+    match txn.inspect(args[2]) {
         None => reply.null(),
-        Some(value) if resp::integer(value).is_some() => reply.bulk(b"int"),
-        Some(value) if value.len() <= MAX_EMBSTR_BYTES => reply.bulk(b"embstr"),
-        Some(_) => reply.bulk(b"raw"),
+        Some((entry, None)) => reply.bulk(string_encoding(entry.data()).as_bytes()),
+        Some((_, Some(collection))) => reply.bulk(collection_encoding(collection).as_bytes()),
     }
     Ok(())
 }
 
+fn string_encoding(value: &[u8]) -> &'static str {
+    match value.len() {
+        _ if resp::integer(value).is_some() => "int",
+        ..=MAX_EMBSTR_BYTES => "embstr",
+        _ => "raw",
+    }
+}
+
+/// The name of Valkey's compact encoding for a packed collection, and of its general one for a large collection.
+fn collection_encoding(collection: Collection<'_>) -> &'static str {
+    match (collection.kind(), collection.is_packed()) {
+        (Kind::String, _) => "raw",
+        (Kind::Stream, _) => "stream",
+        (Kind::Set, true) if collection.iter().all(|member| resp::integer(member.subkey).is_some()) => "intset",
+        (_, true) => "listpack",
+        (Kind::List, false) => "quicklist",
+        (Kind::SortedSet, false) => "skiplist",
+        (Kind::Hash | Kind::Set, false) => "hashtable",
+    }
+}
+
 /// MEMORY USAGE key [SAMPLES count]
+///
+/// A large collection keeps a running total of its memory, so nothing is sampled.
 fn usage(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    match args[3..] {
-        [] => {}
-        [option, _] if option.eq_ignore_ascii_case(b"SAMPLES") => drop(args.integer(4)?),
-        _ => return Err(CommandError::Syntax),
+    for index in (3..args.len()).step_by(2) {
+        if !args.is(index, "SAMPLES") || index + 1 == args.len() {
+            return Err(CommandError::Syntax);
+        }
+        args.integer(index + 1)?;
     }
     statistic(txn, args, reply, |key| key.bytes as i64)
 }
@@ -61,7 +84,7 @@ const OBJECT: DataCommand = DataCommand {
 pub(super) const SUBCOMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "object|encoding",
-        summary: "Returns the encoding that Redis would use for a value: int, embstr or raw.",
+        summary: "Returns the name of the Redis encoding that is closest to how a value is stored.",
         work: DataWork::new(Route::Keys, encoding),
         ..OBJECT
     },
