@@ -21,7 +21,8 @@ pub struct Extent {
 impl Extent {
     /// The position of a group after it has read the entry `id`, which is the first one after its `last_id`.
     pub fn advance(self, group: Group, id: StreamId) -> Group {
-        let entries_read = match self.trusted_count(group) {
+        let may_skip_trimmed = group.last_id < self.first_id;
+        let entries_read = match self.trusted_count(group).filter(|_| !may_skip_trimmed) {
             Some(read) => Some(read.wrapping_add(1)),
             None if self.meta.entries_added == 0 => group.entries_read,
             None => self.entries_up_to(id),
@@ -38,11 +39,11 @@ impl Extent {
         Some(self.meta.entries_added.wrapping_sub(read) as i64)
     }
 
-    /// The group's own count, unless entries ahead of the group may have been removed.
+    /// The group's own count, unless an entry ahead of the group may have been deleted.
     fn trusted_count(self, group: Group) -> Option<u64> {
         let deleted = self.meta.max_deleted_id;
         let has_gap_ahead = self.length > 0 && deleted != StreamId::MIN && deleted >= group.last_id;
-        group.entries_read.filter(|_| group.last_id >= self.first_id && !has_gap_ahead)
+        group.entries_read.filter(|_| !has_gap_ahead)
     }
 
     /// How many of the entries ever added lie at or before `id`. That is known only at the ends of the stream.
@@ -54,7 +55,7 @@ impl Extent {
         if id == last_id || self.length == 0 {
             return Some(entries_added);
         }
-        let has_gap = max_deleted_id >= self.first_id;
+        let has_gap = max_deleted_id >= self.first_id || (id != StreamId::MIN && id < max_deleted_id);
         let removed = entries_added.wrapping_sub(self.length);
         match id.cmp(&self.first_id) {
             Ordering::Less if !has_gap => Some(removed),
