@@ -28,6 +28,7 @@ enum Tolerance {
     Pairs,
     Clock { unit_ms: u64 },
     Float(f64),
+    Score,
     Shape,
     Mask,
 }
@@ -88,6 +89,7 @@ impl Tolerance {
             "clock" => Self::Clock { unit_ms: 1 },
             "seconds" => Self::Clock { unit_ms: 1000 },
             "float" => Self::Float(1e-9),
+            "score" => Self::Score,
             "shape" => Self::Shape,
             "mask" => Self::Mask,
             _ => Self::Float(name.strip_prefix("float=")?.parse().ok()?),
@@ -119,6 +121,8 @@ impl Tolerance {
 
     fn accepts(self, kind: u8, ours: &[u8], theirs: &[u8], delay_ms: u64) -> bool {
         match self {
+            Self::Score => parse::<f64>(ours)
+                .is_some_and(|number| Some(number) == parse(theirs) && (number == 0.0 || theirs.len() > 16)),
             Self::Shape => kind != b'-',
             Self::Clock { unit_ms } => parse::<u64>(ours)
                 .zip(parse(theirs))
@@ -170,7 +174,14 @@ pub fn population_query(random: &Command) -> Command {
 /// Whether `reply` is a possible answer to a random command.
 pub fn is_sample(random: &Command, reply: &Value, population: &Value) -> bool {
     let width = if random.len() > 3 { 2 } else { 1 };
-    let (chosen, population) = (reply.leaves(), population.leaves());
+    let (mut chosen, mut population) = (reply.leaves(), population.leaves());
+    if width == 2 && random[0].eq_ignore_ascii_case(b"ZRANDMEMBER") {
+        for score in [&mut chosen, &mut population].into_iter().flat_map(|leaves| leaves.iter_mut().skip(1).step_by(2))
+        {
+            // Equal scores can be printed differently. Adding zero turns -0 into 0.
+            *score = parse(score).map_or(score.clone(), |number: f64| (number + 0.0).to_string().into());
+        }
+    }
     let distinct: BTreeSet<_> = chosen.chunks(width).collect();
     let may_repeat = random.get(2).is_some_and(|count| count.starts_with(b"-"));
     reply.is_error()
@@ -196,6 +207,10 @@ fn rules_tolerate_only_what_they_name() {
         ("float", ",1.001", ",1.002", false),
         ("mask:**.b", "*1 %2 +a :1 +b :2", "*1 %2 +a :1 +b _", true),
         ("mask:**.b", "*1 %2 +a :1 +b :2", "*1 %2 +a :2 +b :2", false),
+        ("score", ",0", ",-0", true),
+        ("score", ",6176.726796037648", ",6176.7267960376475", true),
+        ("score", ",6176.726796037649", ",6176.7267960376475", false),
+        ("score", ",1", ",1.0", false),
         ("shape", "*1 :1", "*2 :1 :1", false),
         ("mask", "-ERR", ":1", false),
     ] {

@@ -36,6 +36,7 @@
 //! pairs              the same for a map, a flat list of pairs, or a list of two-element lists
 //! clock  seconds     non-negative integers may differ by the delay between the two servers, in milliseconds or seconds
 //! float  float=0.01  numbers may differ by 1e-9, or the given tolerance, relative to the larger of 1 and the number
+//! score              equal doubles may be printed differently if they are zero or have about 17 digits
 //! shape              only RESP types and the lengths of lists must agree
 //! mask               anything goes
 //! ```

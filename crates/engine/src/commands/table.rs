@@ -4,8 +4,8 @@ use keyval_types::FeatureLevel;
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, streams, string_numbers, string_parts,
-    strings, usage,
+    generic, geo, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, sorted_sets, streams,
+    string_numbers, string_parts, strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
@@ -19,6 +19,12 @@ const FAMILIES: &[&[DataCommand]] = &[
     hash_expiry::COMMANDS,
     sets::COMMANDS,
     set_algebra::COMMANDS,
+    sorted_sets::members::COMMANDS,
+    sorted_sets::ranges::COMMANDS,
+    sorted_sets::pops::COMMANDS,
+    sorted_sets::algebra::COMMANDS,
+    geo::positions::COMMANDS,
+    geo::search::COMMANDS,
     generic::COMMANDS,
     scan::COMMANDS,
     flush::COMMANDS,
