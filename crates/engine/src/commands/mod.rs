@@ -28,6 +28,7 @@ mod hash_expiry;
 mod hashes;
 mod hyperloglog;
 mod index;
+mod lists;
 pub mod long_double;
 mod movable_keys;
 mod random;

@@ -4,7 +4,7 @@ use keyval_types::FeatureLevel;
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, geo, hash_expiry, hashes, hyperloglog, scan, set_algebra, sets, slot, sorted_sets, streams,
+    generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sorted_sets, streams,
     string_numbers, string_parts, strings, usage,
 };
 
@@ -17,6 +17,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     hyperloglog::COMMANDS,
     hashes::COMMANDS,
     hash_expiry::COMMANDS,
+    lists::COMMANDS,
     sets::COMMANDS,
     set_algebra::COMMANDS,
     sorted_sets::members::COMMANDS,

@@ -4,6 +4,7 @@ pub mod bitmap;
 pub mod geo;
 pub mod hyperloglog;
 pub mod lcs;
+pub mod list;
 pub mod score;
 pub mod sorted_set;
 pub mod stream;
