@@ -297,7 +297,13 @@ impl Store {
 
     /// About how much memory keys and values take, without recent writes, with what is still to be freed.
     pub fn dataset(&self) -> usize {
-        let held = self.replicas.iter().flatten().map(|replica| replica.keyspace().bytes()).sum::<usize>();
+        let held = self
+            .replicas
+            .iter()
+            .flatten()
+            .map(|replica| replica.keyspace())
+            .map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes())
+            .sum::<usize>();
         held + self.around.garbage.bytes()
     }
 

@@ -29,6 +29,11 @@ impl Keyspace {
         self.large.live().elements + self.orphan_count()
     }
 
+    /// The number of keys and elements.
+    pub fn record_count(&self) -> usize {
+        self.len() + self.element_count()
+    }
+
     /// The number of orphans: elements of large collections that no key refers to.
     #[inline]
     pub fn orphan_count(&self) -> usize {

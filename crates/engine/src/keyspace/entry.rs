@@ -81,9 +81,14 @@ impl<'a> Entry<'a> {
     /// Whether it still holds what [`Entry::to_data`] gave. Long values are told by where they lie, which cannot have been used
     /// again while somebody has a share in them.
     pub fn still_holds(&self, data: &Bytes) -> bool {
-        match self.value {
-            DataRef::Among(slice) => slice == data,
-            DataRef::Alone(bytes) => (bytes.as_ptr(), bytes.len()) == (data.as_ptr(), data.len()),
-        }
+        is_same_value(self.value, data)
+    }
+}
+
+/// See [`Entry::still_holds`].
+pub(super) fn is_same_value(stored: DataRef<'_>, data: &Bytes) -> bool {
+    match stored {
+        DataRef::Among(slice) => slice == data,
+        DataRef::Alone(bytes) => (bytes.as_ptr(), bytes.len()) == (data.as_ptr(), data.len()),
     }
 }

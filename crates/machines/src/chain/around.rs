@@ -10,11 +10,12 @@ use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
 use crate::store::{Effect, Outcomes};
-use keyval_engine::commands::ChangeLog;
+use keyval_engine::commands::{ChangeLog, Options};
+use keyval_messages::chain::COPIED;
 use keyval_messages::client::Outcome;
 use keyval_messages::ownership::{MeshSettings, Pause, ReplicationMode};
 use keyval_messages::pool::Pool;
-use keyval_types::{Eviction, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
+use keyval_types::{Eviction, FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
 
 /// Bounds on what a store keeps for ranges whose commands or copies have to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +47,10 @@ pub struct Limits {
     pub waiting_bytes: usize,
     /// Bytes of values that are read in one step, beyond which what would copy more of them has to be asked again.
     pub read_a_step: usize,
-    /// Keys of a range that are deleted in one step because their time has come.
+    /// The number of expired keys, expired fields or orphaned elements that a range deletes in one step.
     pub keys_a_step: usize,
+    /// A collection is packed into its key's record while its elements take at most this many bytes.
+    pub packed_bytes: usize,
     /// Bytes that keys and values may take, with the pages that hold them.
     pub memory: usize,
     /// What gives way when they take more, here or at another member.
@@ -81,6 +84,7 @@ impl Default for Limits {
             waiting_bytes: 64 << 20,
             read_a_step: 16 << 20,
             keys_a_step: 256,
+            packed_bytes: COPIED,
             memory: usize::MAX,
             eviction: Eviction::No,
             freed_a_step: 512,
@@ -170,6 +174,13 @@ impl Around {
     #[inline]
     pub fn change_log(&mut self) -> &mut ChangeLog {
         self.change_log.as_mut().expect("no commit is under way")
+    }
+
+    /// The options of a command's transaction.
+    #[inline]
+    pub fn options(&self) -> Options {
+        let level = self.dictionary.as_ref().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
+        Options { level, packed_bytes: self.limits.packed_bytes }
     }
 
     /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.

@@ -296,7 +296,8 @@ impl Dirty {
     }
 
     pub fn note(&mut self, sequence: Sequence, write: WriteRef<'_>) {
-        for key in write.changes().map(ChangeRef::key) {
+        // A write that changes the elements of a key's collection also changes the key.
+        for key in write.changes().filter(|change| !change.is_element()).map(ChangeRef::key) {
             let Some(key) = key else {
                 self.all = sequence;
                 continue;

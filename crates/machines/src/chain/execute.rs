@@ -56,7 +56,7 @@ pub(crate) enum Operation<'a> {
 pub(crate) enum Status {
     /// The reply is in the writer and may be sent.
     Replied,
-    /// As `Replied`, and the command set an expiry for which the range's timer must be updated.
+    /// As `Replied`, and the command set an expiry or left orphans, for which the range's timer must be updated.
     RepliedWithExpiry,
     /// The reply waits in the range's queue. The range must be settled.
     Waiting,
@@ -176,10 +176,11 @@ impl RangeReplica {
         if let Some(refusal) = self.refusal(call, ctx) {
             return reply.replace(refusal);
         }
-        let (now, evicts) = (ctx.now, ctx.around.limits.eviction.evicts());
+        let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options());
         let log = ctx.around.change_log();
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         txn.count_reads(evicts);
+        txn.configure(options);
         if let Some((key, hint)) = call.first_key().zip(hint) {
             txn.use_hint(key, hint);
         }
@@ -242,7 +243,7 @@ impl RangeReplica {
         self.commit(invocation, admission, ctx);
         // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
         if admission.is_alone || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
-            let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx));
+            let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
             return if is_covered { Status::Replied } else { Status::RepliedWithExpiry };
         }
         let fate = if writes { Fate::Numbered } else { Fate::Read };
@@ -256,7 +257,7 @@ impl RangeReplica {
         let mut log: Box<ChangeLog> = ctx.around.change_log.take().expect("one command runs at a time");
         ctx.around.memory.gone.expired += log.expired();
         let recipe = match invocation.operation {
-            Operation::Data(call, _) => self.recipe(call.args, &log, ctx),
+            Operation::Data(call, _) => self.recipe(call, &log, ctx),
             Operation::Other(_) => None,
         };
         log.pack();
@@ -271,6 +272,7 @@ impl RangeReplica {
         self.record_by(self.next_stamp(), write, ctx, |replica, _, ctx| {
             log.apply(&mut replica.keyspace, |cleared| ctx.around.garbage.add_keyspace(cleared));
         });
+        self.charge_sweep(&log);
         log.finish(|cleared| ctx.around.garbage.add_keyspace(cleared));
         ctx.around.change_log = Some(log);
         if admission.is_alone {

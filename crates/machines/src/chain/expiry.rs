@@ -41,7 +41,7 @@ impl Expiry {
     }
 
     /// A turn behind all others, for a range whose first key should have gone so long ago.
-    fn turn(&mut self, now: Instant, late: Duration) -> Instant {
+    pub(super) fn turn(&mut self, now: Instant, late: Duration) -> Instant {
         let times = late.as_secs().min(u64::from(TOGETHER) - 1) as u32 + 1;
         self.last = self.last.max(now) + PAUSE / times;
         self.last
@@ -81,7 +81,7 @@ impl RangeReplica {
         ctx.around.expiry.gone += gone * times;
     }
 
-    /// Deletes so many at most, if this head may now. Says how many.
+    /// Deletes at most this many expired keys and hash fields, if the head may write now. Returns how many.
     fn delete_over(&mut self, most: usize, ctx: &mut Context) -> usize {
         if most == 0 || !self.heads() || !self.numbers(ctx) {
             return 0;
@@ -92,21 +92,31 @@ impl RangeReplica {
             ctx.around.memory.gone.expired += count as u64;
             self.number(over.into_iter().map(Change::Delete).collect(), ctx);
         }
+        let fields = self.keyspace.expire_fields(ctx.now.wall_ms, most - count);
+        let count = count + fields.len();
+        if !fields.is_empty() {
+            self.number(fields, ctx);
+        }
         count
     }
 
-    /// What a key takes here, on average; 1 at least.
-    pub(super) fn bytes_a_key(&self) -> usize {
-        (self.keyspace.bytes() / self.keyspace.len().max(1)).max(1)
+    /// The average memory that deleting a key frees at once, which excludes the elements of large collections. At least 1.
+    fn bytes_a_key(&self) -> usize {
+        ((self.keyspace.bytes() - self.keyspace.element_bytes()) / self.keyspace.len().max(1)).max(1)
+    }
+
+    /// When the first key or hash field expires, in Unix milliseconds.
+    fn first_expiry(&self) -> Option<u64> {
+        self.keyspace.next_expiry().into_iter().chain(self.keyspace.next_field_expiry()).min()
     }
 
     pub(super) fn expires_now(&self, ctx: &Context) -> bool {
-        self.keyspace.next_expiry().is_some_and(|end| end <= ctx.now.wall_ms)
+        self.first_expiry().is_some_and(|end| end <= ctx.now.wall_ms)
     }
 
     /// When the next key has to be deleted.
     pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let end = self.keyspace.next_expiry().filter(|_| self.heads())?;
+        let end = self.first_expiry().filter(|_| self.heads())?;
         let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
         // A turn that was given is kept, whatever is deleted before it: so the last is never further away than there are ranges.
         self.expires_at = self.expires_at.filter(|turn| *turn > now);

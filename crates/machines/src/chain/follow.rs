@@ -14,8 +14,9 @@ use bytes::Bytes;
 
 use crate::chain::{Context, RangeReplica};
 use keyval_engine::commands::errors;
+use keyval_engine::keyspace::RecordKey;
 use keyval_engine::resp::integer;
-use keyval_messages::chain::{Change, ChangeRef};
+use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{Followed, Headed, Place};
 use keyval_messages::pool::Pool;
@@ -61,12 +62,14 @@ impl RangeReplica {
         if goes_on { self.with_keys(told, limit) } else { told }
     }
 
-    /// The next keys, too.
+    /// Adds the next records.
     fn with_keys(&self, mut told: Followed, limit: usize) -> Followed {
-        let portion = self.keyspace.chunk(told.place.after.as_ref(), limit);
-        let last = portion.entries.last().map(|(key, _)| key.clone());
-        told.place.after = last.filter(|_| !portion.last);
-        told.changes.extend(portion.entries.into_iter().map(|(key, value)| Change::Put(key, value)));
+        let after = told.place.after.take().map(|key| RecordKey { key, is_element: told.place.in_elements });
+        let records = self.keyspace.records(after.as_ref(), limit);
+        let last = records.last_key().filter(|_| !records.is_last);
+        told.place.in_elements = last.as_ref().is_some_and(|last| last.is_element);
+        told.place.after = last.map(|last| last.key);
+        told.changes.extend(records.changes);
         told
     }
 
@@ -100,11 +103,12 @@ fn read(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
         return if words.is_empty() { Ok((None, every)) } else { Err(errors::syntax()) };
     };
     let applied = Stamp { epoch: Epoch(number(epoch)?), sequence: Sequence(number(sequence)?) };
+    let in_elements = rest.first().is_some_and(|option| option.eq_ignore_ascii_case(b"afterelement"));
     let (after, last) = match rest {
         [] => (None, every),
-        [word, key] if word.eq_ignore_ascii_case(b"after") => (Some(key.clone()), every),
+        [word, key] if in_elements || word.eq_ignore_ascii_case(b"after") => (Some(key.clone()), every),
         [word, last] if word.eq_ignore_ascii_case(b"until") => (None, Sequence(number(last)?)),
         _ => return Err(errors::syntax()),
     };
-    Ok((Some(Place { applied, after, in_elements: false }), last))
+    Ok((Some(Place { applied, after, in_elements }), last))
 }

@@ -24,7 +24,7 @@ pub(crate) struct Garbage {
 
 impl Garbage {
     pub(super) fn add_keyspace(&mut self, keyspace: Keyspace) {
-        if !keyspace.is_empty() {
+        if keyspace.record_count() > 0 {
             self.remains.push(keyspace.into());
         }
     }

@@ -333,7 +333,7 @@ impl RangeReplica {
     /// Where much more was told of a small copy than it holds, all that it holds is to be told in place of the latest changes, which go: the
     /// archive can forget what was before, and need not read it through. Gives the bytes of it.
     fn sum_up(&mut self, limits: &Limits) -> Option<usize> {
-        let holds = self.keyspace.data_bytes() + self.keyspace.len() * CHANGE_BYTES;
+        let holds = self.keyspace.data_bytes() + self.keyspace.record_count() * CHANGE_BYTES;
         let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
         // Ranges that are written to alike are not all summed up at the same time.
         let most = least + least / 12 * usize::from(self.range.0 % 4);
@@ -347,7 +347,7 @@ impl RangeReplica {
     /// What makes the copy out of nothing, as the archive is told it.
     fn tell_all(&self, changes: &mut Changes) {
         changes.push(ChangeRef::Clear);
-        self.keyspace.as_changes().for_each(|change| changes.push(change));
+        self.keyspace.for_each_record(|change| changes.push(change));
     }
 
     /// Brings near what says where the writes lie that are told next.

@@ -7,16 +7,16 @@
 use bytes::Bytes;
 
 use crate::chain::{Context, RangeReplica};
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::chain::{ChainMessage, ChangeRef, DataRef};
+use keyval_engine::keyspace::{Keyspace, RecordKey};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind};
 
 /// Room is made at once for values up to this: no client can write a larger one.
 const LARGEST: u64 = 512 << 20;
 
-/// A large value on its way to a joiner.
+/// A long string or element on its way to a joiner.
 #[derive(Clone, Debug)]
 pub(super) struct Large {
-    key: Bytes,
+    record: RecordKey,
     data: Bytes,
     sent: usize,
 }
@@ -33,6 +33,7 @@ pub(super) struct Piece {
     pub end: Option<Option<u64>>,
     /// How long the whole value is; 0 where that is not said.
     pub size: u64,
+    pub is_element: bool,
 }
 
 /// A large value that is coming.
@@ -43,31 +44,49 @@ pub(super) struct Assembling {
 }
 
 impl Large {
-    pub fn new(key: Bytes, data: Bytes) -> Self {
-        Self { key, data, sent: 0 }
+    /// The value of a change, if it is a string or an element and exceeds the limit. Collection records are never long.
+    pub fn of(change: &Change, limit: usize) -> Option<Self> {
+        let (Change::Put(key, value) | Change::PutElement(key, value)) = change else { return None };
+        let record = RecordKey { key: key.clone(), is_element: matches!(change, Change::PutElement(..)) };
+        (value.data.len() > limit).then(|| Self { record, data: value.data.clone(), sent: 0 })
     }
 
-    pub fn key(&self) -> &Bytes {
-        &self.key
+    pub fn record(&self) -> &RecordKey {
+        &self.record
     }
 
-    /// The next piece, and what is left after it; none if the key holds another value by now.
+    /// The next piece, and what is left after it. None if the record has another value by now.
     pub fn next(mut self, keyspace: &Keyspace, limit: usize) -> Option<(Piece, Option<Self>)> {
-        let entry = keyspace.peek(&self.key).filter(|entry| entry.still_holds(&self.data))?;
+        let expires_ms = self.current_expiry(keyspace)?;
         let (from, until) = (self.sent, self.data.len().min(self.sent + limit));
         self.sent = until;
-        let end = (until == self.data.len()).then_some(entry.expires_ms);
-        let key = if from == 0 { self.key.clone() } else { Bytes::new() };
-        let (data, size) = (self.data.slice(from..until), self.data.len() as u64);
-        Some((Piece { key, offset: from as u64, data, end, size }, end.is_none().then_some(self)))
+        let end = (until == self.data.len()).then_some(expires_ms);
+        let key = if from == 0 { self.record.key.clone() } else { Bytes::new() };
+        let (data, size, is_element) = (self.data.slice(from..until), self.data.len() as u64, self.record.is_element);
+        Some((Piece { key, offset: from as u64, data, end, size, is_element }, end.is_none().then_some(self)))
+    }
+
+    /// The expiry of the record, if it still has this value.
+    fn current_expiry(&self, keyspace: &Keyspace) -> Option<Option<u64>> {
+        let RecordKey { key, is_element } = &self.record;
+        match is_element {
+            true => keyspace.element(key).filter(|it| it.still_holds(&self.data)).map(|it| it.expires_ms),
+            false => keyspace
+                .peek(key)
+                .filter(|it| !it.is_collection() && it.still_holds(&self.data))
+                .map(|it| it.expires_ms),
+        }
     }
 }
 
 impl Piece {
-    pub fn say(self, streaming: u32, part: u32) -> ChainMessage {
-        let Self { key, offset, data, end, size } = self;
+    pub fn into_message(self, streaming: u32, part: u32) -> ChainMessage {
+        let Self { key, offset, data, end, size, is_element } = self;
         let (last, expires_ms) = (end.is_some(), end.flatten());
-        ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size }
+        match is_element {
+            true => ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size },
+            false => ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size },
+        }
     }
 }
 
@@ -92,7 +111,8 @@ impl RangeReplica {
             data.shrink_to_fit();
             predecessor.assembling = None;
             self.keyspace.tick(ctx.instant().seconds());
-            self.apply(ChangeRef::Put(&key, DataRef::Alone(&data.into()), expires_ms), ctx);
+            let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
+            self.apply(ChangeRef::put(kind, &key, DataRef::Alone(&data.into()), expires_ms), ctx);
         }
         self.took_part(false, ctx);
     }

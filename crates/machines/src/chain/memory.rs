@@ -10,7 +10,7 @@
 //! in, all heads of the ranges concerned give back bit by bit, each its part.
 //!
 //! Keys and values count, with the pages that hold them. What is kept beside them for a while does not, for it is no key's: recent
-//! writes for members that were away (an eighth of the bound at most), copies that are being freed, buffers of connections.
+//! writes for members that were away (an eighth of the bound at most), copies and elements that are being freed, buffers of connections.
 //! Not here: which ranges give way (`store::relief`), and how fullness travels (`heartbeat`).
 
 use std::cmp::Reverse;
@@ -224,7 +224,7 @@ impl RangeReplica {
 
     /// About how many keys of this range would make up for the debt.
     pub fn keys_owed(&self, around: &Around) -> usize {
-        around.memory.debt.div_ceil(self.bytes_a_key())
+        around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
     }
 
     /// Deletes keys that were just sampled, as a write of this head.

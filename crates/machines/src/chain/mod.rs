@@ -32,6 +32,7 @@ mod prefetch;
 mod queue;
 mod recipe;
 mod reconcile;
+mod sweep;
 mod transfer;
 mod verify;
 mod window;
@@ -70,6 +71,7 @@ pub(super) use prefetch::Touch;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
+use sweep::Sweep;
 use transfer::Gate;
 pub(super) use window::Window;
 
@@ -146,6 +148,7 @@ pub(super) struct RangeReplica {
     expires_at: Option<Instant>,
     /// How many keys had an end when it was given that turn, or last deleted some out of turn.
     ending: usize,
+    sweep: Sweep,
     /// When the store looks at this range again: where it wants to be looked at, or before.
     pub alarm: Option<Instant>,
 }
@@ -245,6 +248,7 @@ impl RangeReplica {
             followed_until: None,
             expires_at: None,
             ending: 0,
+            sweep: Sweep::default(),
             alarm: None,
         }
     }
@@ -292,7 +296,7 @@ impl RangeReplica {
 
     /// About how much memory the range takes.
     pub fn bytes(&self) -> usize {
-        self.keyspace.bytes() + self.backlog.bytes()
+        self.keyspace.bytes() + self.keyspace.orphan_bytes() + self.backlog.bytes()
     }
 
     /// A digest of all keys and values.
@@ -401,10 +405,16 @@ impl RangeReplica {
                 self.on_chunk(streaming, part, entries, complete, ctx);
             }
             ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size } => {
-                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size };
+                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: false };
                 self.on_piece(streaming, part, piece, ctx);
             }
-            ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
+            ChainMessage::Records { streaming, part, records, complete } => {
+                self.on_records(streaming, part, &records, complete, ctx);
+            }
+            ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size } => {
+                let piece = Piece { key, offset, data, end: last.then_some(expires_ms), size, is_element: true };
+                self.on_piece(streaming, part, piece, ctx);
+            }
             ChainMessage::Streamed { streaming, part, previous, writes } => {
                 self.on_streamed(streaming, part, (previous, writes), ctx);
             }
@@ -438,6 +448,7 @@ impl RangeReplica {
         self.acknowledge(ctx);
         self.release(ctx);
         self.expire_in_turn(ctx);
+        self.sweep(ctx);
         let before = self.applied;
         self.resume(ctx);
         if self.applied != before {
@@ -469,10 +480,10 @@ impl RangeReplica {
         };
         // A read in the quiet time keeps a parked head from saying it again; what ends the wait brings the next look.
         let parked = parked.filter(|_| self.is_at_rest());
-        let (turn, ends) = (self.next_turn(ctx), self.next_expiry(ctx));
+        let (turn, expiry, sweep) = (self.next_turn(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
             self.queue.next_deadline(ctx.around).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
-        [timeout, quiet, held_back, hello, caught_up, parked, turn, ends].into_iter().flatten().min()
+        [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep].into_iter().flatten().min()
     }
 
     /// What must be true after each step; a false belief ends the process rather than the data.

@@ -4,6 +4,9 @@
 //! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
 //! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
 //!
+//! Only the string commands of the first feature level have recipes, and only while they write plain strings. Other commands may be
+//! random, and replicate just the elements that they change anyway.
+//!
 //! A recipe carries a digest of the head's changes. A replica that gets another result, because it runs another version or its copy is
 //! damaged, applies nothing and asks for the values.
 
@@ -11,10 +14,10 @@ use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use crate::chain::{Context, RangeReplica};
-use keyval_engine::commands::{self, Args, ChangeLog};
+use keyval_engine::commands::{self, Call, ChangeLog, Options};
 use keyval_messages::chain::{ChangeRef, Recipe, Write};
 use keyval_messages::ownership::ReplicationMode;
-use keyval_types::Now;
+use keyval_types::{FeatureLevel, Now};
 
 /// What a word, or a key with its value, takes on the wire over its own bytes, about; and the rest of a recipe.
 const WORD_BYTES: usize = 3;
@@ -24,8 +27,10 @@ const RECIPE_BYTES: usize = 20;
 impl RangeReplica {
     /// The recipe for a command's changes, if the mesh replicates commands, the successor can replay it, and it is shorter.
     #[inline]
-    pub(super) fn recipe(&self, args: Args<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
+    pub(super) fn recipe(&self, Call { command, args }: Call<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
         let wanted = ctx.around.mode == ReplicationMode::Command
+            && command.work.level == FeatureLevel::BASE
+            && !log.changes().any(ChangeRef::needs_data_types)
             && self.successor.as_ref().is_some_and(|successor| successor.serves)
             && size_of_words(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
         let copied = || args.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
@@ -38,7 +43,9 @@ impl RangeReplica {
             return None;
         }
         let now = Now { wall_ms: recipe.wall_ms, ..ctx.now };
-        let changes = commands::execute(&mut self.keyspace, now, &recipe.words).changes;
+        // The head wrote plain strings, whichever feature level it knew of.
+        let options = Options { level: FeatureLevel::BASE, ..Options::default() };
+        let changes = commands::execute_with(options, &mut self.keyspace, now, &recipe.words).changes;
         (digest(changes.iter().map(ChangeRef::from)) == recipe.digest)
             .then(|| Write { changes, recipe: Some(recipe.clone()) })
     }
@@ -62,8 +69,7 @@ fn digest<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> u64 {
         ChangeRef::Delete(key) => hash(seed ^ 2, key),
         ChangeRef::Expire(key, expires_ms) => hash(hash(seed ^ 3, key), &expiry(expires_ms)),
         ChangeRef::Clear => hash(seed ^ 4, &[]),
-        ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => {
-            unreachable!("changes to collections are replicated as values")
-        }
+        // No recipe has these changes. A damaged replica that makes them gets another digest.
+        ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => hash(seed ^ 5, &[]),
     })
 }

@@ -17,10 +17,10 @@ use crate::chain::large::Large;
 use crate::chain::window::Share;
 use crate::chain::{Context, Limits, RangeReplica, Transfers};
 use crate::store::Effect;
-use keyval_engine::keyspace::{Keyspace, Portion};
+use keyval_engine::keyspace::{Keyspace, RecordKey, Records};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
-use keyval_messages::chain::{ChainMessage, ChangeRef, DataRef, Value};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, Value};
 use keyval_messages::ownership::Holder;
 use keyval_messages::writes::Writes;
 use keyval_types::{Instant, Sequence, Stamp, Timing};
@@ -44,8 +44,8 @@ pub(super) struct Stream {
     share: Share,
     next_part: u32,
     received: u32,
-    /// The last key read.
-    after: Option<Bytes>,
+    /// The last record read.
+    after: Option<RecordKey>,
     /// The value that is on its way in pieces.
     large: Option<Large>,
     /// All keys were read and sent.
@@ -87,35 +87,60 @@ impl Stream {
         (!stands_still && !writes && self.writes == 0).then_some(self.share)
     }
 
-    /// The next keys, or the next piece of one whose value is larger than a chunk.
-    fn next_keys(&mut self, keyspace: &Keyspace, part: u32, limit: usize, transfers: &mut Transfers) -> ChainMessage {
-        let streaming = self.number;
+    /// The next records, or the next piece of a value that is larger than a chunk.
+    fn next_records(
+        &mut self,
+        keyspace: &Keyspace,
+        part: u32,
+        limit: usize,
+        transfers: &mut Transfers,
+    ) -> ChainMessage {
         let limit = if sites::fires(Site::SmallChunk) { 1 } else { limit };
-        if let Some(large) = self.large.take() {
-            self.after = Some(large.key().clone());
-            if let Some((piece, left)) = large.next(keyspace, limit) {
-                self.large = left;
-                transfers.bytes_streamed += piece.data.len() as u64;
-                return piece.say(streaming, part);
-            }
+        if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
+            return message;
         }
-        let Portion { entries, last } = keyspace.chunk(self.after.as_ref(), limit);
-        transfers.entries_streamed += entries.len() as u64;
-        if let [(key, value)] = &entries[..]
-            && value.data.len() > limit
-            && let Some((piece, left)) = Large::new(key.clone(), value.data.clone()).next(keyspace, limit)
-        {
-            self.large = left;
-            transfers.bytes_streamed += piece.data.len() as u64;
-            return piece.say(streaming, part);
+        let mut records = keyspace.records(self.after.as_ref(), limit);
+        if planted::is(Bug::ElementsNotCopied) && records.last_key().is_some_and(|last| last.is_element) {
+            records = Records { changes: Vec::new(), is_last: true };
+        }
+        transfers.entries_streamed += records.changes.len() as u64;
+        if let [only] = &records.changes[..] {
+            self.large = Large::of(only, limit);
+        }
+        if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
+            return message;
         }
         transfers.bytes_streamed +=
-            entries.iter().map(|(key, value)| (key.len() + value.data.len()) as u64).sum::<u64>();
-        // A share in the chunk would keep all of it.
-        self.after = entries.last().map(|(key, _)| DataRef::of(key).to_bytes()).or(self.after.take());
-        self.read = last;
-        ChainMessage::Chunk { streaming, part, entries, complete: last.then_some(self.sent) }
+            records.changes.iter().map(|change| ChangeRef::from(change).data_bytes() as u64).sum::<u64>();
+        self.after = records.last_key().or(self.after.take());
+        self.read = records.is_last;
+        records_message(self.number, part, records.changes, records.is_last.then_some(self.sent))
     }
+
+    /// The next piece of the value that is being sent, unless that value has been replaced.
+    fn next_piece(
+        &mut self,
+        keyspace: &Keyspace,
+        part: u32,
+        limit: usize,
+        transfers: &mut Transfers,
+    ) -> Option<ChainMessage> {
+        let large = self.large.take()?;
+        self.after = Some(large.record().clone());
+        let piece;
+        (piece, self.large) = large.next(keyspace, limit)?;
+        transfers.bytes_streamed += piece.data.len() as u64;
+        Some(piece.into_message(self.number, part))
+    }
+}
+
+/// Strings go in a chunk, which nodes of every feature level understand.
+fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Option<Stamp>) -> ChainMessage {
+    if records.iter().any(|record| ChangeRef::from(record).needs_data_types()) {
+        return ChainMessage::Records { streaming, part, records, complete };
+    }
+    let string = |record| if let Change::Put(key, value) = record { Some((key, value)) } else { None };
+    ChainMessage::Chunk { streaming, part, entries: records.into_iter().filter_map(string).collect(), complete }
 }
 
 impl RangeReplica {
@@ -164,7 +189,7 @@ impl RangeReplica {
 
     /// What a whole copy costs, about.
     pub(super) fn copy_bytes(&self) -> usize {
-        self.keyspace.data_bytes() + self.keyspace.len() * ENTRY_BYTES
+        self.keyspace.data_bytes() + self.keyspace.record_count() * ENTRY_BYTES
     }
 
     /// The writes behind this place are still needed for a joiner that is being streamed.
@@ -282,7 +307,7 @@ impl RangeReplica {
             stream.sent = applied;
             stream.writes = 0;
             let before = ctx.around.transfers;
-            let keys = stream.next_keys(&self.keyspace, part, limit, &mut ctx.around.transfers);
+            let keys = stream.next_records(&self.keyspace, part, limit, &mut ctx.around.transfers);
             let after = ctx.around.transfers;
             let count = (after.entries_streamed - before.entries_streamed) as usize;
             spent = (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES;
@@ -323,7 +348,7 @@ impl RangeReplica {
         stream.heard = ctx.instant();
     }
 
-    /// From the source: these keys.
+    /// From the source: strings.
     pub(super) fn on_chunk(
         &mut self,
         streaming: u32,
@@ -332,16 +357,43 @@ impl RangeReplica {
         complete: Option<Stamp>,
         ctx: &mut Context,
     ) {
-        // Who serves never takes a write back, so it takes no copy either (G5).
-        if self.serves() || !self.is_next_part(streaming, part, ctx) {
+        if !self.accept_records(streaming, part, ctx) {
             return;
         }
-        self.forget_pieces();
-        self.keyspace.tick(ctx.instant().seconds());
         for (key, value) in &entries {
             self.keep(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
         }
         self.keyspace.put_all(entries);
+        self.finish_records(complete, ctx);
+    }
+
+    /// From the source: records of any kind.
+    pub(super) fn on_records(
+        &mut self,
+        streaming: u32,
+        part: u32,
+        records: &[Change],
+        complete: Option<Stamp>,
+        ctx: &mut Context,
+    ) {
+        if self.accept_records(streaming, part, ctx) {
+            records.iter().for_each(|record| self.apply(record.into(), ctx));
+            self.finish_records(complete, ctx);
+        }
+    }
+
+    /// Prepares for a part with records. Returns false if the part is to be ignored.
+    fn accept_records(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+        // A serving replica never takes a write back, so it takes no copy either (G5).
+        if self.serves() || !self.is_next_part(streaming, part, ctx) {
+            return false;
+        }
+        self.forget_pieces();
+        self.keyspace.tick(ctx.instant().seconds());
+        true
+    }
+
+    fn finish_records(&mut self, complete: Option<Stamp>, ctx: &mut Context) {
         if let Some(stamp) = complete {
             self.applied = stamp;
             self.copy_untold();

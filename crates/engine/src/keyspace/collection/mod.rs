@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
@@ -35,6 +36,13 @@ pub struct Element<'a> {
     pub value: DataRef<'a>,
     /// When a hash field expires, in Unix milliseconds.
     pub expires_ms: Option<u64>,
+}
+
+impl Element<'_> {
+    /// Whether the value is still the one that was copied or shared as `data`, without comparing a long value.
+    pub fn still_holds(&self, data: &Bytes) -> bool {
+        super::entry::is_same_value(self.value, data)
+    }
 }
 
 /// A read-only view of a collection. Its operations take O(log n), or scan a packed collection.

@@ -4,9 +4,11 @@ use twox_hash::XxHash3_64;
 
 use super::*;
 
-type Model = BTreeMap<(u64, Vec<u8>), (Vec<u8>, Option<u64>)>;
+type Key = (u64, Vec<u8>);
+type Value = (Vec<u8>, Option<u64>);
+type Model = BTreeMap<Key, Value>;
 
-fn owned(record: Record<'_>) -> ((u64, Vec<u8>), (Vec<u8>, Option<u64>)) {
+fn owned(record: Record<'_>) -> (Key, Value) {
     ((record.position().order, record.key.to_vec()), (record.value.slice().to_vec(), record.expires_ms))
 }
 
