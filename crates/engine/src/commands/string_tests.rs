@@ -85,6 +85,13 @@ fn work_beyond_a_limit_is_refused() {
 }
 
 #[test]
+fn lcs_takes_the_longest_strings_that_valkey_takes() {
+    let mut keyspace = Keyspace::new();
+    run(&mut keyspace, &format!("MSET a {} b {}", "xy".repeat(5_792), "yx".repeat(5_792)));
+    assert_eq!(run(&mut keyspace, "LCS a b LEN").0, Reply::Integer(11_583));
+}
+
+#[test]
 fn a_dense_hyperloglog_replicates_only_what_changes_and_counting_writes_nothing() {
     let mut keyspace = Keyspace::new();
     let elements: String = (0..99_000).map(|number| format!(" {number}")).collect();

@@ -146,7 +146,10 @@ impl HyperLogLog {
         if union.has_dense_part {
             self.make_dense()?;
         }
-        for (index, rank) in union.registers.iter().enumerate().filter(|(_, rank)| **rank > 0) {
+        // Raising a sparse register takes a scan, so the registers that stay are skipped.
+        let mut own = Union::default();
+        own.include(self)?;
+        for (index, rank) in union.registers.iter().enumerate().filter(|(index, rank)| **rank > own.registers[*index]) {
             self.raise(index, *rank)?;
         }
         self.0[STALE_AT] |= STALE;
