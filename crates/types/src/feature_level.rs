@@ -28,9 +28,12 @@ impl FeatureLevel {
     /// Adds the data types besides strings, their commands, and the stored formats that hold them.
     pub const DATA_TYPES: Self = Self(4);
 
+    /// Adds transactions, scripts, blocking commands, pub/sub and pinned databases.
+    pub const TRANSACTIONS: Self = Self(5);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::DATA_TYPES;
+    pub const HIGHEST: Self = Self::TRANSACTIONS;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {
