@@ -29,7 +29,7 @@ pub use deprecated::{Scope, execute};
 #[allow(deprecated)]
 pub use keyval_engine::commands::deprecated::{Ask, Brief, Fact, brief, brief_at, brief_of};
 use keyval_engine::commands::glob;
-pub use keyval_engine::commands::{Executed, errors};
+pub use keyval_engine::commands::{Executed, KeyMap, errors};
 pub use plan::{Merge, Plan, Reach, plan};
 pub use spec::{Flags, Join, KeyPlaces, Route, Spec, Work};
 pub use table::{TABLE, admit, keys, lookup, resolve};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
 use keyval_messages::ownership::{Addresses, Member, Role, Standing};
-use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
+use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
 /// The version of Redis that we say we are, because clients' libraries decide by it what they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -39,6 +39,8 @@ pub struct ConnectionState {
     pub library_version: String,
     /// Whether it said that it would read from any holder.
     pub readonly: bool,
+    /// The selected database.
+    pub database: Database,
 }
 
 impl ConnectionState {

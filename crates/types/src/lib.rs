@@ -2,6 +2,7 @@
 //!
 //! They are newtypes, so that a term is never compared with an epoch.
 
+mod database;
 mod eviction;
 mod feature_level;
 mod ids;
@@ -10,6 +11,7 @@ mod slot;
 pub mod span;
 mod time;
 
+pub use database::Database;
 pub use eviction::Eviction;
 pub use feature_level::FeatureLevel;
 pub use ids::{Epoch, Generation, Incarnation, MeshId, NodeId, Sequence, Stamp, Term, Version};

@@ -10,6 +10,7 @@
 //! Not here: what should be changed and when (`ownership`), and where things should lie (`placement`).
 
 mod chains;
+mod databases;
 mod feature_level;
 mod form;
 mod roster;

@@ -16,7 +16,7 @@ use crate::actors::state::node::Node;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
-use crate::commands::{Plan, Reach, Route, Spec, Work, admit, plan};
+use crate::commands::{KeyMap, Plan, Reach, Route, Spec, Work, admit, plan};
 use crate::machines::election::Published;
 use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Limits, Protocol};
@@ -126,8 +126,17 @@ impl Connection {
         identity
     }
 
+    /// How the keys of the selected database map to ranges.
+    pub(super) fn key_map(&self, node: &Node) -> KeyMap {
+        match &self.published {
+            Some(published) => published.dictionary.key_map(self.state.database),
+            None => KeyMap::of_database(self.state.database, self.ranges(node), false),
+        }
+    }
+
+    /// The number of sharded ranges.
     fn ranges(&self, node: &Node) -> usize {
-        let agreed = self.published.as_ref().map(|published| published.dictionary.chains.len());
+        let agreed = self.published.as_ref().map(|published| published.dictionary.sharded_ranges());
         agreed.unwrap_or_else(|| usize::from(node.settings.mesh.ranges))
     }
 
@@ -213,7 +222,7 @@ impl Session {
     }
 
     fn on_data(&mut self, spec: &'static Spec, route: Route, arguments: WordList) {
-        let ranges = self.connection.ranges(&self.node);
+        let ranges = self.connection.key_map(&self.node).ranges().count();
         if self.connection.door == Door::Cluster && matches!(route, Route::Every(_) | Route::Scan) {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
