@@ -33,6 +33,14 @@ pub struct ChangeLog {
     pub(super) scratch: Vec<u8>,
 }
 
+/// A state of a [`ChangeLog`] that the transaction can return to.
+#[derive(Clone, Copy, Debug)]
+pub struct Savepoint {
+    changes: usize,
+    bytes: usize,
+    expired: u64,
+}
+
 #[derive(Clone, Debug)]
 struct Staged {
     key: Range<usize>,
@@ -136,7 +144,29 @@ impl ChangeLog {
 
     /// Restores the keyspace to what it held before the transaction, and empties the log.
     pub fn roll_back(&mut self, keyspace: &mut Keyspace) {
-        while let Some(undo) = self.undo.pop() {
+        self.undo_after(0, keyspace);
+        self.reset();
+    }
+
+    /// Marks the present state. The changes so far are applied, so that no later change replaces one of them.
+    pub(super) fn savepoint(&mut self, keyspace: &mut Keyspace) -> Savepoint {
+        self.apply_early(keyspace);
+        Savepoint { changes: self.staged.len(), bytes: self.bytes.len(), expired: self.expired }
+    }
+
+    /// Restores the keyspace and the log to a savepoint.
+    pub(super) fn roll_back_to(&mut self, savepoint: Savepoint, keyspace: &mut Keyspace) {
+        self.undo_after(savepoint.changes, keyspace);
+        self.staged.truncate(savepoint.changes);
+        self.bytes.truncate(savepoint.bytes);
+        self.expired = savepoint.expired;
+    }
+
+    /// Undoes the applied changes except for the first `kept`.
+    fn undo_after(&mut self, kept: usize, keyspace: &mut Keyspace) {
+        while self.undo.len() > kept
+            && let Some(undo) = self.undo.pop()
+        {
             match undo {
                 Undo::Record(action) => {
                     keyspace.apply(self.change(&Staged { action, ..self.staged[self.undo.len()].clone() }))
@@ -144,7 +174,6 @@ impl ChangeLog {
                 Undo::Keyspace(cleared) => *keyspace = *cleared,
             }
         }
-        self.reset();
     }
 
     #[inline]

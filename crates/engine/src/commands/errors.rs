@@ -103,6 +103,14 @@ pub fn cross_slot() -> Reply {
     Reply::error("CROSSSLOT Keys in request don't hash to the same slot")
 }
 
+/// A command on a whole database, in a transaction or script of the sharded database.
+pub fn needs_pinned_database(name: &str) -> Reply {
+    Reply::error(format!(
+        "ERR '{name}' is not allowed in a transaction or script of the sharded database; send it alone, or use a pinned \
+         database (SELECT 1)"
+    ))
+}
+
 /// More keys than one command may have.
 pub fn too_many_keys(most: usize) -> Reply {
     Reply::error(format!(

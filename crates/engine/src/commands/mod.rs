@@ -59,7 +59,7 @@ mod tests;
 
 pub use args::{ArgList, Args, arg_list};
 pub use call::{Call, Executed, execute, execute_with};
-pub use change_log::ChangeLog;
+pub use change_log::{ChangeLog, Savepoint};
 pub use error::CommandError;
 pub use index::{NameIndex, concat, count};
 pub use key_map::KeyMap;
@@ -67,4 +67,4 @@ pub use movable_keys::MovableKeys;
 pub use reply::ReplyWriter;
 pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route};
 pub use table::{COMMANDS, DataCommand, DataWork, Handler, SUBCOMMANDS, resolve};
-pub use txn::{Editor, Options, Txn};
+pub use txn::{CallRules, Editor, KeyScope, Options, Refusal, Txn};

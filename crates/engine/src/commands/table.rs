@@ -68,13 +68,15 @@ pub struct DataWork {
     pub level: FeatureLevel,
     /// Where it has keys besides those at fixed positions.
     pub movable_keys: Option<MovableKeys>,
+    /// The handler runs other commands with [`Txn::call`], which may access any key of the range.
+    pub is_compound: bool,
 }
 
 impl DataWork {
     /// A handler for the ranges of `route`.
     pub const fn new(route: Route, handler: Handler) -> Self {
         let max_arguments = if matches!(route, Route::Keys | Route::Slot) { MAX_ARGUMENTS } else { usize::MAX };
-        Self { route, handler, max_arguments, level: FeatureLevel::BASE, movable_keys: None }
+        Self { route, handler, max_arguments, level: FeatureLevel::BASE, movable_keys: None, is_compound: false }
     }
 
     /// A handler for keys of one slot that needs [`FeatureLevel::DATA_TYPES`] and takes any number of arguments.
@@ -85,6 +87,11 @@ impl DataWork {
     /// The same for a command with keys whose positions depend on its arguments.
     pub const fn with_keys(self, keys: MovableKeys) -> Self {
         Self { movable_keys: Some(keys), ..self }
+    }
+
+    /// The same for a command that runs other commands.
+    pub const fn compound(self) -> Self {
+        Self { is_compound: true, ..self }
     }
 
     /// The same for a command that nodes below `level` lack.
@@ -115,8 +122,13 @@ impl DataCommand {
 /// The data command or subcommand that these arguments invoke, if there is one and its arity fits.
 #[inline(always)]
 pub fn resolve(args: Args<'_>) -> Option<&'static DataCommand> {
-    let command = INDEX.get(args.first()?).or_else(|| subcommand(args))?;
-    command.takes(args.len()).then_some(command)
+    lookup(args).filter(|command| command.takes(args.len()))
+}
+
+/// Like [`resolve`], whatever the arity.
+#[inline(always)]
+pub(super) fn lookup(args: Args<'_>) -> Option<&'static DataCommand> {
+    INDEX.get(args.first()?).or_else(|| subcommand(args))
 }
 
 #[inline(never)]

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, ChangeLog, Flags, ReplyWriter, Txn, arg_list, errors};
+use keyval_engine::commands::{Args, Call, CallRules, ChangeLog, Flags, KeyScope, ReplyWriter, Txn, arg_list, errors};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
@@ -78,7 +78,7 @@ impl<'a> Invocation<'a> {
     #[inline(always)]
     fn keyed(&self) -> Option<Call<'a>> {
         match self.operation {
-            Operation::Data(call, _) if call.command.is_keyed() => Some(call),
+            Operation::Data(call, _) if call.command.is_keyed() && !call.command.work.is_compound => Some(call),
             _ => None,
         }
     }
@@ -177,8 +177,12 @@ impl RangeReplica {
             return reply.replace(refusal);
         }
         let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options());
+        let nesting = call.command.work.is_compound.then(|| (self.key_scope(ctx), self.refuse_growth(ctx)));
         let log = ctx.around.change_log();
         let mut txn = Txn::new(&mut self.keyspace, log, now);
+        if let Some((scope, out_of_memory)) = &nesting {
+            txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
+        }
         txn.count_reads(evicts);
         txn.configure(options);
         if let Some((key, hint)) = call.first_key().zip(hint) {
@@ -187,6 +191,14 @@ impl RangeReplica {
         if let Err(error) = call.run(&mut txn, reply) {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
+        }
+    }
+
+    /// The keys that belong to this range. The ranges after the sharded ones hold a whole database each.
+    pub(super) fn key_scope(&self, ctx: &Context) -> KeyScope {
+        match ctx.around.dictionary.as_ref().map(|dictionary| dictionary.settings.ranges as usize) {
+            Some(ranges) if usize::from(self.range.0) < ranges => KeyScope::Shard { range: self.range, ranges },
+            _ => KeyScope::Database,
         }
     }
 

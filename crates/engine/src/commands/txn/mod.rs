@@ -14,10 +14,12 @@ use crate::keyspace::{Entry, Hint, Keyspace};
 
 mod collections;
 mod editor;
+mod nested;
 #[cfg(test)]
 mod tests;
 
 pub use editor::Editor;
+pub use nested::{CallRules, KeyScope, Refusal};
 
 /// What decides how a transaction stores values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,7 @@ pub struct Txn<'a> {
     now: Now,
     counts_reads: bool,
     options: Options,
+    rules: CallRules<'a>,
     /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
@@ -50,7 +53,8 @@ impl<'a> Txn<'a> {
     /// Begins a transaction, or continues the one whose changes are in `log`.
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
-        Self { keyspace, log, now, counts_reads: false, options: Options::default(), prefetched: None }
+        let (options, rules) = (Options::default(), CallRules::default());
+        Self { keyspace, log, now, counts_reads: false, options, rules, prefetched: None }
     }
 
     /// Replaces the default options.

@@ -1,0 +1,208 @@
+//! Runs data commands inside a running transaction, for `EXEC` and for scripts.
+//!
+//! A nested command passes the same admission as one from a client. If it fails, only its own changes are rolled back.
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_types::RangeId;
+
+use super::Txn;
+use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, table};
+use crate::resp::ProtocolError;
+
+/// What the nested commands of a transaction may do.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CallRules<'a> {
+    /// The keys that they may access.
+    pub scope: KeyScope,
+    /// Refuses commands that may write.
+    pub read_only: bool,
+    /// The error for commands that may need memory, if the range has none to spare.
+    pub out_of_memory: Option<&'a Reply>,
+}
+
+/// The keys that belong to the keyspace of a transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeyScope {
+    /// Any key: the keyspace is a whole database.
+    #[default]
+    Database,
+    /// The keys of one range of the sharded database.
+    Shard {
+        /// The range.
+        range: RangeId,
+        /// The number of sharded ranges.
+        ranges: usize,
+    },
+}
+
+impl KeyScope {
+    /// Whether a key belongs to the keyspace.
+    pub fn contains(self, key: &[u8]) -> bool {
+        match self {
+            Self::Database => true,
+            Self::Shard { range, ranges } => RangeId::of_key(key, ranges) == range,
+        }
+    }
+}
+
+/// Why a nested command was not admitted.
+#[derive(Clone, Debug)]
+pub enum Refusal {
+    /// No data command has this name.
+    Unknown,
+    /// The arguments do not fit the command's arity.
+    WrongArity(&'static DataCommand),
+    /// The command has more than this many arguments.
+    TooManyArguments(usize),
+    /// The mesh has not committed the command's feature level.
+    FeatureLevel(&'static DataCommand),
+    /// The command may write, and the transaction is read-only.
+    ReadOnly,
+    /// The command may need memory. Holds [`CallRules::out_of_memory`].
+    OutOfMemory(Reply),
+    /// A key belongs to another range.
+    ForeignKey,
+    /// The command works on a whole database, and the keyspace is only a part of one.
+    WholeDatabase(&'static DataCommand),
+}
+
+impl Refusal {
+    /// The error reply to a command with these arguments.
+    pub fn into_reply(self, args: Args<'_>) -> Reply {
+        match self {
+            Self::Unknown => {
+                errors::unknown_command(&args.iter().copied().map(Bytes::copy_from_slice).collect::<Vec<_>>())
+            }
+            Self::WrongArity(command) => errors::wrong_number(command.name),
+            Self::TooManyArguments(limit) => ProtocolError::Words(limit).reply(),
+            Self::FeatureLevel(command) => {
+                Reply::error(format!("ERR '{}' needs feature level {}", command.name, command.work.level))
+            }
+            Self::ReadOnly => Reply::error("ERR Write commands are not allowed from read-only scripts."),
+            Self::OutOfMemory(reply) => reply,
+            Self::ForeignKey => errors::cross_slot(),
+            Self::WholeDatabase(command) => errors::needs_pinned_database(command.name),
+        }
+    }
+}
+
+impl<'a> Txn<'a> {
+    /// The rules for nested commands.
+    pub fn rules(&self) -> CallRules<'a> {
+        self.rules
+    }
+
+    /// Replaces the rules for nested commands. A handler that changes them restores them before it returns.
+    #[inline]
+    pub fn set_rules(&mut self, rules: CallRules<'a>) {
+        self.rules = rules;
+    }
+
+    /// Admits and runs one data command. An error reply means that the command had no effect.
+    pub fn call(&mut self, args: Args<'_>) -> Reply {
+        match self.admit(args) {
+            Ok(call) => self.run(call),
+            Err(refusal) => refusal.into_reply(args),
+        }
+    }
+
+    /// The first half of [`Txn::call`].
+    ///
+    /// # Errors
+    /// If the command may not run in this transaction.
+    pub fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Refusal> {
+        let command = table::lookup(args).ok_or(Refusal::Unknown)?;
+        let (call, rules) = (Call { command, args }, self.rules);
+        let out_of_memory = rules.out_of_memory.filter(|_| command.flags.has(Flags::DENYOOM));
+        Err(match () {
+            () if !command.takes(args.len()) => Refusal::WrongArity(command),
+            () if args.len() > command.work.max_arguments => Refusal::TooManyArguments(command.work.max_arguments),
+            () if command.work.level > self.options.level => Refusal::FeatureLevel(command),
+            () if rules.read_only && command.writes() => Refusal::ReadOnly,
+            () if !command.is_keyed() && rules.scope != KeyScope::Database => Refusal::WholeDatabase(command),
+            () if !call.keys().all(|key| rules.scope.contains(key)) => Refusal::ForeignKey,
+            () => return out_of_memory.map_or(Ok(call), |reply| Err(Refusal::OutOfMemory(reply.clone()))),
+        })
+    }
+
+    /// The second half of [`Txn::call`].
+    pub fn run(&mut self, call: Call<'_>) -> Reply {
+        let (savepoint, mut reply) = (self.savepoint(), ReplyWriter::building());
+        match call.run(self, &mut reply) {
+            Ok(()) => reply.take_value().expect("every handler replies"),
+            Err(error) => {
+                self.roll_back_to(savepoint);
+                error.into()
+            }
+        }
+    }
+
+    /// Marks the present state, for [`Txn::roll_back_to`].
+    pub fn savepoint(&mut self) -> Savepoint {
+        self.log.savepoint(self.keyspace)
+    }
+
+    /// Undoes every change since a savepoint. Later savepoints become invalid.
+    pub fn roll_back_to(&mut self, savepoint: Savepoint) {
+        self.log.roll_back_to(savepoint, self.keyspace);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_types::{FeatureLevel, Now};
+
+    use super::*;
+    use crate::commands::{ChangeLog, Options};
+    use crate::keyspace::Keyspace;
+
+    fn call(txn: &mut Txn<'_>, line: &str) -> Reply {
+        txn.call(Args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
+    }
+
+    #[track_caller]
+    fn assert_fails(txn: &mut Txn<'_>, line: &str, prefix: &str) {
+        let reply = call(txn, line);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with(prefix)), "{line}: {reply:?}");
+    }
+
+    #[test]
+    fn a_savepoint_undoes_later_changes_and_keeps_earlier_ones() {
+        let (mut keyspace, mut log) = (Keyspace::default(), ChangeLog::default());
+        let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
+        for line in ["SET a 1", "SET b 2", "DEL b"] {
+            call(&mut txn, line);
+        }
+        let savepoint = txn.savepoint();
+        txn.put(b"b", b"3", None);
+        for line in ["INCR a", "FLUSHDB", "SET c 4"] {
+            call(&mut txn, line);
+        }
+        txn.roll_back_to(savepoint);
+        assert_eq!(call(&mut txn, "MGET a b c"), Reply::Array(vec![Reply::text("1"), Reply::Null, Reply::Null]));
+        assert_eq!(log.changes().count(), 3);
+        log.roll_back(&mut keyspace);
+        assert!(keyspace.is_empty());
+    }
+
+    #[test]
+    fn a_nested_command_is_admitted_like_any_other() {
+        let (mut keyspace, mut log, full) = (Keyspace::default(), ChangeLog::default(), errors::out_of_memory("n"));
+        let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
+        assert_fails(&mut txn, "NOSUCH a", "ERR unknown command");
+        assert_fails(&mut txn, "GET", "ERR wrong number of arguments for 'get'");
+        txn.set_rules(CallRules { read_only: true, ..CallRules::default() });
+        assert_fails(&mut txn, "DEL a", "ERR Write commands");
+        txn.set_rules(CallRules { out_of_memory: Some(&full), ..CallRules::default() });
+        assert_fails(&mut txn, "SET a 1", "OOM");
+        assert_eq!(call(&mut txn, "DEL a"), Reply::Integer(0));
+        let scope = KeyScope::Shard { range: RangeId::of_key(b"a", 16), ranges: 16 };
+        txn.set_rules(CallRules { scope, ..CallRules::default() });
+        assert_fails(&mut txn, "MSET a 1 b 2", "CROSSSLOT");
+        assert_fails(&mut txn, "FLUSHDB", "ERR 'flushdb'");
+        txn.configure(Options { level: FeatureLevel::BASE, ..Options::default() });
+        assert_fails(&mut txn, "HSET a f 1", "ERR 'hset' needs feature level 4");
+        assert!(log.is_empty());
+    }
+}
