@@ -39,6 +39,7 @@ pub mod scan;
 mod set_algebra;
 mod sets;
 pub mod slot;
+mod sort;
 mod sorted_sets;
 mod spec;
 mod streams;

@@ -4,7 +4,7 @@ use keyval_types::FeatureLevel;
 
 use super::{
     Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sorted_sets, streams,
+    generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sort, sorted_sets, streams,
     string_numbers, string_parts, strings, usage,
 };
 
@@ -27,6 +27,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     geo::positions::COMMANDS,
     geo::search::COMMANDS,
     generic::COMMANDS,
+    sort::COMMANDS,
     scan::COMMANDS,
     flush::COMMANDS,
     streams::entries::COMMANDS,
@@ -105,7 +106,13 @@ impl DataCommand {
         self.keys.places(args.len()).chain(movable)
     }
 
-    /// Whether the command accesses only the keys among its arguments.
+    /// Whether the command may also read keys of its slot that are not among its arguments.
+    #[inline]
+    pub fn reads_unnamed_keys(&self) -> bool {
+        matches!(self.work.movable_keys, Some(MovableKeys::SortStore))
+    }
+
+    /// Whether the command is routed by the keys among its arguments.
     #[inline]
     pub fn is_keyed(&self) -> bool {
         matches!(self.work.route, Route::Keys | Route::Split(_))

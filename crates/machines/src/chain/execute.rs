@@ -288,7 +288,8 @@ impl RangeReplica {
     }
 
     fn has_dirty_key(&self, invocation: &Invocation<'_>) -> bool {
-        invocation.keyed().is_none_or(|call| call.keys().any(|key| self.dirty.has(key, self.clean)))
+        let is_dirty = |key| self.dirty.has(key, self.clean);
+        invocation.keyed().is_none_or(|call| call.command.reads_unnamed_keys() || call.keys().any(is_dirty))
     }
 
     /// Whether the range's timer fires by this wall-clock time anyway. It usually does where many keys expire, which saves a step.

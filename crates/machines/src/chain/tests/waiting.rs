@@ -519,3 +519,15 @@ fn a_member_answers_a_read_of_several_keys_unless_one_of_them_is_dirty() {
     world.deliver();
     assert_eq!(world.outcome(dirty), Some(&Outcome::Replied(Reply::Integer(2))));
 }
+
+#[test]
+fn a_sort_waits_for_a_dirty_key_that_only_its_pattern_names() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.ask(A, "RPUSH {t}list 1");
+    world.deliver();
+    world.ask(A, "SET {t}1 dirty");
+    let sort = world.ask(A, "SORT_RO {t}list GET {t}*");
+    assert_eq!(world.outcome(sort), None);
+    world.deliver();
+    assert_eq!(world.outcome(sort), Some(&Outcome::Replied(Reply::Array(vec![Reply::text("dirty")]))));
+}

@@ -1,0 +1,327 @@
+//! `SORT` and `SORT_RO`.
+//!
+//! The patterns of `BY` and `GET` name keys that are not among the arguments. They are accepted only if all those keys lie in the
+//! slot of the sorted key, so that one range has them.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use bytes::Bytes;
+use keyval_messages::chain::DataRef;
+use keyval_types::Slot;
+
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use crate::keyspace::{Collection, Kind};
+use crate::resp;
+use crate::values::list::ListMut;
+use crate::values::string::Str;
+
+/// How often one command may evaluate its patterns.
+const MAX_LOOKUPS: usize = 4_000_000;
+/// The total size of the keys and values that these lookups may touch.
+const MAX_LOOKUP_BYTES: usize = 512 << 20;
+
+/// The argument of `BY` or `GET`.
+#[derive(Clone, Copy)]
+enum Pattern<'a> {
+    /// `#`: the element itself.
+    Element,
+    /// Without `*`. It finds nothing.
+    Constant,
+    /// `prefix*suffix` for a string, or `prefix*suffix->field` for a field of a hash.
+    Key { prefix: &'a [u8], suffix: &'a [u8], field: Option<&'a [u8]> },
+}
+
+impl<'a> Pattern<'a> {
+    fn parse(text: &'a [u8]) -> Self {
+        let Some(star) = text.iter().position(|&byte| byte == b'*') else {
+            return if text == b"#" { Self::Element } else { Self::Constant };
+        };
+        let (prefix, rest) = (&text[..star], &text[star + 1..]);
+        match rest.windows(2).position(|pair| pair == b"->").filter(|arrow| arrow + 2 < rest.len()) {
+            Some(arrow) => Self::Key { prefix, suffix: &rest[..arrow], field: Some(&rest[arrow + 2..]) },
+            None => Self::Key { prefix, suffix: rest, field: None },
+        }
+    }
+}
+
+/// Refuses a pattern unless it names only keys in `slot`. Like Valkey, it wants the hash tag before any glob character.
+fn check_slot(option: &str, pattern: &[u8], slot: Slot) -> Result<(), CommandError> {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+    let after_brace = literal.splitn(2, |&byte| byte == b'{').nth(1).unwrap_or_default();
+    let has_tag = after_brace.iter().position(|&byte| byte == b'}').is_some_and(|length| length > 0);
+    if (has_tag || literal.len() == pattern.len()) && Slot::of_key(literal) == slot {
+        return Ok(());
+    }
+    Err(CommandError::other(format!(
+        "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
+    )))
+}
+
+/// What is left of the limits on lookups.
+struct Lookups {
+    count: usize,
+    bytes: usize,
+}
+
+impl Lookups {
+    /// What a pattern yields for an element. None if the key or field is missing, or the key has another type.
+    fn get(&mut self, txn: &mut Txn<'_>, pattern: Pattern<'_>, element: &Bytes) -> Result<Option<Bytes>, CommandError> {
+        let (name_bytes, value) = match pattern {
+            Pattern::Element => (0, Some(element.clone())),
+            Pattern::Constant => (0, None),
+            Pattern::Key { prefix, suffix, field } => {
+                let key = [prefix, element, suffix].concat();
+                (key.len() + field.map_or(0, <[u8]>::len), read_value(txn, &key, field))
+            }
+        };
+        let bytes = name_bytes + value.as_ref().map_or(0, Bytes::len);
+        (self.count, self.bytes) = self.count.checked_sub(1).zip(self.bytes.checked_sub(bytes)).ok_or_else(|| {
+            let mebibytes = MAX_LOOKUP_BYTES >> 20;
+            CommandError::other(format!("ERR BY and GET may read at most {MAX_LOOKUPS} values and {mebibytes} MiB"))
+        })?;
+        Ok(value)
+    }
+}
+
+fn read_value(txn: &mut Txn<'_>, key: &[u8], field: Option<&[u8]>) -> Option<Bytes> {
+    match field {
+        Some(field) => Some(txn.read(key, Kind::Hash).ok()??.get(field)?.value.to_bytes()),
+        None => Some(Str::read(txn, key).ok()??.to_bytes()),
+    }
+}
+
+/// What an element is ordered by. Elements of equal weight are ordered by their bytes.
+#[derive(PartialEq, PartialOrd)]
+enum Weight {
+    /// Never NaN.
+    Number(f64),
+    Text(Option<Bytes>),
+}
+
+/// The options of `SORT`.
+#[derive(Default)]
+struct Sort<'a> {
+    by: Option<Pattern<'a>>,
+    /// `BY` with a pattern that names no key keeps the order of the collection.
+    keeps_order: bool,
+    offset: usize,
+    count: Option<usize>,
+    gets: Vec<Pattern<'a>>,
+    is_descending: bool,
+    is_alphabetic: bool,
+    destination: Option<&'a [u8]>,
+}
+
+impl<'a> Sort<'a> {
+    fn parse(args: Args<'a>, may_store: bool) -> Result<Self, CommandError> {
+        let (mut sort, slot, mut index) = (Self::default(), Slot::of_key(args[1]), 2);
+        while index < args.len() {
+            let is = |name: &str| args.is(index, name);
+            match args.0[index + 1..] {
+                _ if is("ASC") || is("DESC") => sort.is_descending = is("DESC"),
+                _ if is("ALPHA") => sort.is_alphabetic = true,
+                [_, _, ..] if is("LIMIT") => {
+                    sort.offset = usize::try_from(args.integer(index + 1)?).unwrap_or(0);
+                    sort.count = usize::try_from(args.integer(index + 2)?).ok();
+                    index += 2;
+                }
+                [value, ..] => {
+                    match () {
+                        () if is("BY") => sort.set_by(value, slot)?,
+                        () if is("GET") => sort.add_get(value, slot)?,
+                        () if is("STORE") && may_store => sort.destination = Some(value),
+                        () => return Err(CommandError::Syntax),
+                    }
+                    index += 1;
+                }
+                [] => return Err(CommandError::Syntax),
+            }
+            index += 1;
+        }
+        Ok(sort)
+    }
+
+    fn set_by(&mut self, text: &'a [u8], slot: Slot) -> Result<(), CommandError> {
+        match Pattern::parse(text) {
+            Pattern::Element | Pattern::Constant => self.keeps_order = true,
+            pattern => self.by = check_slot("BY", text, slot).map(|()| Some(pattern))?,
+        }
+        Ok(())
+    }
+
+    fn add_get(&mut self, text: &'a [u8], slot: Slot) -> Result<(), CommandError> {
+        if text != b"#" {
+            check_slot("GET", text, slot)?;
+        }
+        self.gets.push(Pattern::parse(text));
+        Ok(())
+    }
+
+    /// The positions that `LIMIT` selects among `len` ordered elements.
+    fn window(&self, len: usize) -> Range<usize> {
+        let start = self.offset.min(len);
+        start..start + self.count.unwrap_or(len).min(len - start)
+    }
+
+    /// The selected elements of a key, in order.
+    fn select(&mut self, txn: &mut Txn<'_>, key: &[u8], lookups: &mut Lookups) -> Result<Vec<Bytes>, CommandError> {
+        let Some(collection) = txn.read_all(&[key], &[Kind::List, Kind::Set, Kind::SortedSet])?[0] else {
+            return Ok(Vec::new());
+        };
+        if self.keeps_order && collection.kind() == Kind::Set && self.destination.is_some() {
+            // A set has no order of its own that could be stored.
+            (self.keeps_order, self.by, self.is_alphabetic) = (false, None, true);
+        }
+        if self.keeps_order {
+            return Ok(self.select_unsorted(collection));
+        }
+        let mut weighted = Vec::with_capacity(collection.len());
+        for element in copy_elements(collection, 0..collection.len()) {
+            weighted.push((self.weigh(txn, &element, lookups)?, element));
+        }
+        Ok(self.select_sorted(weighted))
+    }
+
+    fn select_unsorted(&self, collection: Collection<'_>) -> Vec<Bytes> {
+        let (len, window) = (collection.len(), self.window(collection.len()));
+        if !self.is_descending || collection.kind() == Kind::Set {
+            return copy_elements(collection, window);
+        }
+        copy_elements(collection, len - window.end..len - window.start).into_iter().rev().collect()
+    }
+
+    fn select_sorted(&self, mut weighted: Vec<(Weight, Bytes)>) -> Vec<Bytes> {
+        let window = self.window(weighted.len());
+        let compare = |first: &(Weight, Bytes), second: &(Weight, Bytes)| {
+            let order = first.partial_cmp(second).unwrap_or(Ordering::Equal);
+            if self.is_descending { order.reverse() } else { order }
+        };
+        if window.end < weighted.len() {
+            weighted.select_nth_unstable_by(window.end, compare);
+            weighted.truncate(window.end);
+        }
+        weighted.sort_unstable_by(compare);
+        weighted.drain(window).map(|(_, element)| element).collect()
+    }
+
+    fn weigh(&self, txn: &mut Txn<'_>, element: &Bytes, lookups: &mut Lookups) -> Result<Weight, CommandError> {
+        match self.by {
+            None if self.is_alphabetic => Ok(Weight::Text(None)),
+            None => number(element),
+            Some(pattern) if self.is_alphabetic => lookups.get(txn, pattern, element).map(Weight::Text),
+            Some(pattern) => lookups.get(txn, pattern, element)?.map_or(Ok(Weight::Number(0.0)), |text| number(&text)),
+        }
+    }
+
+    /// The result: the values of all `GET` patterns for each selected element, or else the elements.
+    fn run(&mut self, txn: &mut Txn<'_>, key: &[u8]) -> Result<Vec<Option<Bytes>>, CommandError> {
+        let mut lookups = Lookups { count: MAX_LOOKUPS, bytes: MAX_LOOKUP_BYTES };
+        let elements = self.select(txn, key, &mut lookups)?;
+        if self.gets.is_empty() {
+            return Ok(elements.into_iter().map(Some).collect());
+        }
+        let pairs = elements.iter().flat_map(|element| self.gets.iter().map(move |&pattern| (pattern, element)));
+        pairs.map(|(pattern, element)| lookups.get(txn, pattern, element)).collect()
+    }
+}
+
+fn number(text: &[u8]) -> Result<Weight, CommandError> {
+    let number = resp::parse_double(text).map(Weight::Number);
+    number.ok_or_else(|| CommandError::other("ERR One or more scores can't be converted into double"))
+}
+
+/// Copies the values of a list or the members of a set, because the lookups need the transaction.
+fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> {
+    let elements = collection.range(ranks);
+    match collection.kind() {
+        Kind::List => elements.map(|element| element.value.to_bytes()).collect(),
+        _ => elements.map(|element| Bytes::copy_from_slice(element.subkey)).collect(),
+    }
+}
+
+/// SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]
+fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_store: bool) -> Result<(), CommandError> {
+    let mut sort = Sort::parse(args, may_store)?;
+    let values = sort.run(txn, args[1])?;
+    if let Some(destination) = sort.destination {
+        let mut list = ListMut::replace(txn, destination);
+        values.iter().for_each(|value| list.push_back(value.as_deref().unwrap_or_default()));
+        list.save();
+        reply.count(values.len());
+    } else {
+        reply.array(values.len());
+        values.into_iter().for_each(|value| match value {
+            Some(value) => reply.data(DataRef::Alone(&value)),
+            None => reply.null(),
+        });
+    }
+    Ok(())
+}
+
+const SORT: DataCommand = DataCommand {
+    arity: -2,
+    keys: KeyPlaces::ONE,
+    key_flags: &["RO", "access"],
+    categories: &["set", "sortedset", "list", "dangerous"],
+    group: "generic",
+    complexity: "O(N log N) in the number of elements",
+    ..DataCommand::DEFAULTS
+};
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "sort",
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        other_key_flags: &["OW", "update"],
+        summary: "Sorts a list, set or sorted set, and returns the result or stores it as a list.",
+        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, true)).with_keys(MovableKeys::SortStore),
+        ..SORT
+    },
+    DataCommand {
+        name: "sort_ro",
+        flags: Flags::READONLY,
+        since: "7.0.0",
+        summary: "Sorts a list, set or sorted set, like SORT without STORE.",
+        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, false)).with_keys(MovableKeys::SortStore),
+        ..SORT
+    },
+];
+
+#[cfg(test)]
+mod tests {
+    use keyval_messages::client::Reply;
+    use keyval_types::Now;
+
+    use super::*;
+    use crate::commands::execute;
+    use crate::keyspace::Keyspace;
+
+    fn run(keyspace: &mut Keyspace, line: &str) -> Reply {
+        let arguments: Vec<_> = line.split(' ').map(|argument| Bytes::from(argument.to_owned())).collect();
+        let executed = execute(keyspace, Now::default(), &arguments);
+        executed.changes.iter().for_each(|change| keyspace.apply(change));
+        executed.reply
+    }
+
+    #[test]
+    fn patterns_must_stay_in_the_slot_of_the_key() {
+        let is_allowed = |pattern: &str| check_slot("GET", pattern.as_bytes(), Slot::of_key(b"t")).is_ok();
+        for pattern in ["{t}*", "w{t}?*->f", "{t}[*", "{t}*{u}", "{t}w", "t"] {
+            assert!(is_allowed(pattern), "{pattern}");
+        }
+        for pattern in ["t*", "{u}*", "{t?}*", "?{t}*", "*{t}", "{*}", "{}{t}*", "{t*", "\\{t}*", "t->f", ""] {
+            assert!(!is_allowed(pattern), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_result_that_repeats_a_large_value_without_bound_is_refused() {
+        let mut keyspace = Keyspace::new();
+        run(&mut keyspace, &format!("SET {{t}}1 {}", "v".repeat(1 << 20)));
+        run(&mut keyspace, &format!("RPUSH {{t}}list{}", " 1".repeat(600)));
+        let reply = run(&mut keyspace, "SORT {t}list GET {t}* STORE {t}copy");
+        assert_eq!(reply, Reply::error("ERR BY and GET may read at most 4000000 values and 512 MiB"));
+        assert_eq!(run(&mut keyspace, "EXISTS {t}copy"), Reply::Integer(0));
+    }
+}
