@@ -129,7 +129,7 @@ impl Parser {
             Some(end) if end <= limit => {
                 let line = input.split_to(end + 1);
                 self.searched = 0;
-                let words = inline::words(&line[..end])?;
+                let words = inline::split(&line[..end])?;
                 if words.len() > self.limits.words {
                     return Err(self.too_many_words());
                 }

@@ -82,7 +82,9 @@ fn commands_are_lines() {
     assert_eq!(parse(b"SET \"a b\\n\\x41\\\"\" 'c\\'d\\n'\r\n"), Ok(vec![words(&["SET", "a b\nA\"", "c'd\\n"])]));
     assert_eq!(parse(b"SET a \"\"\r\n"), Ok(vec![words(&["SET", "a", ""])]));
     assert_eq!(parse(b"SET foo\"bar\" \"\\xzz\"\r\n"), Ok(vec![words(&["SET", "foobar", "xzz"])]));
-    for open in ["\"a", "'a", "\"a\"b", "'a'b", "\"\\"] {
+    assert_eq!(parse(b"SET a {\"j\":1}\r\n"), Ok(vec![words(&["SET", "a", "{j:1}"])]));
+    assert_eq!(parse(b"SET 'a'b\"c d\" 'e\\'\r\n"), Ok(vec![words(&["SET", "abc d", "e\\"])]));
+    for open in ["\"a", "'a", "it's", "'a\\' b", "\"\\"] {
         assert_eq!(parse(format!("SET {open}\r\n").as_bytes()), Err(ProtocolError::Quotes), "{open}");
     }
     assert_eq!(parse(b"POST / HTTP/1.1\r\n"), Err(ProtocolError::Http));
