@@ -49,6 +49,7 @@ mod shared;
 mod shift;
 mod siege;
 mod upgrade;
+mod whole_mesh;
 
 use keyval::cli::chaos::proxy;
 

@@ -1,11 +1,17 @@
-//! Every command, as a client hears it: scripts of commands with the replies they should get.
+//! Scripts of commands with their replies, and the command table.
 //!
-//! The replies under `like_redis` were recorded from Redis 7.0 (with UPDATE_GOLDENFILES=1 they are again), and ours must be the
-//! same. What Redis does not have, or we mean to do otherwise, stands under `ours`. Where a redis-server is installed the record
-//! is compared with it, and so are random commands.
+//! The replies under `like_valkey` are recorded from Valkey 9.1, and keyval's must be the same. Those under `ours` are recorded from
+//! keyval, for what Valkey lacks or does differently. `UPDATE_GOLDENFILES=1` records both again. tests/differential covers the data
+//! commands at random.
 
-mod redis;
+mod reference;
+#[path = "../differential/resp.rs"]
+#[allow(dead_code, reason = "shared with the differential test")]
+mod resp;
 mod speaker;
+mod table;
+#[path = "../differential/valkey.rs"]
+mod valkey;
 mod world;
 
 use std::collections::BTreeSet;
@@ -13,11 +19,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use keyval::commands::{TABLE, resolve};
-use keyval::messages::client::Reply;
+use keyval::commands::{Spec, Work, resolve};
 
-use redis::Redis;
-use speaker::{Script, Speaker, shown};
+use speaker::{Script, Speaker};
+use valkey::Valkey;
 use world::World;
 
 fn scripts(folder: &str) -> Vec<PathBuf> {
@@ -40,31 +45,34 @@ fn is_recording() -> bool {
     std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1")
 }
 
-/// Compares line by line, so that a difference is found at a glance.
-fn assert_same(path: &Path, recorded: &str, played: &str) {
-    for (number, (recorded, played)) in recorded.lines().zip(played.lines()).enumerate() {
-        assert_eq!(played, recorded, "{}:{}", path.display(), number + 1);
-    }
-    assert_eq!(played, recorded, "{}", path.display());
+/// The lines of a script's record that differ from what was played.
+fn differences(path: &Path, played: &str) -> String {
+    let recorded = fs::read_to_string(path).expect("a readable script");
+    let lines = recorded.lines().chain(["(end)"]).zip(played.lines().chain(["(end)"])).zip(1..);
+    let describe = |((recorded, played), number)| {
+        format!("{}:{number}\n  recorded: {recorded}\n  played:   {played}\n", path.display())
+    };
+    lines.filter(|((recorded, played), _)| recorded != played).map(describe).collect()
 }
 
 #[test]
 fn replies_are_those_that_were_recorded() {
-    for path in scripts("like_redis") {
+    let mut report = String::new();
+    for path in scripts("like_valkey") {
         if is_recording() {
-            let redis = Redis::start().expect("recording needs a redis-server");
-            fs::write(&path, play(redis, &path).0).expect("a writable script");
+            let valkey = Valkey::start().expect("recording needs Valkey");
+            fs::write(&path, play(valkey, &path).0).expect("a writable script");
         }
-        let (played, _) = play(World::new(), &path);
-        assert_same(&path, &fs::read_to_string(&path).expect("a readable script"), &played);
+        report += &differences(&path, &play(World::new(), &path).0);
     }
     for path in scripts("ours") {
         let (played, _) = play(World::new(), &path);
         if is_recording() {
             fs::write(&path, &played).expect("a writable script");
         }
-        assert_same(&path, &fs::read_to_string(&path).expect("a readable script"), &played);
+        report += &differences(&path, &played);
     }
+    assert!(report.is_empty(), "\n{report}");
 }
 
 #[test]
@@ -72,78 +80,30 @@ fn the_record_is_true() {
     if is_recording() {
         return eprintln!("skipped: it is being written");
     }
-    let Some(_) = Redis::start() else { return eprintln!("skipped: no redis-server is installed") };
-    for path in scripts("like_redis") {
-        let redis = Redis::start().expect("it started before");
-        assert_same(&path, &fs::read_to_string(&path).expect("a readable script"), &play(redis, &path).0);
+    for path in scripts("like_valkey") {
+        let Some(valkey) = Valkey::start() else { return };
+        let report = differences(&path, &play(valkey, &path).0);
+        assert!(report.is_empty(), "\n{report}");
     }
 }
 
 #[test]
-fn every_command_is_covered() {
-    let paths = scripts("like_redis").into_iter().chain(scripts("ours"));
+fn every_command_is_in_a_script_or_a_differential_template() {
+    let paths = scripts("like_valkey").into_iter().chain(scripts("ours"));
     let said: BTreeSet<Vec<Bytes>> = paths.flat_map(|path| play(World::new(), &path).1).collect();
-    let covered: BTreeSet<&str> = said.iter().filter_map(|words| resolve(words).ok()).map(|spec| spec.name).collect();
-    let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-    let has_meaning = |spec: &&keyval::commands::Spec| !matches!(spec.work, keyval::commands::Work::Subcommands);
-    let missing: Vec<&str> =
-        all.filter(has_meaning).map(|spec| spec.name).filter(|name| !covered.contains(name)).collect();
-    assert!(missing.is_empty(), "no script says {missing:?}");
-}
-
-/// What stands in the table is what Redis says of its commands of the same name; else clients would route wrongly.
-#[test]
-fn the_table_agrees_with_redis() {
-    let Some(mut redis) = Redis::start() else { return eprintln!("skipped: no redis-server is installed") };
-    let mut world = World::new();
-    let told = |speaker: &mut dyn Speaker, name: &str| {
-        let reply = speaker.call(&[Bytes::from("COMMAND"), Bytes::from("INFO"), Bytes::from(name.to_owned())]);
-        let Reply::Array(mut infos) = reply else { panic!("{name}: {reply:?}") };
-        infos.remove(0)
+    let scripted: BTreeSet<&str> = said.iter().filter_map(|words| resolve(words).ok()).map(|spec| spec.name).collect();
+    let read = |path: PathBuf| fs::read_to_string(path).expect("a readable template file");
+    let templates: Vec<String> = scripts("../differential/templates").into_iter().map(read).collect();
+    let in_template = |spec: &Spec| {
+        let mut lines = templates.iter().flat_map(|file| file.lines()).filter(|line| !line.starts_with('#'));
+        let names = |line: &str, part: &str| line.split([' ', '(', ')', '[', ']']).any(|word| word == part);
+        lines.any(|line| spec.name.to_uppercase().split('|').all(|part| names(line, part)))
     };
-    redis.call(&[Bytes::from("HELLO"), Bytes::from("3")]);
-    world.call(&[Bytes::from("HELLO"), Bytes::from("3")]);
-    let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-    let mut compared = 0;
-    for spec in all {
-        let theirs = told(&mut redis, spec.name);
-        if theirs != Reply::Null {
-            assert_eq!(essence(told(&mut world, spec.name)), essence(theirs), "{}", spec.name);
-            compared += 1;
-        }
-    }
-    assert!(compared > 60, "only {compared} commands were compared");
-}
-
-/// A command's description without its subcommands and notes, its sets in one order.
-fn essence(info: Reply) -> String {
-    let Reply::Array(mut elements) = info else { panic!("{info:?}") };
-    elements.truncate(9);
-    if let Some(Reply::Set(specs)) = elements.last_mut() {
-        for spec in specs {
-            let Reply::Map(fields) = spec else { panic!("{spec:?}") };
-            fields.retain(|(name, _)| *name != Reply::text("notes"));
-        }
-    }
-    shown(&Reply::Array(elements))
-}
-
-#[test]
-fn random_commands_get_the_same_replies() {
-    let Some(mut redis) = Redis::start() else { return eprintln!("skipped: no redis-server is installed") };
-    let mut world = World::new();
-    world.set_clock();
-    let mut chance = redis::Chance::new(20_260_731);
-    for number in 0..20_000 {
-        let words = chance.command();
-        let (ours, theirs) = (world.call(&words), redis.call(&words));
-        match (&ours, &theirs) {
-            // Ends that were counted from now on; the test takes less than a minute.
-            (Reply::Integer(ours), Reply::Integer(theirs)) if ours.abs_diff(*theirs) < 60_000 && *ours > 1 << 30 => {}
-            // Like Valkey, and unlike Redis 7.0, GETEX checks its expiry even if the key is missing.
-            (Reply::Error(error), Reply::Null)
-                if words[0] == "GETEX" && (error.contains("expire time") || error.contains("not an integer")) => {}
-            _ => assert_eq!(shown(&ours), shown(&theirs), "command {number}: {words:?}"),
-        }
-    }
+    // The tests in `table` run those that list the table.
+    let is_listing = |spec: &Spec| spec.own_name() == "help" || ["command", "command|count"].contains(&spec.name);
+    let is_covered = |spec: &Spec| {
+        matches!(spec.work, Work::Subcommands) || is_listing(spec) || scripted.contains(spec.name) || in_template(spec)
+    };
+    let missing: Vec<&str> = table::all().filter(|spec| !is_covered(spec)).map(|spec| spec.name).collect();
+    assert!(missing.is_empty(), "no test sends {missing:?}");
 }

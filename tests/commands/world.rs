@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval::commands::connection::run;
+use keyval::commands::key_walk::{KeyWalk, Step};
 use keyval::commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
 use keyval::commands::{Plan, Reach, admit, errors, plan};
 use keyval::keyspace::Keyspace;
@@ -101,12 +102,6 @@ impl World {
         Self { ranges: vec![Keyspace::new(); RANGES.into()], state: ConnectionState::new(3, false), view }
     }
 
-    /// Has the world's clock show what this machine's does.
-    pub fn set_clock(&mut self) {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("a clock after 1970");
-        self.view.now.wall_ms = since.as_millis() as u64;
-    }
-
     fn carry_out(&mut self, request: &Request) -> Reply {
         // At the cluster door of this node, what another node heads is answered like this.
         let published = self.view.published.as_ref().expect("this mesh is known");
@@ -147,7 +142,18 @@ impl World {
                 let replies = requests.iter().map(|request| self.carry_out(request)).collect();
                 merge.finish(replies)
             }
+            Plan::Walk(walk) => self.walk(*walk),
         })
+    }
+
+    fn walk(&mut self, mut walk: KeyWalk) -> Reply {
+        let mut step = walk.start(1);
+        loop {
+            step = match step {
+                Step::Send(requests) => walk.step(requests.iter().map(|request| self.carry_out(request)).collect()),
+                Step::Reply(reply) => return reply,
+            };
+        }
     }
 
     fn look(&mut self, command: &str) {

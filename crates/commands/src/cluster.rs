@@ -21,8 +21,13 @@ use keyval_messages::ownership::{Member, Role, Standing};
 use keyval_types::{MeshId, NodeId, SLOTS, Slot};
 
 const CLUSTER: Spec = Spec { group: "cluster", since: "3.0.0", flags: Flags::STALE, ..DEFAULTS };
-const MAP: Spec =
-    Spec { arity: 2, tips: &["nondeterministic_output"], complexity: "O(N) in the number of ranges", ..CLUSTER };
+const MAP: Spec = Spec {
+    arity: 2,
+    flags: Flags::LOADING.and(Flags::STALE),
+    tips: &["nondeterministic_output"],
+    complexity: "O(N) in the number of ranges",
+    ..CLUSTER
+};
 const NOT_OURS: Spec = Spec {
     arity: -2,
     flags: Flags::STALE.and(Flags::ADMIN).and(Flags::NO_ASYNC_LOADING),
@@ -71,6 +76,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "cluster|myid",
         arity: 2,
+        flags: MAP.flags,
         summary: "Returns the ID of this node.",
         work: Work::Connection(|_, view, _| Reply::text(own_hex(view)).into()),
         ..CLUSTER
@@ -91,7 +97,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec { name: "cluster|delslotsrange", arity: -4, since: "7.0.0", ..NOT_OURS },
     Spec { name: "cluster|setslot", arity: -4, ..NOT_OURS },
     Spec { name: "cluster|set-config-epoch", arity: 3, ..NOT_OURS },
-    Spec { name: "cluster|replicate", arity: 3, ..NOT_OURS },
+    Spec { name: "cluster|replicate", arity: -3, ..NOT_OURS },
     Spec { name: "cluster|failover", ..NOT_OURS },
     Spec { name: "cluster|forget", arity: 3, ..NOT_OURS },
     Spec { name: "cluster|reset", flags: Flags::STALE.and(Flags::ADMIN).and(Flags::NOSCRIPT), ..NOT_OURS },

@@ -74,7 +74,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec {
         name: "select",
         arity: 2,
-        flags: EASY,
+        flags: EASY.and(Flags::ALLOW_BUSY),
         summary: "Selects a database. Only database 0 exists.",
         work: Work::Connection(select),
         ..CONNECTION
@@ -125,7 +125,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "client|id",
         arity: 2,
-        flags: CLIENT,
+        flags: CLIENT.and(Flags::ALLOW_BUSY),
         since: "5.0.0",
         summary: "Returns the ID of the connection.",
         work: Work::Connection(|state, _, _| Reply::Integer(state.id as i64).into()),
@@ -134,7 +134,8 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "client|setname",
         arity: 3,
-        flags: CLIENT,
+        flags: CLIENT.and(Flags::ALLOW_BUSY),
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         since: "2.6.9",
         summary: "Sets the connection name.",
         work: Work::Connection(|state, _, words| ran(set_name(state, &words[2]))),
@@ -143,7 +144,7 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "client|getname",
         arity: 2,
-        flags: CLIENT,
+        flags: CLIENT.and(Flags::ALLOW_BUSY),
         since: "2.6.9",
         summary: "Returns the connection name.",
         work: Work::Connection(get_name),
@@ -152,7 +153,8 @@ const SUBCOMMANDS: &[Spec] = &[
     Spec {
         name: "client|setinfo",
         arity: 4,
-        flags: CLIENT,
+        flags: CLIENT.and(Flags::ALLOW_BUSY),
+        tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         since: "7.2.0",
         summary: "Sets the client's library name (LIB-NAME) or version (LIB-VER).",
         work: Work::Connection(|state, _, words| ran(set_info(state, words))),
@@ -224,9 +226,14 @@ pub fn need(spec: &Spec) -> Option<Need> {
         "client|list" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
         "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
-        "config|get" => Some(Need::Settings),
+        "config|get" | "waitaof" => Some(Need::Settings),
         _ => None,
     }
+}
+
+/// Whether the command reports on the connection's earlier commands, so that it must not run before they are answered.
+pub fn awaits_earlier_commands(spec: &Spec) -> bool {
+    matches!(spec.name, "wait" | "waitaof")
 }
 
 /// Carries out a command that the session answers by itself.
@@ -417,9 +424,11 @@ fn list(view: &View, words: &[Bytes]) -> Result<Reply, Reply> {
         [] => {}
         [option, name] if option.eq_ignore_ascii_case(b"TYPE") => kind = client_kind(name)?,
         [option, list @ ..] if option.eq_ignore_ascii_case(b"ID") && !list.is_empty() => {
-            let id = |word: &Bytes| resp::integer(word).filter(|id| *id > 0);
-            let list: Option<BTreeSet<i64>> = list.iter().map(id).collect();
-            ids = Some(list.ok_or_else(|| Reply::error("ERR Invalid client ID"))?);
+            let id = |word: &Bytes| match resp::integer(word).ok_or_else(errors::syntax)? {
+                ..1 => Err(Reply::error("ERR client-id should be greater than 0")),
+                id => Ok(id),
+            };
+            ids = Some(list.iter().map(id).collect::<Result<BTreeSet<i64>, _>>()?);
         }
         _ => return Err(errors::syntax()),
     }

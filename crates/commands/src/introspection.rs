@@ -1,12 +1,12 @@
-//! `COMMAND`: the table, told to clients, which route by it.
+//! `COMMAND`: describes the table to clients, which route by it.
 
 use bytes::Bytes;
 
 use super::connection::{Ran, ran};
-use super::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work};
+use super::spec::{DEFAULTS, Flags, KeyPlaces, Spec, Work, movable_keys};
 use super::table::{TABLE, lookup};
 use super::view::{ConnectionState, View};
-use super::{errors, glob};
+use super::{errors, glob, key_specs};
 use keyval_messages::client::Reply;
 
 const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
@@ -63,10 +63,19 @@ const SUBCOMMANDS: &[Spec] = &[
     },
     Spec {
         name: "command|getkeys",
-        arity: -4,
+        arity: -3,
         summary: "Extracts the key names from a command.",
         complexity: "O(N) in the number of arguments",
-        work: Work::Connection(|_, _, words| ran(get_keys(&words[2..]))),
+        work: Work::Connection(|_, _, words| ran(key_specs::get_keys(&words[2..]))),
+        ..INFO
+    },
+    Spec {
+        name: "command|getkeysandflags",
+        arity: -3,
+        since: "7.0.0",
+        summary: "Extracts the key names from a command, and how it may access each.",
+        complexity: "O(N) in the number of arguments",
+        work: Work::Connection(|_, _, words| ran(key_specs::get_keys_and_flags(&words[2..]))),
         ..INFO
     },
     Spec {
@@ -78,6 +87,10 @@ const SUBCOMMANDS: &[Spec] = &[
         ..INFO
     },
 ];
+
+/// The `HELP` subcommand of a container. Each container sets its name.
+pub(super) const HELP: Spec =
+    Spec { arity: 2, flags: FLAGS, summary: "Lists the subcommands.", work: Work::Connection(help), ..DEFAULTS };
 
 /// What is told of a command takes kilobytes, and one command has room for a million names. No library asks for more than Redis has.
 fn too_many(names: &[Bytes]) -> Option<Reply> {
@@ -108,35 +121,19 @@ fn find(name: &[u8]) -> Option<&'static Spec> {
 /// The ten elements of `COMMAND INFO`.
 fn info(spec: &Spec) -> Reply {
     let KeyPlaces { first, last, step } = spec.keys;
-    let key_specs = if first == 0 { Vec::new() } else { vec![key_spec(spec)] };
+    let flags = spec.flags.names().chain(movable_keys(spec).map(|_| "movablekeys"));
     let subcommands: Vec<Reply> = spec.subcommands.iter().map(info).collect();
     Reply::Array(vec![
         Reply::text(spec.name),
         Reply::Integer(spec.arity.into()),
-        Reply::Set(spec.flags.names().map(simple).collect()),
+        Reply::Set(flags.map(simple).collect()),
         Reply::Integer(first.into()),
         Reply::Integer(last.into()),
         Reply::Integer(step.into()),
         Reply::Set(spec.all_categories().map(|name| Reply::Simple(format!("@{name}").into())).collect()),
         Reply::Set(spec.tips.iter().map(|tip| Reply::text(*tip)).collect()),
-        Reply::Set(key_specs),
+        Reply::Set(key_specs::describe(spec)),
         if subcommands.is_empty() { Reply::Set(subcommands) } else { Reply::Array(subcommands) },
-    ])
-}
-
-/// Where the keys stand, in the form of Redis 7: a place to begin, and from there the last place and the step.
-fn key_spec(spec: &Spec) -> Reply {
-    let KeyPlaces { first, last, step } = spec.keys;
-    let number = |name: &str, value: i32| (Reply::text(name), Reply::Integer(value.into()));
-    let map = |kind: &str, spec: Vec<(Reply, Reply)>| {
-        Reply::Map(vec![(Reply::text("type"), Reply::text(kind)), (Reply::text("spec"), Reply::Map(spec))])
-    };
-    let relative = if last < 0 { last } else { last - first };
-    let range = vec![number("lastkey", relative), number("keystep", step), number("limit", 0)];
-    Reply::Map(vec![
-        (Reply::text("flags"), Reply::Set(spec.key_flags.iter().map(|flag| simple(flag)).collect())),
-        (Reply::text("begin_search"), map("index", vec![number("index", first)])),
-        (Reply::text("find_keys"), map("range", range)),
     ])
 }
 
@@ -181,7 +178,7 @@ fn list(words: &[Bytes]) -> Result<Reply, Reply> {
         Reply::Array(all.filter(|spec| wanted(spec)).map(|spec| Reply::text(spec.name)).collect())
     };
     match &words[2..] {
-        [] => Ok(Reply::Array(TABLE.iter().map(|spec| Reply::text(spec.name)).collect())),
+        [] => Ok(names(&|_| true)),
         [filter, by, value] if filter.eq_ignore_ascii_case(b"FILTERBY") => match &by.to_ascii_uppercase()[..] {
             // There are no modules.
             b"MODULE" => Ok(Reply::Array(Vec::new())),
@@ -196,20 +193,6 @@ fn list(words: &[Bytes]) -> Result<Reply, Reply> {
         },
         _ => Err(errors::syntax()),
     }
-}
-
-fn get_keys(words: &[Bytes]) -> Result<Reply, Reply> {
-    let mut spec = lookup(&words[0]).ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
-    if let (false, Some(name)) = (spec.subcommands.is_empty(), words.get(1)) {
-        spec = spec.subcommand(name).ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
-    }
-    if spec.keys == KeyPlaces::NONE {
-        return Err(Reply::error("ERR The command has no key arguments"));
-    }
-    if !spec.takes(words.len()) {
-        return Err(Reply::error("ERR Invalid number of arguments specified for command"));
-    }
-    Ok(Reply::Array(super::keys(spec, words).map(|key| Reply::Bulk(key.clone())).collect()))
 }
 
 /// `HELP` of any command that has subcommands: its part of the table in prose.

@@ -4,7 +4,7 @@
 //! For a data command, [`plan()`] yields one [`Request`](keyval_messages::client::Request) per range, and the head of each range runs
 //! the handler from [`keyval_engine::commands`].
 //!
-//! Replies and error texts are those of Redis 7 wherever a client could tell (tests/commands compares them).
+//! Replies and error texts are those of Valkey 9.1 wherever a client could tell (tests/commands compares them).
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -14,12 +14,16 @@ pub mod connection;
 mod deprecated;
 mod info;
 mod introspection;
+mod key_specs;
+pub mod key_walk;
 pub mod mesh;
 mod plan;
 mod spec;
+mod streams;
 mod table;
 mod usage;
 pub mod view;
+mod wait;
 
 #[cfg(test)]
 mod tests;

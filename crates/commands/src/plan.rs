@@ -12,14 +12,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use smallvec::smallvec;
 
+use super::key_walk::KeyWalk;
 use super::spec::{Join, Route, Spec, Work};
 use super::{errors, keys};
 use keyval_engine::commands::scan::{self, Scan};
-use keyval_engine::commands::{Args, arg_list, flush, slot};
-use keyval_engine::keyspace::PLACE_BITS;
+use keyval_engine::commands::{Args, arg_list, execute, flush, slot};
+use keyval_engine::keyspace::{Keyspace, PLACE_BITS};
 use keyval_engine::resp::{Limits, ProtocolError};
 use keyval_messages::client::{Reply, Request, WordList, Words};
-use keyval_types::{RangeId, Slot};
+use keyval_types::{Now, RangeId, Slot};
 
 /// How many ranges one step of a scan looks into at most.
 const WINDOW: usize = 64;
@@ -52,6 +53,8 @@ pub enum Plan {
     One(Request),
     /// Several ranges, in this order; perhaps none. Their replies, in the same order, are given to the merge.
     Many(Vec<Request>, Merge),
+    /// Rounds of requests, each of which depends on the replies to the last.
+    Walk(Box<KeyWalk>),
 }
 
 /// How replies of several ranges become the client's.
@@ -86,6 +89,7 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
     let (route, max_arguments) = match spec.work {
         Work::Connection(_) | Work::Subcommands => return Ok(Plan::Connection),
         Work::Mesh => return Ok(Plan::Mesh),
+        Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &words, ranges, reach)?))),
         Work::Data(route, command) => (route, command.work.max_arguments),
         Work::Head(route) => (route, MAX_HEAD_ARGUMENTS),
     };
@@ -113,7 +117,8 @@ fn one(spec: &Spec, words: WordList, range: RangeId) -> Plan {
 
 fn shared_slot(spec: &Spec, words: &[Bytes]) -> Result<Slot, Reply> {
     let mut slots = keys(spec, words).map(|key| Slot::of_key(key));
-    let first = slots.next().ok_or_else(|| errors::wrong_number(spec.name))?;
+    // A command that names no key is malformed, and its handler knows how.
+    let first = slots.next().ok_or_else(|| execute(&mut Keyspace::new(), Now::default(), words).reply)?;
     if slots.all(|slot| slot == first) { Ok(first) } else { Err(errors::cross_slot()) }
 }
 
@@ -209,7 +214,7 @@ impl Merge {
     /// The client's reply, from those of the requests in their order.
     pub fn finish(self, replies: Vec<Reply>) -> Reply {
         let (writes, skips_moved) = (self.writes, self.skips_moved);
-        let moved = |reply: &Reply| skips_moved && matches!(reply, Reply::Error(text) if text.starts_with("MOVED "));
+        let moved = |reply: &Reply| skips_moved && is_moved(reply);
         if let How::Scan { ranges, next, count } = self.how {
             let steps = ranges.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
             return scanned(steps, next, count);
@@ -233,6 +238,10 @@ impl Merge {
             _ => Reply::Integer(replies.iter().map(number).sum()),
         }
     }
+}
+
+pub(super) fn is_moved(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("MOVED "))
 }
 
 /// What is told when not all went well. A code on which clients send the command again would be wrong for one that was
@@ -295,7 +304,7 @@ fn scanned(steps: Vec<(RangeId, Reply)>, next: Option<RangeId>, count: usize) ->
 }
 
 /// Takes the keys of a step in one range; gives the place to go on there, 0 at its end.
-fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
+pub(super) fn take_step(step: Vec<Reply>, found: &mut Vec<Reply>) -> u64 {
     let mut step = step.into_iter();
     let place = match step.next() {
         Some(Reply::Bulk(text)) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).unwrap_or(0),

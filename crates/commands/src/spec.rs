@@ -1,10 +1,11 @@
 //! An entry of the full command table, and who executes it.
 
 use bytes::Bytes;
-use keyval_engine::commands::{CommandSpec, DataCommand, SUBCOMMANDS};
+use keyval_engine::commands::{CommandSpec, DataCommand, MovableKeys, SUBCOMMANDS};
 pub use keyval_engine::commands::{Flags, Join, KeyPlaces, Route};
 
 use super::connection::Ran;
+use super::key_walk::Goal;
 use super::view::{ConnectionState, View};
 
 /// A command or subcommand.
@@ -19,6 +20,8 @@ pub enum Work {
     Data(Route, &'static DataCommand),
     /// The heads of ranges, from their replication state (`machines::chain::follow`).
     Head(Route),
+    /// The client's session, which scans the ranges in rounds.
+    Walk(Goal),
     /// The node's handler of operator commands.
     Mesh,
     /// Nobody: the command has only subcommands.
@@ -40,4 +43,36 @@ pub(super) const fn data_subcommand(name: &str) -> Spec {
         index += 1;
     }
     data_command(SUBCOMMANDS[index])
+}
+
+/// The number of subcommands that the data engine has for a parent.
+pub(super) const fn count_data_subcommands(parent: &str) -> usize {
+    let (mut count, mut index) = (0, 0);
+    while index < SUBCOMMANDS.len() {
+        count += is_subcommand_of(SUBCOMMANDS[index].name, parent) as usize;
+        index += 1;
+    }
+    count
+}
+
+/// Those subcommands, followed by `help`. `N` counts them all.
+pub(super) const fn data_subcommands<const N: usize>(parent: &str, help: Spec) -> [Spec; N] {
+    let (mut entries, mut count, mut index) = ([help; N], 0, 0);
+    while index < SUBCOMMANDS.len() {
+        if is_subcommand_of(SUBCOMMANDS[index].name, parent) {
+            entries[count] = data_command(SUBCOMMANDS[index]);
+            count += 1;
+        }
+        index += 1;
+    }
+    entries
+}
+
+const fn is_subcommand_of(name: &str, parent: &str) -> bool {
+    matches!(name.as_bytes().split_at_checked(parent.len()), Some((start, [b'|', ..])) if start.eq_ignore_ascii_case(parent.as_bytes()))
+}
+
+/// Where a command has keys besides those at fixed positions.
+pub(super) fn movable_keys(spec: &Spec) -> Option<MovableKeys> {
+    if let Work::Data(_, command) = spec.work { command.work.movable_keys } else { None }
 }

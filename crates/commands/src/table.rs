@@ -4,9 +4,9 @@ use bytes::Bytes;
 use keyval_engine::commands::{self, NameIndex, concat, count};
 use keyval_messages::client::Reply;
 
-use super::spec::{DEFAULTS, Flags, Spec, Work, data_command};
+use super::spec::{DEFAULTS, Flags, Spec, Work, data_command, movable_keys};
 use super::view::ConnectionState;
-use super::{cluster, configuration, connection, errors, info, introspection, mesh, usage};
+use super::{cluster, configuration, connection, errors, info, introspection, key_walk, mesh, streams, usage, wait};
 
 /// The families, in the order in which `COMMAND` lists them.
 const FAMILIES: &[&[Spec]] = &[
@@ -17,6 +17,9 @@ const FAMILIES: &[&[Spec]] = &[
     cluster::COMMANDS,
     mesh::COMMANDS,
     usage::COMMANDS,
+    streams::COMMANDS,
+    key_walk::COMMANDS,
+    wait::COMMANDS,
     DATA_COMMANDS,
 ];
 
@@ -64,5 +67,6 @@ pub fn admit(state: &ConnectionState, arguments: &[Bytes]) -> Result<&'static Sp
 
 /// The keys among the arguments of a command.
 pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-    spec.keys.places(arguments.len()).map(|place| &arguments[place])
+    let movable = movable_keys(spec).into_iter().flat_map(|keys| keys.places(arguments));
+    spec.keys.places(arguments.len()).chain(movable).map(|place| &arguments[place])
 }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use keyval_messages::client::Reply;
 
 use super::connection::Ran;
-use super::spec::{DEFAULTS, Flags, Spec, Work, data_subcommand};
+use super::introspection::HELP;
+use super::spec::{DEFAULTS, Spec, Work, data_subcommand};
 use super::view::{ConnectionState, Facts, View};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -46,14 +47,6 @@ pub(super) const COMMANDS: &[Spec] = &[
         ..DEFAULTS
     },
 ];
-
-const HELP: Spec = Spec {
-    arity: 2,
-    flags: Flags::LOADING.and(Flags::STALE),
-    summary: "Lists the subcommands.",
-    work: Work::Connection(super::introspection::help),
-    ..DEFAULTS
-};
 
 fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     let none = Facts::default();

@@ -68,7 +68,8 @@ impl<'a> Availability<'a> {
         chain.serving().filter(|holder| self.is_reachable(holder)).count()
     }
 
-    fn is_reachable(&self, holder: &Holder) -> bool {
+    /// Whether this node and the commander are in contact with a replica.
+    pub fn is_reachable(&self, holder: &Holder) -> bool {
         let member = self.dictionary.member(holder.node);
         member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(holder.node, holder.incarnation)
     }

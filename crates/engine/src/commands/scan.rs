@@ -125,7 +125,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[DataCommand {
     arity: -2,
     flags: Flags::READONLY,
     categories: &["keyspace"],
-    tips: &["nondeterministic_output", "request_policy:special"],
+    tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
     group: "generic",
     since: "2.8.0",
     summary: "Iterates over the keys. Returns every key that exists throughout the iteration.",

@@ -19,17 +19,16 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
         (Reply::Null, Protocol::Resp2) => out.put_slice(b"$-1\r\n"),
         (Reply::NullArray, Protocol::Resp2) => out.put_slice(b"*-1\r\n"),
         (Reply::Null | Reply::NullArray, Protocol::Resp3) => out.put_slice(b"_\r\n"),
-        (Reply::Array(items), _) | (Reply::Set(items), Protocol::Resp2) => all(b'*', items, protocol, out),
-        (Reply::Set(items), Protocol::Resp3) => all(b'~', items, protocol, out),
-        (Reply::Map(pairs), _)
-        | (Reply::Pairs(pairs), Protocol::Resp2)
-        | (Reply::NestedMap(pairs), Protocol::Resp3) => {
-            map(pairs, protocol, out);
+        (Reply::Array(items) | Reply::Set(items), _) => {
+            encode_aggregate_header(reply, protocol, out);
+            items.iter().for_each(|item| encode(item, protocol, out));
         }
-        (Reply::Pairs(pairs), Protocol::Resp3) | (Reply::NestedMap(pairs), Protocol::Resp2) => {
-            head(b'*', pairs.len() as i64, out);
+        (Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs), _) => {
+            let is_nested = encode_aggregate_header(reply, protocol, out);
             for (first, second) in pairs {
-                head(b'*', 2, out);
+                if is_nested {
+                    head(b'*', 2, out);
+                }
                 encode(first, protocol, out);
                 encode(second, protocol, out);
             }
@@ -84,22 +83,20 @@ pub fn encode_flat(reply: &Reply, protocol: Protocol) -> bytes::Bytes {
     out.freeze()
 }
 
-fn map(pairs: &[(Reply, Reply)], protocol: Protocol, out: &mut BytesMut) {
-    match protocol {
-        Protocol::Resp2 => head(b'*', pairs.len() as i64 * 2, out),
-        Protocol::Resp3 => head(b'%', pairs.len() as i64, out),
-    }
-    for (key, value) in pairs {
-        encode(key, protocol, out);
-        encode(value, protocol, out);
-    }
-}
-
-fn all(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut) {
-    head(kind, items.len() as i64, out);
-    for item in items {
-        encode(item, protocol, out);
-    }
+/// Appends the header of an aggregate, and nothing for another reply. Returns whether its pairs are arrays of their own.
+pub fn encode_aggregate_header(reply: &Reply, protocol: Protocol, out: &mut BytesMut) -> bool {
+    let (kind, length, is_nested) = match (reply, protocol) {
+        (Reply::Set(items), Protocol::Resp3) => (b'~', items.len(), false),
+        (Reply::Array(items) | Reply::Set(items), _) => (b'*', items.len(), false),
+        (Reply::Map(pairs) | Reply::NestedMap(pairs), Protocol::Resp3) => (b'%', pairs.len(), false),
+        (Reply::Map(pairs) | Reply::Pairs(pairs), Protocol::Resp2) => (b'*', 2 * pairs.len(), false),
+        (Reply::Pairs(pairs), Protocol::Resp3) | (Reply::NestedMap(pairs), Protocol::Resp2) => {
+            (b'*', pairs.len(), true)
+        }
+        _ => return false,
+    };
+    head(kind, length as i64, out);
+    is_nested
 }
 
 #[inline(always)]

@@ -18,7 +18,9 @@ mod tests;
 
 pub use decode::decode;
 pub use double::{DoubleText, format_double, parse_double};
-pub use encode::{encode, encode_array, encode_bytes, encode_flat, encode_length, encode_piece};
+pub use encode::{
+    encode, encode_aggregate_header, encode_array, encode_bytes, encode_flat, encode_length, encode_piece,
+};
 pub(crate) use encode::{encode_double, encode_header, encode_integer, format_integer};
 pub use glance::{Glance, borrow_arguments, glance, glance_along, glance_for};
 pub use parser::Parser;
@@ -76,7 +78,7 @@ pub enum ProtocolError {
     /// An inline command without an end.
     #[error("too big inline request")]
     InlineTooBig,
-    /// A quote that is not closed, or is followed by something.
+    /// A quote that is not closed.
     #[error("unbalanced quotes in request")]
     Quotes,
     /// A browser that was tricked into talking to us.

@@ -4,7 +4,7 @@
 //! happened. `UNCERTAIN` is known to none and so resent by none.
 
 use super::{Door, Effect, Route, Which};
-use keyval_engine::commands::errors;
+use keyval_engine::commands::{Args, Call, arg_list, errors};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::{Instant, NodeId, RangeId, Slot};
 
@@ -116,13 +116,12 @@ impl Door {
         }
     }
 
-    /// The slot a client is told: that of the first word that lies in the command's range. It is the key, but for words
-    /// before it that lie there by chance, and then it is another slot of the same head.
+    /// The slot of the request's first key. Without one, any slot of its range leads to the same head.
     fn slot(&self, request: &Request) -> Slot {
-        let ranges = self.ranges();
-        let slots = request.words.iter().skip(1).map(|word| Slot::of_key(word));
-        let mut own = slots.filter(|slot| slot.range(ranges) == request.range);
-        own.next().unwrap_or_else(|| request.range.slots(ranges).0)
+        let (ranges, args) = (self.ranges(), arg_list(&request.words));
+        let first_key = Call::new(Args(&args)).and_then(Call::first_key);
+        let mut slots = first_key.into_iter().chain(args.iter().skip(1).copied()).map(Slot::of_key);
+        slots.find(|slot| slot.range(ranges) == request.range).unwrap_or_else(|| request.range.slots(ranges).0)
     }
 
     fn ranges(&self) -> usize {

@@ -161,6 +161,7 @@ impl World {
                 return Err(ran.reply);
             }
             Plan::Mesh => return Err(Reply::error("ERR no operator's command is rendered here")),
+            Plan::Walk(_) => return Err(Reply::error("ERR the simulator does not run KEYS and RANDOMKEY")),
             Plan::One(request) => (vec![request], None),
             Plan::Many(requests, merge) => (requests, Some(merge)),
         };

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
-use super::large_value::LargeValue;
-use crate::commands::{Merge, errors};
-use crate::messages::client::{Reply, Request};
-use crate::resp::{self, Protocol};
+use super::large_reply::LargeReply;
+use crate::commands::key_walk::{KeyWalk, Step};
+use crate::commands::{Merge, Spec, errors};
+use crate::messages::client::{Reply, Request, WordList};
+use crate::resp::Protocol;
 use crate::types::RangeId;
 
 /// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
@@ -32,8 +33,10 @@ pub struct Batch {
     requested: [u64; 4],
     /// The sum of what the slots hold.
     held: usize,
-    /// Of the first slot; it comes before what else that has to say.
-    large_value: LargeValue,
+    /// The rest of the first slot's reply, once that is begun.
+    large_reply: LargeReply,
+    /// The last command takes several steps, which no later one may overtake.
+    is_sealed: bool,
 }
 
 #[derive(Debug)]
@@ -51,25 +54,32 @@ struct Slot {
 enum State {
     Ready(Reply),
     /// Bytes that were encoded before.
-    Encoded(bytes::Bytes),
-    /// What is not yet begun of an array, and its weight. One long value may be in it many times.
-    Rest(std::vec::IntoIter<Reply>, usize),
-    /// A long value that is begun: [`LargeValue`] has the rest.
+    Encoded(Bytes),
+    /// [`LargeReply`] has the rest.
     Begun,
+    /// The session runs this command when the replies before it are written.
+    Deferred(&'static Spec, Vec<Bytes>),
     /// One range answers, or an actor.
     Waiting,
     /// Several ranges do.
     Many {
-        merge: Merge,
+        then: Continuation,
         replies: Vec<Reply>,
         left: usize,
     },
 }
 
+/// What takes the replies of several ranges.
+#[derive(Debug)]
+enum Continuation {
+    Merge(Merge),
+    Walk(Box<KeyWalk>),
+}
+
 impl Slot {
     /// Whether somebody has still to answer.
     fn is_open(&self) -> bool {
-        matches!(self.state, State::Waiting | State::Many { .. })
+        matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred(..))
     }
 }
 
@@ -82,6 +92,12 @@ impl Batch {
     /// How many commands are not answered.
     pub fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Whether no command may be added until the batch is done.
+    #[inline]
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed
     }
 
     /// How many requests wait to be submitted.
@@ -107,16 +123,15 @@ impl Batch {
         let known = self.slots.iter().map(|slot| match &slot.state {
             State::Ready(reply) => reply.weight(),
             State::Encoded(bytes) => bytes.len(),
-            State::Rest(_, left) => *left,
             State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
-            State::Begun | State::Waiting => 0,
+            State::Begun | State::Waiting | State::Deferred(..) => 0,
         });
-        known.sum::<usize>() + self.large_value.left()
+        known.sum::<usize>() + self.large_reply.left()
     }
 
     /// About how many bytes of memory replies take that are known and not wholly written.
     pub fn held(&self) -> usize {
-        self.held + self.large_value.held()
+        self.held + self.large_reply.held()
     }
 
     /// Counts what replies take that are not begun: values that they shared with their keys may be theirs alone by now.
@@ -136,7 +151,7 @@ impl Batch {
     }
 
     /// A command that is answered at once, by bytes that were encoded before. So many of them are in memory for it alone.
-    pub fn encoded(&mut self, bytes: bytes::Bytes, held: usize) {
+    pub fn encoded(&mut self, bytes: Bytes, held: usize) {
         self.held += held;
         self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held });
     }
@@ -165,13 +180,48 @@ impl Batch {
         if requests.is_empty() {
             return self.ready(protocol, merge.finish(Vec::new()));
         }
-        let slot = self.next_place();
         let write = requests.iter().any(|request| request.write);
+        let state = self.scatter(self.next_place(), requests, Continuation::Merge(merge));
+        self.slots.push_back(Slot { protocol, write, state, held: 0 });
+    }
+
+    /// A command that scans ranges in rounds. It seals the batch.
+    pub fn walk(&mut self, protocol: Protocol, mut walk: Box<KeyWalk>, seed: u64) {
+        let state = self.follow(self.next_place(), walk.start(seed), walk);
+        self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
+        self.is_sealed = true;
+    }
+
+    /// A connection command that has to wait for the replies before it. It seals the batch.
+    pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: WordList) {
+        self.slots.push_back(Slot {
+            protocol,
+            write: false,
+            state: State::Deferred(spec, arguments.into_vec()),
+            held: 0,
+        });
+        self.is_sealed = true;
+    }
+
+    /// The deferred command with its place, if it is next. The caller must answer it.
+    pub fn take_deferred(&mut self) -> Option<(usize, &'static Spec, Vec<Bytes>)> {
+        let State::Deferred(spec, arguments) = &mut self.slots.front_mut()?.state else { return None };
+        Some((self.written, *spec, std::mem::take(arguments)))
+    }
+
+    /// Adds the requests of the command at `place`, and returns its state.
+    fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
         let left = requests.len();
-        self.places.extend((0..left as u32).map(|part| (slot, part)));
+        self.places.extend((0..left as u32).map(|part| (place, part)));
         requests.into_iter().for_each(|request| self.add_request(request));
-        let replies = vec![Reply::Null; left];
-        self.slots.push_back(Slot { protocol, write, state: State::Many { merge, replies, left }, held: 0 });
+        State::Many { then, replies: vec![Reply::Null; left], left }
+    }
+
+    fn follow(&mut self, place: u32, step: Step, walk: Box<KeyWalk>) -> State {
+        match step {
+            Step::Send(requests) => self.scatter(place, requests, Continuation::Walk(walk)),
+            Step::Reply(reply) => State::Ready(reply),
+        }
     }
 
     /// Whether requests wait whose turn has come: all before them are answered.
@@ -208,24 +258,26 @@ impl Batch {
         self.enter((slot, part), reply);
     }
 
-    fn enter(&mut self, (slot, part): (u32, u32), reply: Reply) {
-        let Some(slot) = (slot as usize).checked_sub(self.written).and_then(|at| self.slots.get_mut(at)) else {
+    fn enter(&mut self, (place, part): (u32, u32), reply: Reply) {
+        let Some(index) = (place as usize).checked_sub(self.written).filter(|index| *index < self.slots.len()) else {
             return;
         };
-        let held = reply.footprint();
+        let (slot, held) = (&mut self.slots[index], reply.footprint());
         slot.held += held;
         self.held += held;
-        match &mut slot.state {
-            State::Many { replies, left, .. } => {
-                replies[part as usize] = reply;
-                *left -= 1;
-                if *left == 0
-                    && let State::Many { merge, replies, .. } = std::mem::replace(&mut slot.state, State::Waiting)
-                {
-                    slot.state = State::Ready(merge.finish(replies));
-                }
-            }
-            state => *state = State::Ready(reply),
+        let State::Many { replies, left, .. } = &mut slot.state else {
+            slot.state = State::Ready(reply);
+            return;
+        };
+        replies[part as usize] = reply;
+        *left -= 1;
+        if *left == 0
+            && let State::Many { then, replies, .. } = std::mem::replace(&mut slot.state, State::Waiting)
+        {
+            self.slots[index].state = match then {
+                Continuation::Merge(merge) => State::Ready(merge.finish(replies)),
+                Continuation::Walk(mut walk) => self.follow(place, walk.step(replies), walk),
+            };
         }
     }
 
@@ -242,42 +294,31 @@ impl Batch {
                 return true;
             }
             match &mut slot.state {
-                _ if self.large_value.left() > 0 => {
-                    self.large_value.go_on(output);
-                    continue;
-                }
-                State::Ready(Reply::Array(all)) => {
-                    resp::encode_array(all.len(), output);
-                    let left = all.iter().map(Reply::weight).sum();
-                    slot.state = State::Rest(std::mem::take(all).into_iter(), left);
-                    continue;
-                }
-                State::Rest(rest, left) => {
-                    if let Some(reply) = rest.next() {
-                        *left -= reply.weight();
-                        self.large_value.begin(&reply, slot.protocol, output);
-                        continue;
-                    }
-                }
                 State::Ready(reply) => {
                     if let Reply::Error(text) = reply {
                         on_error(text);
                     }
-                    self.large_value.begin(reply, slot.protocol, output);
-                    if self.large_value.left() > 0 {
-                        slot.state = State::Begun;
+                    self.large_reply.begin(std::mem::replace(reply, Reply::Null), slot.protocol, output);
+                    slot.state = State::Begun;
+                    if !self.large_reply.is_done() {
+                        continue;
+                    }
+                }
+                State::Begun => {
+                    self.large_reply.continue_until(enough, output);
+                    if !self.large_reply.is_done() {
                         continue;
                     }
                 }
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
-                State::Begun => {}
-                State::Waiting | State::Many { .. } => return false,
+                State::Waiting | State::Many { .. } | State::Deferred(..) => return false,
             }
             self.held -= slot.held;
             self.slots.pop_front();
             self.written += 1;
         }
         (self.written, self.submitted, self.out, self.requested) = (0, 0..0, 0, [0; 4]);
+        self.is_sealed = false;
         self.places.clear();
         // A batch of very many parts is rare: its memory is not kept for the next.
         if self.places.capacity() > 4096 {
@@ -308,6 +349,7 @@ fn filter_position(range: RangeId) -> (usize, u64) {
 mod tests {
     use super::super::large_value::PIECE;
     use super::*;
+    use crate::resp;
 
     fn request(write: bool) -> Request {
         Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
@@ -427,7 +469,7 @@ mod tests {
 
     #[test]
     fn replies_count_for_the_memory_that_is_theirs_alone_also_behind_one_that_waits() {
-        let (mut batch, key) = (Batch::default(), bytes::Bytes::from(vec![7; 1 << 20]));
+        let (mut batch, key) = (Batch::default(), Bytes::from(vec![7; 1 << 20]));
         let first = batch.later(Protocol::Resp2);
         batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
         batch.ready(Protocol::Resp2, Reply::Verbatim("v".repeat(2 << 20)));

@@ -163,8 +163,14 @@ impl Session {
             return self.reply(refusal);
         }
         match spec.work {
-            Work::Data(route, _) | Work::Head(route) => self.on_data(spec, route, arguments),
+            Work::Data(route, _) | Work::Head(route) => {
+                self.on_data(spec, matches!(route, Route::Every(_) | Route::Scan), arguments);
+            }
+            Work::Walk(_) => self.on_data(spec, true, arguments),
             Work::Mesh => self.on_mesh(&arguments, context),
+            Work::Connection(_) if connection_commands::awaits_earlier_commands(spec) && !self.batch.is_done() => {
+                self.batch.defer(self.connection.protocol(), spec, arguments);
+            }
             Work::Connection(_) | Work::Subcommands => self.on_connection(spec, &arguments, context),
         }
     }
@@ -181,6 +187,16 @@ impl Session {
         self.reply(ran.reply);
         self.closing |= ran.close;
         self.parser.set_limits(self.connection.limits());
+    }
+
+    /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.
+    pub(super) fn run_deferred(&mut self) -> bool {
+        let Some((place, spec, arguments)) = self.batch.take_deferred() else { return false };
+        self.connection.refresh(&self.node);
+        let view = self.connection.view(&self.node, spec);
+        let ran = connection_commands::run(&mut self.connection.state, &view, spec, &arguments);
+        self.batch.answer_later(place, ran.reply);
+        true
     }
 
     /// Answers from the reply cache. A slot map is delayed just after a head has failed, because clients ask at that very moment
@@ -212,9 +228,9 @@ impl Session {
         self.batch.encoded(bytes, 0);
     }
 
-    fn on_data(&mut self, spec: &'static Spec, route: Route, arguments: WordList) {
+    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, arguments: WordList) {
         let ranges = self.connection.ranges(&self.node);
-        if self.connection.door == Door::Cluster && matches!(route, Route::Every(_) | Route::Scan) {
+        if self.connection.door == Door::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
             }
@@ -228,6 +244,10 @@ impl Session {
         match plan(spec, arguments, ranges, reach) {
             Ok(Plan::One(request)) => self.batch.one(protocol, request),
             Ok(Plan::Many(requests, merge)) => self.batch.many(protocol, requests, merge),
+            Ok(Plan::Walk(walk)) => {
+                let seed = self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
+                self.batch.walk(protocol, walk, seed);
+            }
             Ok(Plan::Connection | Plan::Mesh) => unreachable!("what concerns no range was seen to before"),
             Err(reply) => self.reply(reply),
         }

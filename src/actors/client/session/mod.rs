@@ -10,6 +10,7 @@ mod bundles;
 mod direct;
 mod dispatch;
 mod draining;
+mod large_reply;
 mod large_value;
 mod pipeline;
 mod read_ahead;
@@ -261,7 +262,8 @@ impl Session {
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
             let more =
-                self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text));
+                self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
+                    || self.run_deferred();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);

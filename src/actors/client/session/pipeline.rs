@@ -65,7 +65,9 @@ impl Session {
     /// Whether there is room for one more reply.
     #[inline]
     pub(super) fn has_room(&self) -> bool {
-        self.output.len() + self.batch.held() < MAX_UNREAD_BYTES && self.batch.len() < MAX_BATCH_COMMANDS
+        self.output.len() + self.batch.held() < MAX_UNREAD_BYTES
+            && self.batch.len() < MAX_BATCH_COMMANDS
+            && !self.batch.is_sealed()
     }
 
     fn begin_turn(&self) -> Turn {

@@ -1,0 +1,252 @@
+//! `KEYS` and `RANDOMKEY`. The session runs them as rounds of `SCAN` requests, so no store spends longer on them than on a scan.
+
+use bytes::Bytes;
+use keyval_engine::keyspace::PLACE_BITS;
+use keyval_messages::client::{Reply, Request};
+use keyval_types::RangeId;
+
+use super::glob;
+use super::plan::{Reach, is_moved, take_step};
+use super::spec::{DEFAULTS, Flags, Spec, Work};
+
+/// How many ranges one round scans.
+const RANGES_PER_ROUND: usize = 64;
+
+/// How many keys one round of `KEYS` examines, and how many in one range.
+const KEYS_PER_ROUND: usize = 16 << 10;
+const KEYS_PER_RANGE: usize = 4 << 10;
+
+/// `RANDOMKEY` picks among about this many neighbouring keys, which evens out the gaps between their positions.
+const SAMPLE_SIZE: usize = 16;
+
+const WALK: Spec = Spec { flags: Flags::READONLY, group: "generic", ..DEFAULTS };
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Spec {
+        name: "keys",
+        arity: 2,
+        categories: &["keyspace", "dangerous"],
+        tips: &["request_policy:all_shards", "nondeterministic_output_order"],
+        summary: "Returns the keys that match a pattern. Not atomic.",
+        complexity: "O(N) in the number of keys",
+        work: Work::Walk(Goal::Matching),
+        ..WALK
+    },
+    Spec {
+        name: "randomkey",
+        categories: &["keyspace"],
+        tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
+        summary: "Returns a random key.",
+        complexity: "O(1), or O(N) in the number of ranges if most are empty",
+        work: Work::Walk(Goal::Random),
+        ..WALK
+    },
+];
+
+/// What a walk looks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Goal {
+    /// Every key that matches a pattern.
+    Matching,
+    /// One key.
+    Random,
+}
+
+/// What the session does next.
+#[derive(Debug, PartialEq)]
+pub enum Step {
+    /// Sends these requests, of which there is at least one, and passes their replies to [`KeyWalk::step`].
+    Send(Vec<Request>),
+    /// Replies to the client.
+    Reply(Reply),
+}
+
+/// A `KEYS` or `RANDOMKEY` in progress.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyWalk {
+    goal: Goal,
+    pattern: Option<Bytes>,
+    /// Whether a range that this node no longer heads counts as empty.
+    skips_moved: bool,
+    unvisited: Vec<RangeId>,
+    /// The scans of the current round.
+    open: Vec<Cursor>,
+    found: Vec<Reply>,
+    random_state: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct Cursor {
+    range: RangeId,
+    position: u64,
+    /// The scan began in the middle of the range, and continues at its start.
+    wraps: bool,
+}
+
+impl KeyWalk {
+    pub(super) fn new(goal: Goal, args: &[Bytes], ranges: usize, reach: Reach<'_>) -> Result<Self, Reply> {
+        let pattern = args.get(1).filter(|pattern| **pattern != "*").cloned();
+        if pattern.as_ref().is_some_and(|pattern| pattern.len() > glob::LONGEST) {
+            return Err(glob::too_long().into());
+        }
+        let (unvisited, skips_moved) = match reach {
+            Reach::Mesh => ((0..ranges).map(|range| RangeId(range as u16)).collect(), false),
+            Reach::Node(headed) => (headed.to_vec(), true),
+        };
+        Ok(Self { goal, pattern, skips_moved, unvisited, open: Vec::new(), found: Vec::new(), random_state: 0 })
+    }
+
+    /// The first step. `seed` decides what `RANDOMKEY` finds.
+    pub fn start(&mut self, seed: u64) -> Step {
+        self.random_state = seed;
+        // One range is usually enough to find a key.
+        self.next_round(if self.goal == Goal::Random { 1 } else { RANGES_PER_ROUND })
+    }
+
+    /// The next step, from the replies to the last one's requests, in their order.
+    pub fn step(&mut self, replies: Vec<Reply>) -> Step {
+        for (cursor, reply) in std::mem::take(&mut self.open).into_iter().zip(replies) {
+            match reply {
+                Reply::Array(page) => match take_step(page, &mut self.found) {
+                    0 if cursor.wraps => self.open.push(Cursor { position: 0, wraps: false, ..cursor }),
+                    0 => {}
+                    position => self.open.push(Cursor { position, ..cursor }),
+                },
+                moved if self.skips_moved && is_moved(&moved) => {}
+                error => return Step::Reply(error),
+            }
+        }
+        if self.goal == Goal::Random && !self.found.is_empty() {
+            self.unvisited.clear();
+            self.open.retain(|_| self.found.len() < SAMPLE_SIZE);
+        }
+        self.next_round(RANGES_PER_ROUND)
+    }
+
+    fn next_round(&mut self, ranges: usize) -> Step {
+        while self.open.len() < ranges && !self.unvisited.is_empty() {
+            let index = self.random_below(self.unvisited.len());
+            let position = if self.goal == Goal::Random { self.random() >> (u64::BITS - PLACE_BITS) } else { 0 };
+            self.open.push(Cursor { range: self.unvisited.swap_remove(index), position, wraps: position != 0 });
+        }
+        if self.open.is_empty() {
+            return Step::Reply(self.reply());
+        }
+        Step::Send(self.open.iter().map(|cursor| self.request(cursor)).collect())
+    }
+
+    fn request(&self, cursor: &Cursor) -> Request {
+        let count = match self.goal {
+            Goal::Matching => KEYS_PER_RANGE.min(KEYS_PER_ROUND / self.open.len()),
+            Goal::Random => SAMPLE_SIZE,
+        };
+        let scan = ["SCAN".into(), cursor.position.to_string().into(), "COUNT".into(), count.to_string().into()];
+        let pattern = self.pattern.iter().flat_map(|pattern| ["MATCH".into(), pattern.clone()]);
+        Request { range: cursor.range, words: scan.into_iter().chain(pattern).collect(), write: false, session: 0 }
+    }
+
+    fn reply(&mut self) -> Reply {
+        let mut found = std::mem::take(&mut self.found);
+        match self.goal {
+            Goal::Matching => Reply::Array(found),
+            Goal::Random if found.is_empty() => Reply::Null,
+            Goal::Random => found.swap_remove(self.random_below(found.len())),
+        }
+    }
+
+    fn random_below(&mut self, bound: usize) -> usize {
+        (self.random() % bound as u64) as usize
+    }
+
+    /// SplitMix64.
+    fn random(&mut self) -> u64 {
+        self.random_state = self.random_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random_state ^ (self.random_state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use keyval_engine::commands::{errors, execute};
+    use keyval_engine::keyspace::Keyspace;
+    use keyval_messages::chain::{Change, Value};
+    use keyval_types::{Now, Slot};
+
+    use super::*;
+
+    const RANGES: usize = 128;
+
+    fn mesh(keys: &BTreeSet<Bytes>) -> Vec<Keyspace> {
+        let mut ranges = vec![Keyspace::new(); RANGES];
+        for key in keys {
+            let put = Change::Put(key.clone(), Value { data: "v".into(), expires_ms: None });
+            ranges[usize::from(RangeId::of_key(key, RANGES).0)].apply(&put);
+        }
+        ranges
+    }
+
+    fn numbered(prefix: &str, count: usize) -> BTreeSet<Bytes> {
+        (0..count).map(|number| format!("{prefix}{number}").into()).collect()
+    }
+
+    /// The reply, and the most keys that one round returned.
+    fn run(ranges: &mut [Keyspace], goal: Goal, pattern: &'static str, seed: u64) -> (Reply, usize) {
+        let mut walk = KeyWalk::new(goal, &["".into(), pattern.into()], RANGES, Reach::Mesh).expect("a short pattern");
+        let (mut step, mut most) = (walk.start(seed), 0);
+        loop {
+            let requests = match step {
+                Step::Send(requests) => requests,
+                Step::Reply(reply) => return (reply, most),
+            };
+            let scan = |request: &Request| {
+                execute(&mut ranges[usize::from(request.range.0)], Now::default(), &request.words).reply
+            };
+            let before = walk.found.len();
+            step = walk.step(requests.iter().map(scan).collect());
+            most = most.max(walk.found.len().saturating_sub(before));
+        }
+    }
+
+    fn bytes(reply: Reply) -> Bytes {
+        if let Reply::Bulk(key) = reply { key } else { panic!("{reply:?} is not a key") }
+    }
+
+    #[test]
+    fn keys_returns_each_match_once_in_bounded_rounds() {
+        let crowded = numbered("{crowded}", 3 * KEYS_PER_ROUND);
+        let all = &crowded | &numbered("spread", 1_000);
+        let mut ranges = mesh(&all);
+        for (pattern, expected) in [("*", all), ("{cr*", crowded), ("spread?", numbered("spread", 10))] {
+            let (Reply::Array(keys), most) = run(&mut ranges, Goal::Matching, pattern, 1) else { panic!("an array") };
+            assert_eq!(keys.len(), expected.len());
+            assert!(keys.into_iter().map(bytes).collect::<BTreeSet<_>>() == expected, "{pattern}");
+            assert!(most <= KEYS_PER_ROUND, "{most}");
+        }
+    }
+
+    #[test]
+    fn randomkey_can_return_every_key_and_returns_null_only_without_keys() {
+        assert_eq!(run(&mut mesh(&BTreeSet::new()), Goal::Random, "*", 1).0, Reply::Null);
+        for keys in [numbered("spread", 3), numbered("{crowded}", 2), numbered("{crowded}", 40)] {
+            let mut ranges = mesh(&keys);
+            let seen: BTreeSet<_> =
+                (0..10 * keys.len() as u64).map(|seed| bytes(run(&mut ranges, Goal::Random, "*", seed).0)).collect();
+            assert_eq!(seen, keys);
+        }
+    }
+
+    #[test]
+    fn an_error_ends_a_walk_but_a_moved_range_is_empty_on_the_cluster_port() {
+        let step_after = |reply| {
+            let mut walk = KeyWalk::new(Goal::Matching, &[], RANGES, Reach::Node(&[RangeId(1)])).expect("no pattern");
+            walk.start(1);
+            walk.step(vec![reply])
+        };
+        assert_eq!(step_after(errors::try_again()), Step::Reply(errors::try_again()));
+        assert_eq!(step_after(errors::moved(Slot(1), "a:1")), Step::Reply(Reply::Array(Vec::new())));
+    }
+}

@@ -1,0 +1,129 @@
+//! Encodes a reply bit by bit, as fast as the client reads it.
+//!
+//! Encoding a large aggregate at once would stall the worker's other clients, and copy the values that it shares with the keyspace.
+
+use std::vec::IntoIter;
+
+use bytes::BytesMut;
+use keyval_engine::resp::encode_aggregate_header;
+
+use super::large_value::LargeValue;
+use crate::messages::client::Reply;
+use crate::resp::{self, Protocol};
+
+/// The part of a reply that is not encoded yet. Usually nothing.
+#[derive(Debug, Default)]
+pub struct LargeReply {
+    protocol: Protocol,
+    /// The rest of the current string.
+    value: LargeValue,
+    /// The rest of each aggregate around it, outermost first.
+    open: Vec<Elements>,
+    /// The weight of those elements.
+    weight: usize,
+}
+
+#[derive(Debug)]
+enum Elements {
+    Single(IntoIter<Reply>),
+    Pairs {
+        rest: IntoIter<(Reply, Reply)>,
+        /// The second half of the current pair.
+        second: Option<Reply>,
+        /// Each pair is an array of its own.
+        is_nested: bool,
+    },
+}
+
+impl Elements {
+    /// The next element. Appends the header of a nested pair to `output`.
+    fn next(&mut self, output: &mut BytesMut) -> Option<Reply> {
+        match self {
+            Self::Single(rest) => rest.next(),
+            Self::Pairs { rest, second, is_nested } => second.take().or_else(|| {
+                let pair = rest.next()?;
+                if *is_nested {
+                    resp::encode_array(2, output);
+                }
+                *second = Some(pair.1);
+                Some(pair.0)
+            }),
+        }
+    }
+}
+
+impl LargeReply {
+    /// Appends a short reply, or the start of an aggregate or a long string. The previous reply must be done.
+    pub fn begin(&mut self, reply: Reply, protocol: Protocol, output: &mut BytesMut) {
+        (self.protocol, self.weight) = (protocol, reply.weight());
+        self.begin_element(reply, output);
+    }
+
+    fn begin_element(&mut self, reply: Reply, output: &mut BytesMut) {
+        let is_nested = encode_aggregate_header(&reply, self.protocol, output);
+        match reply {
+            Reply::Array(elements) | Reply::Set(elements) => self.open.push(Elements::Single(elements.into_iter())),
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
+                self.open.push(Elements::Pairs { rest: pairs.into_iter(), second: None, is_nested });
+            }
+            scalar => {
+                self.weight -= scalar.weight();
+                self.value.begin(&scalar, self.protocol, output);
+            }
+        }
+    }
+
+    /// Appends more of the reply, until it is done or `output` has `enough` bytes.
+    pub fn continue_until(&mut self, enough: usize, output: &mut BytesMut) {
+        while output.len() < enough {
+            if self.value.left() > 0 {
+                self.value.go_on(output);
+                continue;
+            }
+            match self.open.last_mut().map(|elements| elements.next(output)) {
+                Some(Some(element)) => self.begin_element(element, output),
+                Some(None) => drop(self.open.pop()),
+                None => return,
+            }
+        }
+    }
+
+    /// Whether the whole reply is encoded.
+    pub fn is_done(&self) -> bool {
+        self.open.is_empty() && self.value.left() == 0
+    }
+
+    /// About how many bytes are not encoded.
+    pub fn left(&self) -> usize {
+        self.weight + self.value.left()
+    }
+
+    /// See [`LargeValue::held`].
+    pub fn held(&self) -> usize {
+        self.value.held()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::large_value::PIECE;
+    use super::*;
+
+    #[test]
+    fn nested_aggregates_are_encoded_in_bounded_steps_to_the_same_bytes() {
+        let pairs = |value: Reply| vec![(Reply::text("field"), value); 3];
+        let scores = Reply::Pairs(vec![(Reply::text("member"), Reply::Double(1.5)); 50_000]);
+        let long = Reply::Map(pairs(Reply::bulk(vec![7; 3 * PIECE])));
+        let reply = Reply::NestedMap(pairs(Reply::Set(vec![scores, long, Reply::Array(Vec::new()), Reply::NullArray])));
+        for protocol in [Protocol::Resp2, Protocol::Resp3] {
+            let (mut large, mut output, mut sent) = (LargeReply::default(), BytesMut::new(), Vec::new());
+            large.begin(reply.clone(), protocol, &mut output);
+            while !large.is_done() {
+                large.continue_until(1_000, &mut output);
+                assert!(output.len() < PIECE + 2_000, "{}", output.len());
+                sent.extend_from_slice(&output.split());
+            }
+            assert!(sent == resp::encode_flat(&reply, protocol) && large.left() == 0);
+        }
+    }
+}

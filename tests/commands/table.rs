@@ -1,0 +1,76 @@
+//! The command table, as `COMMAND` shows it. Clients route by it.
+
+use bytes::Bytes;
+use keyval::commands::{Spec, TABLE};
+use keyval::messages::client::Reply;
+
+use crate::speaker::{Speaker, shown};
+use crate::valkey::Valkey;
+use crate::world::World;
+
+/// Every command and subcommand.
+pub fn all() -> impl Iterator<Item = &'static Spec> {
+    TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands))
+}
+
+fn call(server: &mut dyn Speaker, line: &str) -> Reply {
+    server.call(&line.split(' ').map(|word| Bytes::from(word.to_owned())).collect::<Vec<_>>())
+}
+
+fn elements(reply: Reply) -> Vec<Reply> {
+    if let Reply::Array(elements) = reply { elements } else { panic!("{reply:?} is not an array") }
+}
+
+/// A command's `COMMAND INFO` without its subcommands and notes. None if the server lacks the command.
+fn info(server: &mut dyn Speaker, name: &str) -> Option<String> {
+    let Reply::Array(mut info) = elements(call(server, &format!("COMMAND INFO {name}"))).remove(0) else { return None };
+    info.truncate(9);
+    if let Some(Reply::Set(key_specs)) = info.last_mut() {
+        for key_spec in key_specs {
+            let Reply::Map(fields) = key_spec else { panic!("{key_spec:?}") };
+            fields.retain(|(name, _)| *name != Reply::text("notes"));
+        }
+    }
+    Some(shown(&Reply::Array(info)))
+}
+
+#[test]
+fn command_info_agrees_with_valkey() {
+    let Some(mut valkey) = Valkey::start() else { return };
+    let (mut world, mut differences) = (World::new(), String::new());
+    call(&mut valkey, "HELLO 3");
+    call(&mut world, "HELLO 3");
+    for spec in all().filter(|spec| !spec.name.starts_with("mesh")) {
+        let [ours, theirs] = [info(&mut world, spec.name), info(&mut valkey, spec.name)].map(Option::unwrap_or_default);
+        if ours != theirs {
+            differences += &format!("keyval: {ours}\nvalkey: {theirs}\n");
+        }
+    }
+    assert!(differences.is_empty(), "\n{differences}");
+}
+
+#[test]
+fn every_listing_has_the_whole_table() {
+    let mut world = World::new();
+    assert_eq!(call(&mut world, "COMMAND COUNT"), Reply::Integer(TABLE.len() as i64));
+    assert_eq!(elements(call(&mut world, "COMMAND")).len(), TABLE.len());
+    assert_eq!(elements(call(&mut world, "COMMAND DOCS")).len(), 2 * TABLE.len());
+    assert_eq!(
+        elements(call(&mut world, "COMMAND LIST")),
+        all().map(|spec| Reply::text(spec.name)).collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn every_container_has_help_and_refuses_an_unknown_subcommand() {
+    let mut world = World::new();
+    for container in TABLE.iter().filter(|spec| !spec.subcommands.is_empty() && spec.name != "mesh") {
+        let name = container.name.to_uppercase();
+        let help = elements(call(&mut world, &format!("{name} HELP")));
+        for subcommand in container.subcommands {
+            assert!(help.contains(&Reply::Simple(subcommand.own_name().to_uppercase().into())), "{}", subcommand.name);
+        }
+        let refusal = Reply::error(format!("ERR unknown subcommand 'nope'. Try {name} HELP."));
+        assert_eq!(call(&mut world, &format!("{name} nope")), refusal);
+    }
+}
