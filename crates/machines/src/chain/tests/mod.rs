@@ -1,6 +1,7 @@
 //! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
 
 mod changes;
+mod collections;
 mod direct;
 mod exhaustive;
 mod follow;
