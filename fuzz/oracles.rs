@@ -26,6 +26,7 @@ use keyval::sim::swarm::{Options, play};
 use keyval::types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
 use keyval::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use keyval_engine::commands::execute;
+use keyval_engine::rdb;
 
 /// Clients' bytes give the same commands and the same error in whatever pieces they come, and never more than was sent.
 pub fn resp_commands(data: &[u8]) {
@@ -99,6 +100,26 @@ fn said_again(bytes: &[u8], lane: Lane) {
     let frame = Frames::of(lane).next(&mut buffer).expect("well formed").expect("whole");
     let again = frame::message(&frame, lane).expect("what was said is understood");
     assert_eq!(again, message);
+}
+
+/// A `DUMP` payload with a valid checksum is refused, or holds a value that can be encoded again, restored and dumped.
+pub fn dump_payloads(data: &[u8]) {
+    const MAX_BYTES: usize = 16 << 20;
+    let Some((selector, body)) = data.split_first() else { return };
+    // The version matters only in that it tells Redis from Valkey.
+    let payload = rdb::add_footer(body.to_vec(), if selector % 2 == 0 { 14 } else { 80 });
+    let Ok(value) = rdb::decode_payload(&payload, MAX_BYTES) else { return };
+    assert_eq!(rdb::decode_payload(&rdb::encode_payload(&value), usize::MAX), Ok(value));
+
+    let mut keyspace = Keyspace::new();
+    let restored = execute(&mut keyspace, Now::default(), &["RESTORE".into(), "k".into(), "0".into(), payload.into()]);
+    assert_eq!(restored.reply, Reply::ok());
+    restored.changes.iter().for_each(|change| keyspace.apply(change));
+    match execute(&mut keyspace, Now::default(), &["DUMP".into(), "k".into()]).reply {
+        Reply::Bulk(dumped) => assert_eq!(rdb::decode_payload(&dumped, usize::MAX).err(), None),
+        // Every field of a hash had expired.
+        reply => assert_eq!(reply, Reply::Null),
+    }
 }
 
 /// Commands do to a keyspace what they do to a plain map.

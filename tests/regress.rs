@@ -41,6 +41,11 @@ fn commands_and_a_plain_map() {
 }
 
 #[test]
+fn dump_payloads() {
+    play(oracles::dump_payloads, "dump_payloads", 2_000, 40);
+}
+
+#[test]
 fn damaged_journals() {
     play(oracles::journal, "journal", 50, 20);
 }

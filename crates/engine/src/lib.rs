@@ -4,5 +4,6 @@
 
 pub mod commands;
 pub mod keyspace;
+pub mod rdb;
 pub mod resp;
 pub mod values;

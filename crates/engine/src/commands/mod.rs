@@ -16,6 +16,7 @@ mod bitmaps;
 mod call;
 mod change_log;
 pub mod deprecated;
+mod dump;
 mod element_scan;
 mod error;
 pub mod errors;

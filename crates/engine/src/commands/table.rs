@@ -3,9 +3,9 @@
 use keyval_types::FeatureLevel;
 
 use super::{
-    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sort, sorted_sets, streams,
-    string_numbers, string_parts, strings, usage,
+    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, dump,
+    flush, generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sort, sorted_sets,
+    streams, string_numbers, string_parts, strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
@@ -27,6 +27,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     geo::positions::COMMANDS,
     geo::search::COMMANDS,
     generic::COMMANDS,
+    dump::COMMANDS,
     sort::COMMANDS,
     scan::COMMANDS,
     flush::COMMANDS,

@@ -23,6 +23,11 @@ impl Access {
         Self::of(BEGIN, clock)
     }
 
+    /// Of a key whose past use was elsewhere. The idle time is capped at half of the clock's period, so that it does not wrap soon.
+    pub fn restored(clock: u32, idle_seconds: u64, frequency: Option<u8>) -> Self {
+        Self::of(frequency.unwrap_or(BEGIN), clock.wrapping_sub(idle_seconds.min((CLOCK / 2).into()) as u32))
+    }
+
     fn of(count: u8, clock: u32) -> Self {
         Self((u32::from(count) << 24) | (clock & CLOCK))
     }

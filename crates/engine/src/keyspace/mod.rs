@@ -303,6 +303,14 @@ impl Keyspace {
         XxHash3_64::oneshot_with_seed(seed, &self.uses.to_le_bytes())
     }
 
+    /// Overwrites the idle time and access frequency of a key.
+    pub(crate) fn set_usage(&mut self, key: &[u8], idle_seconds: u64, frequency: Option<u8>) {
+        if let Ok(spot) = self.find((self.hash)(key), key) {
+            let access = Access::restored(self.clock, idle_seconds, frequency);
+            self.branches[spot.branch].pages[spot.page].touch(spot.slot, |_| access);
+        }
+    }
+
     fn touch_at(&mut self, spot: Spot) {
         let used = self.using();
         self.branches[spot.branch].pages[spot.page].touch(spot.slot, used);

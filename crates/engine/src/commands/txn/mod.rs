@@ -132,6 +132,12 @@ impl<'a> Txn<'a> {
         self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
     }
 
+    /// Sets what eviction knows of a key on this node: its idle time, and its access frequency or else that of a new key.
+    pub fn set_usage(&mut self, key: &[u8], idle_seconds: u64, frequency: Option<u8>) {
+        self.keyspace();
+        self.keyspace.set_usage(key, idle_seconds, frequency);
+    }
+
     /// Sets a key of any type to a plain string. An expiry in the past deletes it.
     #[inline]
     pub fn put(&mut self, key: &[u8], value: &[u8], expires_ms: Option<u64>) {

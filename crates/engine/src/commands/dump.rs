@@ -1,0 +1,168 @@
+//! `DUMP` and `RESTORE`, which move values between the keyspace and the payloads of [`rdb`].
+
+use keyval_messages::chain::DataRef;
+
+use super::expiry::Unit;
+use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
+use crate::keyspace::{Collection, Element, Entry, Kind};
+use crate::rdb::{self, Field, Value};
+use crate::resp::Limits;
+use crate::values::list::ListMut;
+use crate::values::score;
+use crate::values::stream::StreamSnapshot;
+use crate::values::string::Str;
+
+/// A payload may expand to as much as one command could have carried.
+const MAX_RESTORED_BYTES: usize = Limits::CLIENT.command;
+
+/// DUMP key
+fn dump(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    match txn.read_any(args[1]) {
+        Some((entry, collection)) => reply.data(DataRef::Alone(&encode(entry, collection).into())),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+fn encode(entry: Entry<'_>, collection: Option<Collection<'_>>) -> Vec<u8> {
+    let Some(collection) = collection else { return rdb::encode_payload(&Value::String(entry.data())) };
+    let elements = collection.iter();
+    rdb::encode_payload(&match collection.kind() {
+        Kind::String => return rdb::encode_payload(&Value::String(Str::of(entry, Some(collection)).to_bytes())),
+        Kind::List => Value::List(elements.map(|element| element.value.slice()).collect()),
+        Kind::Set => Value::Set(elements.map(|element| element.subkey).collect()),
+        Kind::SortedSet => {
+            Value::SortedSet(elements.map(|element| (element.subkey, score::decode(element.value.slice()))).collect())
+        }
+        Kind::Hash => Value::Hash(elements.map(field).collect()),
+        Kind::Stream => Value::Stream(StreamSnapshot::of(collection)),
+    })
+}
+
+fn field(element: Element<'_>) -> Field<&[u8]> {
+    Field { name: element.subkey, value: element.value.slice(), expires_ms: element.expires_ms }
+}
+
+#[derive(Default)]
+struct RestoreOptions {
+    replaces: bool,
+    is_absolute: bool,
+    idle_seconds: Option<u64>,
+    frequency: Option<u8>,
+}
+
+impl RestoreOptions {
+    fn parse(args: Args<'_>) -> Result<Self, CommandError> {
+        let (mut options, mut at) = (Self::default(), 4);
+        while at < args.len() {
+            let has_value = at + 1 < args.len();
+            if args.is(at, "REPLACE") {
+                options.replaces = true;
+            } else if args.is(at, "ABSTTL") {
+                options.is_absolute = true;
+            } else if args.is(at, "IDLETIME") && has_value && options.frequency.is_none() {
+                at += 1;
+                options.idle_seconds = Some(in_range(args, at, "ERR Invalid IDLETIME value, must be >= 0")?);
+            } else if args.is(at, "FREQ") && has_value && options.idle_seconds.is_none() {
+                at += 1;
+                options.frequency = Some(in_range(args, at, "ERR Invalid FREQ value, must be >= 0 and <= 255")?);
+            } else {
+                return Err(CommandError::Syntax);
+            }
+            at += 1;
+        }
+        Ok(options)
+    }
+}
+
+/// Parses an integer, and fails with `error` if `T` cannot hold it.
+fn in_range<T: TryFrom<i64>>(args: Args<'_>, at: usize, error: &'static str) -> Result<T, CommandError> {
+    T::try_from(args.integer(at)?).map_err(|_| CommandError::other(error))
+}
+
+/// RESTORE key ttl payload \[REPLACE\] \[ABSTTL\] [IDLETIME seconds | FREQ frequency]
+fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (key, options) = (args[1], RestoreOptions::parse(args)?);
+    if !options.replaces && txn.inspect(key).is_some() {
+        return Err(CommandError::other("BUSYKEY Target key name already exists."));
+    }
+    let ttl: u64 = in_range(args, 2, "ERR Invalid TTL value, must be >= 0")?;
+    let value = rdb::decode_payload(args[3], MAX_RESTORED_BYTES)
+        .map_err(|error| CommandError::other(format!("ERR {error}")))?;
+    let unit = if options.is_absolute { Unit::PXAT } else { Unit::PX };
+    let expires_ms = (ttl > 0).then(|| unit.positive(ttl as i64, txn.wall_ms(), "restore")).transpose()?;
+    store(txn, key, &value, expires_ms);
+    if options.idle_seconds.is_some() || options.frequency.is_some() {
+        txn.set_usage(key, options.idle_seconds.unwrap_or(0), options.frequency);
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// Overwrites `key` with a decoded value. Whatever has expired is left out.
+fn store(txn: &mut Txn<'_>, key: &[u8], value: &Value, expires_ms: Option<u64>) {
+    let wall_ms = txn.wall_ms();
+    let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|expiry| expiry > wall_ms);
+    match value {
+        _ if !is_live(expires_ms) => drop(txn.delete(key)),
+        Value::String(string) => return txn.put_owned(key, string, expires_ms),
+        Value::List(elements) => {
+            let mut list = ListMut::replace(txn, key);
+            elements.iter().for_each(|element| list.push_back(element));
+            list.save();
+        }
+        Value::Set(members) => {
+            let mut set = txn.replace(key, Kind::Set);
+            members.iter().for_each(|member| set.put_new(member, b""));
+            set.save();
+        }
+        Value::SortedSet(members) => {
+            let mut set = txn.replace(key, Kind::SortedSet);
+            members.iter().for_each(|(member, number)| set.put_new(member, &score::encode(*number)));
+            set.save();
+        }
+        Value::Hash(fields) => {
+            let mut hash = txn.replace(key, Kind::Hash);
+            for field in fields.iter().filter(|field| is_live(field.expires_ms)) {
+                match field.expires_ms {
+                    None => hash.put_new(&field.name, &field.value),
+                    expires_ms => drop(hash.put_expiring(&field.name, &field.value, expires_ms)),
+                }
+            }
+            hash.save();
+        }
+        Value::Stream(stream) => stream.store(txn, key),
+    }
+    if expires_ms.is_some() && txn.peek(key).is_some() {
+        txn.set_expiry(key, expires_ms);
+    }
+}
+
+const KEY: DataCommand =
+    DataCommand { keys: KeyPlaces::ONE, group: "generic", since: "2.6.0", ..DataCommand::DEFAULTS };
+
+pub(super) const COMMANDS: &[DataCommand] = &[
+    DataCommand {
+        name: "dump",
+        arity: 2,
+        flags: Flags::READONLY,
+        key_flags: &["RO", "access"],
+        categories: &["keyspace"],
+        tips: &["nondeterministic_output"],
+        summary: "Serializes a value in the format of Redis.",
+        complexity: "O(N) for N elements",
+        work: DataWork::typed(dump),
+        ..KEY
+    },
+    DataCommand {
+        name: "restore",
+        arity: -4,
+        flags: Flags::WRITE.and(Flags::DENYOOM),
+        key_flags: &["OW", "update"],
+        categories: &["keyspace", "dangerous"],
+        summary: "Creates a key from a value that DUMP has serialized in keyval, Valkey or Redis.",
+        complexity: "O(N log N) for N elements",
+        work: DataWork::typed(restore),
+        ..KEY
+    },
+];

@@ -1,0 +1,167 @@
+//! Redis's serialization format for values, as `DUMP` payloads and RDB files hold them.
+//!
+//! A payload is a type byte, the value in the encoding that this byte names, the format version in two bytes and a CRC-64 of all
+//! that. [`Decoder`] reads one value from any [`Source`] into a plain [`Value`], and knows nothing of the keyspace.
+//!
+//! Input is untrusted:
+//!
+//! - No announced length or count is allocated before its bytes have arrived.
+//! - Compression and shared field names let a small input expand, so every decoded string is charged to a budget.
+//! - Every nested encoding is validated in full.
+//! - A decoded value is one that commands could have built: it is not empty (except for a stream), and has no duplicates or NaN.
+
+mod compact;
+mod decode;
+mod encode;
+mod listpack;
+mod lzf;
+mod source;
+mod stream;
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use crc::{CRC_64_REDIS, Crc, Table};
+
+pub use self::decode::Decoder;
+pub use self::source::Source;
+use crate::values::stream::StreamSnapshot;
+
+static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// A value of any data type. `S` holds the bytes of a string.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value<S = Bytes> {
+    /// A string.
+    String(S),
+    /// The elements of a list, in order.
+    List(Vec<S>),
+    /// The members of a set.
+    Set(Vec<S>),
+    /// The members of a sorted set with their scores, in any order.
+    SortedSet(Vec<(S, f64)>),
+    /// The fields of a hash.
+    Hash(Vec<Field<S>>),
+    /// A stream with its consumer groups.
+    Stream(StreamSnapshot),
+}
+
+/// A field of a hash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Field<S = Bytes> {
+    /// Its name.
+    pub name: S,
+    /// Its value.
+    pub value: S,
+    /// Its expiry in Unix milliseconds, which may have passed.
+    pub expires_ms: Option<u64>,
+}
+
+/// A version of the format. Redis and Valkey share the versions up to 11. After that, Redis counts on and Valkey starts at 80.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Version(u16);
+
+impl Version {
+    /// The version with this number, if Redis 8.8 or Valkey 9.1 loads it.
+    pub fn new(number: u16) -> Option<Self> {
+        matches!(number, 1..=14 | 80).then_some(Self(number))
+    }
+
+    fn is_redis_only(self) -> bool {
+        (12..80).contains(&self.0)
+    }
+}
+
+/// Why a value could not be decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// A payload has an unknown version or a wrong checksum.
+    #[error("DUMP payload version or checksum are wrong")]
+    Footer,
+    /// The input ends early or breaks the format.
+    #[error("Bad data format")]
+    Corrupt,
+    /// The value belongs to a module, or a module has attached metadata to its key.
+    #[error("the value holds data of a module, and modules are not supported")]
+    Module,
+    /// The value is a Redis array.
+    #[error("the value is a Redis array, and this data type is not supported")]
+    Array,
+    /// The value exceeds the decoder's budget.
+    #[error("the value is too large to restore at once: write it in parts")]
+    TooLarge,
+}
+
+/// The type bytes.
+mod tag {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const ZSET: u8 = 3;
+    pub const HASH: u8 = 4;
+    pub const ZSET_2: u8 = 5;
+    pub const MODULE: u8 = 6;
+    pub const MODULE_2: u8 = 7;
+    pub const HASH_ZIPMAP: u8 = 9;
+    pub const LIST_ZIPLIST: u8 = 10;
+    pub const SET_INTSET: u8 = 11;
+    pub const ZSET_ZIPLIST: u8 = 12;
+    pub const HASH_ZIPLIST: u8 = 13;
+    pub const LIST_QUICKLIST: u8 = 14;
+    pub const STREAM: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const ZSET_LISTPACK: u8 = 17;
+    pub const LIST_QUICKLIST_2: u8 = 18;
+    /// Adds the counters from which a group's lag follows.
+    pub const STREAM_2: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    /// Adds the time at which a consumer was last active.
+    pub const STREAM_3: u8 = 21;
+    /// Valkey's hash with field expiry. The release candidates of Redis 7.4 used the same byte for another layout.
+    pub const HASH_EXPIRING: u8 = 22;
+    pub const REDIS_HASH_LISTPACK_EXPIRING_RC: u8 = 23;
+    pub const REDIS_HASH_EXPIRING: u8 = 24;
+    pub const REDIS_HASH_LISTPACK_EXPIRING: u8 = 25;
+    /// Adds the state of idempotent producers.
+    pub const REDIS_STREAM_4: u8 = 26;
+    /// Adds pending entries without a consumer.
+    pub const REDIS_STREAM_5: u8 = 27;
+    pub const REDIS_ARRAY: u8 = 28;
+    /// Precedes the type byte of a key with module metadata.
+    pub const REDIS_KEY_METADATA: u8 = 243;
+}
+
+/// Encodes a value as a `DUMP` payload, in the lowest version that can express it.
+pub fn encode_payload<S: AsRef<[u8]>>(value: &Value<S>) -> Vec<u8> {
+    let mut encoder = encode::Encoder::default();
+    let version = encoder.value(value);
+    add_footer(encoder.output, version.0)
+}
+
+/// Decodes a `DUMP` payload within a budget, as [`Decoder::value`] counts it. Like Valkey, it ignores bytes after the value.
+///
+/// # Errors
+/// When the payload is invalid, unsupported or too large.
+pub fn decode_payload(payload: &[u8], max_bytes: usize) -> Result<Value, DecodeError> {
+    let (checked, checksum) = payload.split_last_chunk().ok_or(DecodeError::Footer)?;
+    let (body, version) = checked.split_last_chunk().ok_or(DecodeError::Footer)?;
+    let version = Version::new(u16::from_le_bytes(*version)).ok_or(DecodeError::Footer)?;
+    if CRC.checksum(checked) != u64::from_le_bytes(*checksum) {
+        return Err(DecodeError::Footer);
+    }
+    let mut decoder = Decoder::new(body, version, max_bytes);
+    let tag = decoder.byte()?;
+    decoder.value(tag)
+}
+
+/// Makes a payload of a type byte and an encoded value, by appending the version and the checksum.
+pub fn add_footer(mut body: Vec<u8>, version: u16) -> Vec<u8> {
+    body.extend(version.to_le_bytes());
+    body.extend(CRC.checksum(&body).to_le_bytes());
+    body
+}
+
+fn ensure(is_valid: bool) -> Result<(), DecodeError> {
+    if is_valid { Ok(()) } else { Err(DecodeError::Corrupt) }
+}

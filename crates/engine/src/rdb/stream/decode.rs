@@ -1,0 +1,160 @@
+//! Decodes every version of a stream.
+
+use std::collections::BTreeMap;
+
+use super::{DELETED, SAME_FIELDS, UNKNOWN, assumed_entries_read, item_count};
+use crate::rdb::decode::unsigned;
+use crate::rdb::listpack::Reader;
+use crate::rdb::source::Budget;
+use crate::rdb::{DecodeError, Decoder, Source, ensure, tag};
+use crate::values::stream::{
+    ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
+};
+
+/// The pending entries of a group that no consumer has claimed yet.
+type Unowned = BTreeMap<StreamId, PendingSnapshot>;
+
+impl<S: Source> Decoder<S> {
+    pub(in crate::rdb) fn stream(&mut self, tag: u8) -> Result<StreamSnapshot, DecodeError> {
+        let entries = self.entries()?;
+        let len = self.number()?;
+        let mut stream = StreamSnapshot { entries, last_id: self.id()?, entries_added: len, ..Default::default() };
+        if tag >= tag::STREAM_2 {
+            let _first_id = self.id()?;
+            stream.max_deleted_id = self.id()?;
+            stream.entries_added = counter(self.number()?)?;
+        }
+        stream.groups = self.repeat(|this| this.group(tag, &stream))?;
+        if tag >= tag::REDIS_STREAM_4 {
+            self.skip_producers()?;
+        }
+        ensure(len == stream.entries.len() as u64 && len <= stream.entries_added && stream.is_valid())?;
+        ensure(stream.entries.first().is_none_or(|first| first.id > StreamId::MIN))?;
+        Ok(stream)
+    }
+
+    fn id(&mut self) -> Result<StreamId, DecodeError> {
+        Ok(StreamId { ms: self.number()?, seq: self.number()? })
+    }
+
+    fn raw_id(&mut self) -> Result<StreamId, DecodeError> {
+        self.source.array().map(StreamId::from_bytes)
+    }
+
+    fn entries(&mut self) -> Result<Vec<EntrySnapshot>, DecodeError> {
+        let mut entries = Vec::new();
+        for _ in 0..self.number()? {
+            let base = self.container()?[..].try_into().map_err(|_| DecodeError::Corrupt)?;
+            let listpack = self.container()?;
+            let mut node =
+                Node { base: StreamId::from_bytes(base), items: Reader::new(&listpack)?, budget: &mut self.budget };
+            node.read(&mut entries)?;
+        }
+        Ok(entries)
+    }
+
+    fn group(&mut self, tag: u8, stream: &StreamSnapshot) -> Result<GroupSnapshot, DecodeError> {
+        let (name, last_id) = (self.element()?.into(), self.id()?);
+        let entries_read = match tag {
+            tag::STREAM => assumed_entries_read(stream, last_id),
+            _ => Some(self.number()?).filter(|&read| read != UNKNOWN).map(counter).transpose()?,
+        };
+        let mut unowned = Unowned::new();
+        for _ in 0..self.number()? {
+            let pending = self.pending()?;
+            ensure(unowned.insert(pending.id, pending).is_none())?;
+        }
+        let mut consumers = self.repeat(|this| this.consumer(tag, &mut unowned))?;
+        if tag >= tag::REDIS_STREAM_5 {
+            adopt(&mut consumers, self.claim(&mut unowned)?);
+        }
+        ensure(unowned.is_empty())?;
+        Ok(GroupSnapshot { name, last_id, entries_read, consumers })
+    }
+
+    fn pending(&mut self) -> Result<PendingSnapshot, DecodeError> {
+        self.budget.charge(size_of::<PendingSnapshot>())?;
+        let (id, delivered_ms) = (self.raw_id()?, unsigned(self.time_ms()?)?);
+        Ok(PendingSnapshot { id, delivered_ms, deliveries: counter(self.number()?)? })
+    }
+
+    fn consumer(&mut self, tag: u8, unowned: &mut Unowned) -> Result<ConsumerSnapshot, DecodeError> {
+        let (name, seen_ms) = (self.element()?.into(), unsigned(self.time_ms()?)?);
+        let active_ms = if tag >= tag::STREAM_3 { self.optional_time_ms()? } else { Some(seen_ms) };
+        Ok(ConsumerSnapshot { name, seen_ms, active_ms, pending: self.claim(unowned)? })
+    }
+
+    /// Reads a list of IDs and takes their pending entries.
+    fn claim(&mut self, unowned: &mut Unowned) -> Result<Vec<PendingSnapshot>, DecodeError> {
+        self.repeat(|this| unowned.remove(&this.raw_id()?).ok_or(DecodeError::Corrupt))
+    }
+
+    /// Skips two settings, the recent IDs of each idempotent producer, and two counters.
+    fn skip_producers(&mut self) -> Result<(), DecodeError> {
+        let _settings = (self.number()?, self.number()?);
+        self.repeat(|this| {
+            this.container()?;
+            this.repeat(|this| this.container().and_then(|_| this.id()).map(drop)).map(drop)
+        })?;
+        let _counters = (self.number()?, self.number()?);
+        Ok(())
+    }
+}
+
+/// Gives the entries that `XNACK` has released to the consumer with an empty name, because every pending entry needs an owner.
+fn adopt(consumers: &mut Vec<ConsumerSnapshot>, released: Vec<PendingSnapshot>) {
+    match consumers.iter_mut().find(|consumer| consumer.name.is_empty()) {
+        Some(consumer) => consumer.pending.extend(released),
+        None if released.is_empty() => {}
+        None => consumers.push(ConsumerSnapshot { pending: released, ..ConsumerSnapshot::default() }),
+    }
+}
+
+/// Counters are replied as signed integers.
+fn counter(number: u64) -> Result<u64, DecodeError> {
+    unsigned(number as i64)
+}
+
+struct Node<'a> {
+    base: StreamId,
+    items: Reader<'a>,
+    budget: &'a mut Budget,
+}
+
+impl Node<'_> {
+    /// Appends the live entries.
+    fn read(&mut self, entries: &mut Vec<EntrySnapshot>) -> Result<(), DecodeError> {
+        let (mut live, mut deleted) = (self.items.count()?, self.items.count()?);
+        let names = (0..self.items.count()?).map(|_| self.string()).collect::<Result<Vec<_>, _>>()?;
+        ensure(self.items.integer()? == 0)?;
+        while !self.items.is_done() {
+            let flags = self.items.integer()?;
+            let entry = self.entry((flags & SAME_FIELDS != 0).then_some(&names[..]))?;
+            let remaining = if flags & DELETED == 0 { &mut live } else { &mut deleted };
+            *remaining = remaining.checked_sub(1).ok_or(DecodeError::Corrupt)?;
+            entries.extend((flags & DELETED == 0).then_some(entry));
+        }
+        ensure(live == 0 && deleted == 0)
+    }
+
+    /// Reads what follows the flags of an entry.
+    fn entry(&mut self, shared_names: Option<&[Vec<u8>]>) -> Result<EntrySnapshot, DecodeError> {
+        let ms = self.base.ms.wrapping_add_signed(self.items.integer()?);
+        let seq = self.base.seq.wrapping_add_signed(self.items.integer()?);
+        let fields: Vec<_> = match shared_names {
+            Some(names) => names.iter().map(|name| self.shared_field(name)).collect::<Result<_, _>>()?,
+            None => (0..self.items.count()?).map(|_| Ok((self.string()?, self.string()?))).collect::<Result<_, _>>()?,
+        };
+        ensure(!fields.is_empty() && self.items.count()? == item_count(fields.len(), shared_names.is_some()))?;
+        Ok(EntrySnapshot { id: StreamId { ms, seq }, fields })
+    }
+
+    fn shared_field(&mut self, name: &[u8]) -> Result<(Vec<u8>, Vec<u8>), DecodeError> {
+        self.budget.charge(name.len())?;
+        Ok((name.to_vec(), self.string()?))
+    }
+
+    fn string(&mut self) -> Result<Vec<u8>, DecodeError> {
+        self.budget.own(self.items.item()?).map(Vec::from)
+    }
+}

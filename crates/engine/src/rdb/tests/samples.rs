@@ -1,0 +1,74 @@
+//! The payloads of real servers in payloads.txt, and the notation for values that it uses.
+
+use crate::rdb::{Field, Value};
+use crate::values::stream::{GroupSnapshot, StreamSnapshot};
+
+pub struct Sample {
+    pub title: &'static str,
+    pub payload: Vec<u8>,
+    pub description: &'static str,
+}
+
+pub fn samples() -> Vec<Sample> {
+    let parse = |case: &'static str| {
+        let [title, hex, description] = case.lines().collect::<Vec<_>>()[..] else { panic!("not three lines: {case}") };
+        let payload = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex"));
+        Sample { title, payload: payload.collect(), description }
+    };
+    include_str!("payloads.txt").split("\n\n").skip(1).map(parse).collect()
+}
+
+pub fn describe(value: &Value) -> String {
+    let (kind, mut parts): (_, Vec<_>) = match value {
+        Value::String(string) => ("string", vec![text(string)]),
+        Value::List(elements) => ("list", elements.iter().map(|element| text(element)).collect()),
+        Value::Set(members) => ("set", members.iter().map(|member| text(member)).collect()),
+        Value::SortedSet(members) => {
+            ("zset", members.iter().map(|(member, score)| format!("{}={score:?}", text(member))).collect())
+        }
+        Value::Hash(fields) => ("hash", fields.iter().map(field).collect()),
+        Value::Stream(snapshot) => ("stream", stream(snapshot)),
+    };
+    if matches!(kind, "set" | "zset" | "hash") {
+        parts.sort();
+    }
+    format!("{kind} {}", parts.join(" "))
+}
+
+fn text(bytes: &[u8]) -> String {
+    match bytes {
+        [first, ..] if bytes.len() > 20 && bytes.iter().all(|byte| byte == first) => {
+            format!("{}*{}", *first as char, bytes.len())
+        }
+        _ => bytes.escape_ascii().to_string(),
+    }
+}
+
+fn optional(number: Option<u64>) -> String {
+    number.map_or("-".into(), |number| number.to_string())
+}
+
+fn field(field: &Field) -> String {
+    let expiry = field.expires_ms.map(|expiry| format!("@{expiry}")).unwrap_or_default();
+    format!("{}={}{expiry}", text(&field.name), text(&field.value))
+}
+
+fn stream(stream: &StreamSnapshot) -> Vec<String> {
+    let entries = stream.entries.iter().map(|entry| {
+        let fields: Vec<_> = entry.fields.iter().flat_map(|(name, value)| [text(name), text(value)]).collect();
+        format!("{}({})", entry.id, fields.join(","))
+    });
+    let counters = format!("last={} deleted={} added={}", stream.last_id, stream.max_deleted_id, stream.entries_added);
+    entries.chain([counters]).chain(stream.groups.iter().flat_map(group)).collect()
+}
+
+fn group(group: &GroupSnapshot) -> Vec<String> {
+    let mut parts = vec![format!("group={},{},{}", text(&group.name), group.last_id, optional(group.entries_read))];
+    for consumer in &group.consumers {
+        parts.push(format!("consumer={},{},{}", text(&consumer.name), consumer.seen_ms, optional(consumer.active_ms)));
+        for pending in &consumer.pending {
+            parts.push(format!("pending={},{},{}", pending.id, pending.delivered_ms, pending.deliveries));
+        }
+    }
+    parts
+}
