@@ -3,9 +3,9 @@
 use keyval_types::FeatureLevel;
 
 use super::{
-    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, flush,
-    generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sorted_sets, streams,
-    string_numbers, string_parts, strings, usage,
+    Args, CommandError, CommandSpec, MovableKeys, NameIndex, ReplyWriter, Route, Txn, bitmaps, concat, count, dump,
+    flush, generic, geo, hash_expiry, hashes, hyperloglog, lists, scan, set_algebra, sets, slot, sort, sorted_sets,
+    streams, string_numbers, string_parts, strings, usage,
 };
 
 /// The families of top-level commands, in the order in which `COMMAND` lists them.
@@ -27,6 +27,8 @@ const FAMILIES: &[&[DataCommand]] = &[
     geo::positions::COMMANDS,
     geo::search::COMMANDS,
     generic::COMMANDS,
+    dump::COMMANDS,
+    sort::COMMANDS,
     scan::COMMANDS,
     flush::COMMANDS,
     streams::entries::COMMANDS,
@@ -112,7 +114,13 @@ impl DataCommand {
         self.keys.places(args.len()).chain(movable)
     }
 
-    /// Whether the command accesses only the keys among its arguments.
+    /// Whether the command may also read keys of its slot that are not among its arguments.
+    #[inline]
+    pub fn reads_unnamed_keys(&self) -> bool {
+        matches!(self.work.movable_keys, Some(MovableKeys::SortStore))
+    }
+
+    /// Whether the command is routed by the keys among its arguments.
     #[inline]
     pub fn is_keyed(&self) -> bool {
         matches!(self.work.route, Route::Keys | Route::Split(_))
