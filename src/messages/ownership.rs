@@ -45,6 +45,9 @@ pub struct MeshSettings {
     /// By which version that was over last.
     #[serde(default)]
     pub read_any_until: Option<Version>,
+    /// Whether database 0 is pinned instead of sharded. Needs feature level 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pin_zero: bool,
 }
 
 fn one_minute() -> Duration {
@@ -96,6 +99,7 @@ impl Default for MeshSettings {
             wait_for_members: one_minute(),
             read_any: None,
             read_any_until: None,
+            pin_zero: false,
         }
     }
 }
@@ -396,6 +400,8 @@ pub enum Cause {
         /// Who served last.
         lost: Vec<NodeId>,
     },
+    /// The range of a pinned database was created.
+    Created,
 }
 
 /// The log's commands: the only way the dictionary changes. Those that name an epoch have no effect on any other (G2).
@@ -464,6 +470,13 @@ pub enum Command {
     },
     /// Commit a higher feature level. Proposed only when every node on the roster supports it.
     RaiseFeatureLevel(FeatureLevel),
+    /// Append empty ranges for pinned databases. Needs feature level 5.
+    CreateRanges {
+        /// The id of the first. No effect unless it is the next free one.
+        first: RangeId,
+        /// The replicas of each, head first.
+        chains: Vec<Vec<Holder>>,
+    },
 }
 
 /// An operator's word that clients' writes shall wait.
@@ -595,4 +608,6 @@ pub enum OwnershipMessage {
         /// What.
         counted: Counted,
     },
+    /// To the commander: commands wait for this pinned range, which does not exist. Needs feature level 5.
+    CreateRange(RangeId),
 }

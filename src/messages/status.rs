@@ -167,10 +167,26 @@ pub struct NodeStatus {
 pub struct Map {
     /// As of this dictionary version.
     pub version: u64,
-    /// How many ranges there are.
+    /// How many sharded ranges there are.
     pub ranges: usize,
     /// In the order of slots.
     pub runs: Vec<Run>,
+    /// The pinned databases that exist, in the order of their ranges.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub databases: Vec<PinnedDatabase>,
+}
+
+/// A pinned database and its replicas.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinnedDatabase {
+    /// Its number.
+    pub database: usize,
+    /// Its range.
+    pub range: u16,
+    /// Whether its head is up.
+    pub served: bool,
+    /// Head first.
+    pub holders: Vec<HolderStatus>,
 }
 
 /// Neighbouring ranges with the same members.
@@ -306,6 +322,9 @@ pub struct RangeCompared {
     pub range: u16,
     /// First and last slot, both included.
     pub slots: (u16, u16),
+    /// The database, if this is its pinned range.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<usize>,
     /// In this epoch.
     pub epoch: u64,
     /// Whether nobody differs and everybody answered.

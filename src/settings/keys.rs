@@ -97,6 +97,7 @@ keys! {
     Mesh "replication.on_total_loss" replication.on_total_loss,
     Mesh "replication.give_up" replication.give_up,
     Mesh "replication.repair_after" replication.repair_after,
+    Mesh "databases.pin_zero" databases.pin_zero,
     Node "memory.max" memory.max as Bytes,
     Node "memory.policy" memory.policy,
     Node "archive.mode" archive.mode,

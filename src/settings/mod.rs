@@ -47,6 +47,7 @@ pub struct Settings {
     pub mesh: MeshDoor,
     pub times: TimeSettings,
     pub replication: ReplicationSettings,
+    pub databases: DatabaseSettings,
     pub memory: MemorySettings,
     pub archive: ArchiveSettings,
     pub placement: PlacementSettings,
@@ -134,6 +135,13 @@ pub struct ReplicationSettings {
     pub on_total_loss: OnTotalLoss,
     pub give_up: GiveUp,
     pub repair_after: Duration,
+}
+
+/// `[databases]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct DatabaseSettings {
+    pub pin_zero: bool,
 }
 
 /// `[memory]`.
@@ -348,6 +356,7 @@ impl Settings {
             wait_for_members: self.archive.wait_for_members,
             read_any: self.replication.read_any.then_some(Version(0)),
             read_any_until: None,
+            pin_zero: self.databases.pin_zero,
         }
     }
 
@@ -370,6 +379,7 @@ impl Settings {
             repair_after: settings.repair_after,
         };
         all.archive.wait_for_members = settings.wait_for_members;
+        all.databases.pin_zero = settings.pin_zero;
         all.election.voters = settings.voters;
         let shared = keys().iter().filter(|key| key.scope != Scope::Node);
         shared.map(|key| (key.name, (key.show)(&all))).collect()
@@ -528,6 +538,7 @@ impl Default for Settings {
             mesh: MeshDoor::default(),
             times: TimeSettings::default(),
             replication: ReplicationSettings::default(),
+            databases: DatabaseSettings::default(),
             memory: MemorySettings::default(),
             archive: ArchiveSettings::default(),
             placement: PlacementSettings { budget: 8 << 20 },

@@ -34,6 +34,7 @@ mod objects;
 mod orders;
 mod outage;
 mod paused_holder;
+mod pinned;
 mod pipelines;
 mod places;
 #[path = "../../src/archive/postgres/server.rs"]

@@ -141,6 +141,7 @@ fn ownership_messages_keep_their_bytes() {
         Recollected { id, copies: vec![(range, Some(STAMP)), (range, None)] },
         Count { id, range, epoch, from: 55 },
         Counted { id, counted: Counted { range, epoch, applied: STAMP, to: Some(66), contents } },
+        CreateRange(range),
     );
     let orders = variants!(Order:
         StepDown { to: Some(node) },

@@ -47,6 +47,7 @@ fn log_entries_keep_their_bytes() {
         Enfranchise { node, franchise: Franchise::Votes },
         Assign { node, part: part() },
         RaiseFeatureLevel(FeatureLevel(2)),
+        CreateRanges { first: RangeId(16), chains: vec![vec![Holder { node, incarnation, state: HolderState::Serving }]] },
     );
     let payloads = variants!(Payload:
         Empty,
@@ -67,6 +68,7 @@ fn log_entries_keep_their_bytes() {
         BegunAnew { from: Some(A), lost: vec![B] },
         Drained(A),
         Recalled { from: A, lost: vec![B] },
+        Created,
     );
     Golden::open("log.txt")
         .cbor(commands)
@@ -116,9 +118,15 @@ fn dictionary() -> Dictionary {
 fn snapshots_keep_their_bytes() {
     let mut raised = dictionary();
     apply(&mut raised, &Command::RaiseFeatureLevel(FeatureLevel(2)));
+    let mut pinned = dictionary();
+    let holder = Holder { node: B, incarnation: LIFE, state: HolderState::Serving };
+    apply(&mut pinned, &Command::RaiseFeatureLevel(FeatureLevel::TRANSACTIONS));
+    apply(&mut pinned, &Command::CreateRanges { first: RangeId(16), chains: vec![vec![holder]] });
+    apply(&mut pinned, &Command::Configure { key: "databases.pin_zero".into(), value: "true".into() });
     Golden::open("snapshot.txt")
         .cbor(case("Snapshot", snapshot(vec![1, 2])))
         .cbor(case("Dictionary/level-1", dictionary()))
         .cbor(case("Dictionary/level-2", raised))
+        .cbor(case("Dictionary/pinned", pinned))
         .finish();
 }

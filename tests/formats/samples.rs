@@ -53,6 +53,7 @@ pub fn settings() -> MeshSettings {
         wait_for_members: Duration::from_secs(60),
         read_any: Some(Version(9)),
         read_any_until: Some(Version(4)),
+        pin_zero: false,
     }
 }
 

@@ -130,7 +130,7 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
 /// Where `MOVED` sends a client for this slot: the cluster door of its head, if it has one with an address.
 pub fn head_address(published: &Published, slot: Slot) -> Option<&str> {
     let dictionary = &published.dictionary;
-    let head = dictionary.chain(slot.range(dictionary.chains.len())).head()?;
+    let head = dictionary.chain(slot.range(dictionary.sharded_ranges())).head()?;
     let address = dictionary.roster.get(&head.node)?.node.addresses.cluster.as_str();
     host_and_port(address).map(|_| address)
 }
@@ -139,9 +139,9 @@ pub fn head_address(published: &Published, slot: Slot) -> Option<&str> {
 /// In the order of slots.
 fn runs(published: &Published, with_others: bool) -> Vec<(Run, Vec<&Member>)> {
     let dictionary = &published.dictionary;
-    let ranges = dictionary.chains.len();
+    let ranges = dictionary.sharded_ranges();
     let mut runs: Vec<(Run, Vec<&Member>)> = Vec::new();
-    for (range, chain) in dictionary.ranges() {
+    for (range, chain) in dictionary.sharded() {
         let Some(head) = chain.head() else { continue };
         let others = chain.serving().filter(|other| with_others && other.node != head.node);
         let members = std::iter::once(head).chain(others).filter_map(|holder| dictionary.roster.get(&holder.node));
@@ -268,7 +268,7 @@ fn node_line(published: &Published, member: &Member, is_me: bool, runs: &[Run]) 
 
 /// What stands for the epoch of a node's claim to its slots: the last version that changed what it heads.
 fn config_epoch(published: &Published, node: NodeId) -> u64 {
-    let headed = published.dictionary.ranges().filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node));
+    let headed = published.dictionary.sharded().filter(|(_, chain)| chain.head().is_some_and(|head| head.node == node));
     headed.map(|(_, chain)| chain.changed.0).max().unwrap_or(0)
 }
 
@@ -278,9 +278,9 @@ fn info(view: &View) -> String {
     let dictionary = &published.dictionary;
     let availability =
         Availability::new(published, view.facts.as_ref().is_some_and(|facts| facts.commander_lease_expired));
-    let width = usize::from(SLOTS) / dictionary.chains.len();
+    let width = usize::from(SLOTS) / dictionary.sharded_ranges();
     let (mut ok, mut pfail, mut fail) = (0, 0, 0);
-    for chain in &dictionary.chains {
+    for (_, chain) in dictionary.sharded() {
         if availability.is_served(chain) {
             ok += width;
         } else if availability.can_fail_over(chain) {

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
 const OF_REDIS: [(&str, &str); 9] = [
     ("appendfsync", "no"),
     ("appendonly", "no"),
-    ("databases", "1"),
+    ("databases", "16"),
     ("lazyfree-lazy-expire", "no"),
     ("maxmemory-samples", "16"),
     ("notify-keyspace-events", ""),

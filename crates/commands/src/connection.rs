@@ -75,8 +75,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         name: "select",
         arity: 2,
         flags: EASY.and(Flags::ALLOW_BUSY),
-        summary: "Selects a database. Only database 0 exists.",
-        work: Work::Connection(select),
+        summary: "Selects a database. Database 0 is sharded; 1 to 15 are pinned, so any keys work together.",
+        work: Work::Connection(super::database::select),
         ..CONNECTION
     },
     Spec {
@@ -263,14 +263,6 @@ fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     Reply::Simple("RESET".into()).into()
 }
 
-fn select(_: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
-    ran(integer(&words[1]).and_then(|number| match (number, view.door) {
-        (0, _) => Ok(Reply::ok()),
-        (_, Door::Plain) => Err(Reply::error("ERR DB index is out of range")),
-        (_, Door::Cluster) => Err(Reply::error("ERR SELECT is not allowed in cluster mode")),
-    }))
-}
-
 fn reads(state: &mut ConnectionState, readonly: bool) -> Ran {
     state.readonly = readonly;
     Reply::ok().into()
@@ -452,7 +444,7 @@ fn line(client: &ClientInfo, view: &View) -> String {
     let state = &client.state;
     let seconds = |since: u64| view.now.wall_ms.saturating_sub(since) / 1000;
     format!(
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf={} \
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default \
          redir=-1 resp={} lib-name={} lib-ver={}\n",
         state.id,
@@ -462,6 +454,7 @@ fn line(client: &ClientInfo, view: &View) -> String {
         seconds(client.since_ms),
         seconds(client.active_ms),
         if state.readonly { "r" } else { "N" },
+        state.database,
         client.input_bytes,
         client.output_bytes,
         client.input_bytes + client.output_bytes,
@@ -470,8 +463,4 @@ fn line(client: &ClientInfo, view: &View) -> String {
         state.library,
         state.library_version,
     )
-}
-
-fn integer(argument: &[u8]) -> Result<i64, Reply> {
-    resp::integer(argument).ok_or_else(errors::not_an_integer)
 }

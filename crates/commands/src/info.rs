@@ -225,8 +225,13 @@ fn cluster(view: &View, _: &Facts, text: &mut String) {
 }
 
 fn keyspace(_: &View, facts: &Facts, text: &mut String) {
-    if facts.keys > 0 {
-        *text += &format!("db0:keys={},expires={},avg_ttl=0\r\n", facts.keys, facts.expiring);
+    let mut counts = facts.by_database;
+    // The counters are not read at one instant.
+    counts[0] = counts[1..].iter().fold((facts.keys, facts.expiring), |(keys, expiring), other| {
+        (keys.saturating_sub(other.0), expiring.saturating_sub(other.1))
+    });
+    for (number, (keys, expiring)) in counts.into_iter().enumerate().filter(|(_, (keys, _))| *keys > 0) {
+        *text += &format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\r\n");
     }
 }
 

@@ -11,6 +11,7 @@
 pub mod cluster;
 mod configuration;
 pub mod connection;
+mod database;
 mod deprecated;
 mod info;
 mod introspection;
@@ -28,6 +29,7 @@ mod wait;
 #[cfg(test)]
 mod tests;
 
+pub use database::{Layout, plan_in};
 #[allow(deprecated)]
 pub use deprecated::{Scope, execute};
 #[allow(deprecated)]

@@ -111,7 +111,7 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
     }
 }
 
-fn one(spec: &Spec, words: WordList, range: RangeId) -> Plan {
+pub(super) fn one(spec: &Spec, words: WordList, range: RangeId) -> Plan {
     Plan::One(Request { range, words: words.into(), write: spec.writes(), session: 0 })
 }
 

@@ -160,6 +160,8 @@ pub struct Facts {
     pub keys: u64,
     /// Those of them that have an end.
     pub expiring: u64,
+    /// The part of `keys` and `expiring` that belongs to each database, by its number. Database 0 has the rest.
+    pub by_database: [(u64, u64); Database::COUNT],
     /// Bytes of changes that the archive does not have yet.
     pub unarchived_bytes: u64,
     /// The number of those changes.

@@ -9,6 +9,7 @@
 //! `direct` executes commands between steps, `approach` prefetches keys, `relief` evicts, and `recall` loads the archive.
 
 mod approach;
+mod databases;
 pub(crate) mod deprecated;
 pub(crate) mod direct;
 mod recall;
@@ -59,7 +60,7 @@ pub struct Store {
     /// By range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
     replicas: Vec<Option<Box<RangeReplica>>>,
     adoption: Option<Arc<Adoption>>,
-    /// How many ranges the mesh has by that: each key is asked for it.
+    /// The number of sharded ranges, cached because every key needs it.
     ranges: Option<usize>,
     around: Around,
     limits: Limits,
@@ -102,6 +103,7 @@ impl Machine for Store {
                 }
             }),
             Input::Full(full) => self.around.memory.on_full(full, self.config.me),
+            Input::PinnedBytes { worker, bytes } => self.around.memory.pinned.set(worker, bytes),
             Input::LargeTransfers(transfers) => self.around.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
@@ -122,6 +124,7 @@ impl Machine for Store {
         self.relieve(now, effects);
         self.settle(now, effects);
         self.tell_filled(now, effects);
+        self.report_pinned_bytes(effects);
         self.tell_archive(now, effects);
         self.around.garbage.free_some(now.instant, self.limits.freed_a_step);
         #[cfg(feature = "planted")]
@@ -177,7 +180,11 @@ impl Store {
                 waiting: (0, 0),
                 read_bytes: 0,
                 refused: BTreeSet::new(),
-                memory: Memory::default(),
+                memory: Memory::of_worker(config.worker, config.workers),
+                sharded_ranges: usize::MAX,
+                pin_zero: false,
+                unused_ranges: 0..0,
+                pinned_backlog_bytes: limits.backlog_bytes,
                 dictionary: None,
                 transfers: Transfers::default(),
                 sent: Pool::new(SENT_PIECE),
@@ -203,12 +210,6 @@ impl Store {
     #[cfg(test)]
     pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&RangeReplica>) {
         (&self.around, self.replica(range))
-    }
-
-    /// The range of a key, by the dictionary adopted.
-    #[inline]
-    fn range_of(&self, key: &[u8]) -> Option<RangeId> {
-        self.ranges.map(|ranges| RangeId::of_key(key, ranges))
     }
 
     /// What can be seen of a range; none where this node neither is a member nor keeps a copy.
@@ -410,7 +411,11 @@ impl Store {
         if before.is_none() && self.replicas.iter().any(Option::is_some) {
             self.expect_recall(now, &dictionary);
         }
-        let ranges = *self.ranges.insert(dictionary.chains.len());
+        if let Some(before) = &before {
+            self.drop_forgotten_ranges(now, (&before.published.dictionary, &dictionary), effects);
+        }
+        self.adopt_databases(&dictionary);
+        let ranges = dictionary.chains.len();
         let owned = (self.config.worker..ranges).step_by(self.config.workers);
         self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
         self.around.version = dictionary.version;
@@ -422,8 +427,6 @@ impl Store {
         self.around.mode = dictionary.settings.mode;
         self.around.read_by(now.instant, &dictionary.settings);
         self.around.paused = dictionary.paused;
-        let recent = BACKLOG_BYTES.min(self.limits.memory / 8);
-        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(recent / owned.len().max(1));
         self.around.round += 1;
         for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);

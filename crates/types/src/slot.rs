@@ -44,8 +44,11 @@ impl RangeId {
         usize::from(self.0) % workers
     }
 
-    /// The first and the last slot of this range, both included.
+    /// The first and the last slot of this range, both included. A pinned range has keys of all slots.
     pub fn slots(self, ranges: usize) -> (Slot, Slot) {
+        if usize::from(self.0) >= ranges {
+            return (Slot(0), Slot(SLOTS - 1));
+        }
         let width = SLOTS as usize / ranges;
         let first = self.0 as usize * width;
         (Slot(first as u16), Slot((first + width - 1) as u16))

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
+use crate::actors::client::pin_zero;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
@@ -60,6 +61,9 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
 }
 
 async fn send_order(node: Arc<Node>, order: Order) -> Reply {
+    if let Err(why) = pin_zero::check(&node, &order).await {
+        return mesh::ordered(Err(why));
+    }
     let (answer, result) = oneshot::channel();
     if !offer(&node.actors().orders, OrderRequest { order, answer }) {
         return mesh::ordered(Err("this node is overloaded; try again".into()));
@@ -76,7 +80,8 @@ async fn send_order(node: Arc<Node>, order: Order) -> Reply {
 /// Needs no timeout, because the ownership machine has its own.
 async fn verify(node: Arc<Node>, range: Option<RangeId>) -> Reply {
     let (answer, result) = oneshot::channel();
-    if !offer(&node.actors().verifications, VerifyRequest { range, answer }) {
+    let ranges = range.map(|range| range.0..range.0 + 1);
+    if !offer(&node.actors().verifications, VerifyRequest { ranges, answer }) {
         return mesh::verified(Err("this node is overloaded; try again".into()));
     }
     mesh::verified(result.await.unwrap_or_else(|_| Err("this node is shutting down".into())))

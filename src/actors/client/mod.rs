@@ -3,6 +3,7 @@
 
 mod admin;
 pub mod gateway;
+mod pin_zero;
 pub mod router;
 mod session;
 mod slot_map_delay;

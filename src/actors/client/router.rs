@@ -20,7 +20,7 @@ use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
 use crate::machines::door::{self, Effect, Input};
-use crate::machines::heartbeat;
+use crate::machines::{heartbeat, ownership};
 use crate::messages::client::{RelayMessage, Reply, Request};
 use crate::messages::heartbeat::Silence;
 use crate::messages::peer::PeerMessage;
@@ -201,6 +201,9 @@ impl MachineActor for Router {
                 }
             }
             Effect::Answer { ticket, place, reply } => self.buffer_reply(ticket, place, reply),
+            Effect::CreateRange(range) => {
+                offer(&self.node.actors().ownership, ownership::Input::CreateRange(range));
+            }
             Effect::Unreachable(peer) => {
                 let input = heartbeat::Input::Unreachable(peer, Silence::Unreachable);
                 offer(&self.node.actors().heartbeat, input);

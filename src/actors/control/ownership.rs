@@ -118,7 +118,7 @@ impl Handler<VerifyRequest> for Ownership {
     fn handle(&mut self, request: VerifyRequest, _context: &mut Context<Self>) {
         let id = self.next_id();
         self.verifications.insert(id, request.answer);
-        self.inputs.push(Input::Verify { id, range: request.range });
+        self.inputs.push(Input::VerifyRanges { id, ranges: request.ranges.unwrap_or(0..u16::MAX) });
     }
 }
 

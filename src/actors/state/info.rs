@@ -1,6 +1,7 @@
 //! Collects the counters and gauges that `INFO` and the metrics report.
 
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use keyval_machines::availability::commander_lease_expired;
 
@@ -30,6 +31,7 @@ pub fn facts(node: &Node) -> Facts {
         bytes_out,
         keys: sum(|stats| &stats.keys),
         expiring: sum(|stats| &stats.expiring),
+        by_database: std::array::from_fn(|number| keys_of_database(node, number)),
         used_bytes: sum(|stats| &stats.bytes),
         dataset_bytes: sum(|stats| &stats.dataset),
         held_bytes: sum(|stats| &stats.held),
@@ -49,6 +51,11 @@ pub fn facts(node: &Node) -> Facts {
         commander_lease_expired: commander_lease_expired(&node.health.leases.get(), node.now().instant),
         ..Facts::default()
     }
+}
+
+fn keys_of_database(node: &Node, number: usize) -> (u64, u64) {
+    let counters = node.stats.iter().map(|stats| &stats.by_database[number]);
+    counters.fold((0, 0), |sum, (keys, expiring)| (sum.0 + keys.load(Relaxed), sum.1 + expiring.load(Relaxed)))
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,5 +1,6 @@
 //! Messages between actors of different folders, other than the inputs of their state machines.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use actix::Message;
@@ -10,7 +11,6 @@ use crate::machines::election::Published;
 use crate::messages::joining::JoinAnswer;
 use crate::messages::ownership::{Candidate, Order};
 use crate::messages::status::Verification;
-use crate::types::RangeId;
 
 /// Asks the supervisor to exit the process.
 #[derive(Clone, Debug, Message)]
@@ -54,11 +54,11 @@ pub struct OrderRequest {
     pub answer: oneshot::Sender<Result<Vec<String>, String>>,
 }
 
-/// Asks to compare the replicas of one range, or of all.
+/// Asks to compare the replicas of some ranges, or of all.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct VerifyRequest {
-    pub range: Option<RangeId>,
+    pub ranges: Option<Range<u16>>,
     pub answer: oneshot::Sender<Result<Verification, String>>,
 }
 

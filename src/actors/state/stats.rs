@@ -2,6 +2,8 @@
 
 use std::sync::atomic::AtomicU64;
 
+use crate::types::Database;
+
 /// Written by one worker and read by any thread.
 #[derive(Debug, Default)]
 pub struct WorkerStats {
@@ -9,6 +11,8 @@ pub struct WorkerStats {
     pub keys: AtomicU64,
     /// How many of `keys` have an expiry.
     pub expiring: AtomicU64,
+    /// The part of `keys` and `expiring` in each pinned range, by the number of its database.
+    pub by_database: [(AtomicU64, AtomicU64); Database::COUNT],
     /// Estimated memory use of the store.
     pub bytes: AtomicU64,
     /// The part of `bytes` that keys and values take.

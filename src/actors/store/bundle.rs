@@ -17,7 +17,7 @@ use crate::machines::store::{GROUP, Store};
 use crate::messages::chain::COPIED;
 use crate::messages::client::Reply;
 use crate::resp::Protocol;
-use crate::types::Now;
+use crate::types::{Database, Now};
 
 /// A session's commands for one worker, and their replies.
 #[derive(Debug, Message)]
@@ -46,6 +46,8 @@ pub struct Sender {
     pub protocol: Protocol,
     /// Whether the client accepts a read from a replica that is not the head.
     pub replica_reads: bool,
+    /// The selected database.
+    pub database: Database,
 }
 
 /// The reply to one command of a bundle.
@@ -93,7 +95,7 @@ impl Bundle {
     fn execute_all(&mut self, store: &mut Store, now: Now, ticket: u64) {
         let mut commands = std::mem::take(&mut self.commands);
         let (mut lookahead, mut consumed) = (Lookahead::default(), 0);
-        'commands: while lookahead.fill(&commands[consumed..], store, GROUP) > 0 {
+        'commands: while lookahead.fill(&commands[consumed..], store, self.sender.database, GROUP) > 0 {
             lookahead.prefetch(store);
             for (call, length) in lookahead.calls() {
                 let Some(answer) = self.execute_one(&call, store, now, ticket) else { break 'commands };

@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::actors::store::worker::Worker;
+use crate::keyspace::Keyspace;
 use crate::machines::store::{Gone, Transfers};
-use crate::types::{Instant, RangeId};
+use crate::types::{Database, Instant, RangeId};
 
 const MAX_AGE: Duration = Duration::from_secs(1);
 
@@ -68,6 +69,13 @@ impl Worker {
         let stats = &self.node.stats[self.number];
         stats.keys.store(keys as u64, Ordering::Relaxed);
         stats.expiring.store(expiring as u64, Ordering::Relaxed);
+        for (number, (keys, expiring)) in stats.by_database.iter().enumerate() {
+            let database = Database::new(number as i64).expect("one counter per database");
+            let range = database.pinned_range(published.dictionary.sharded_ranges());
+            let keyspace = machine.keyspace(range).filter(|_| heads(&range));
+            keys.store(keyspace.map_or(0, Keyspace::len) as u64, Ordering::Relaxed);
+            expiring.store(keyspace.map_or(0, Keyspace::expiring) as u64, Ordering::Relaxed);
+        }
         stats.bytes.store(machine.memory() as u64, Ordering::Relaxed);
         stats.dataset.store(machine.dataset() as u64, Ordering::Relaxed);
         stats.held.store(machine.held() as u64, Ordering::Relaxed);

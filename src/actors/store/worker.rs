@@ -27,7 +27,7 @@ use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
 use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::peer::PeerMessage;
-use crate::types::{Incarnation, Instant, NodeId, Now};
+use crate::types::{Database, Incarnation, Instant, NodeId, Now};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -167,8 +167,9 @@ impl Worker {
     }
 
     /// Announces a key that a session is about to use. Returns false if this store does not hold it.
-    pub fn expect(&self, key: &[u8], writes: bool) -> bool {
-        let Some(way) = self.store().way(key, writes) else { return false };
+    pub fn expect(&self, database: Database, key: &[u8], writes: bool) -> bool {
+        let store = self.store();
+        let Some(way) = store.key_map(database).and_then(|map| store.way_by(map, key, writes)) else { return false };
         self.expected.borrow_mut().push(way);
         true
     }
@@ -233,6 +234,11 @@ impl Worker {
             Effect::Filled(level) => {
                 let (worker, workers) = (self.number, self.node.workers);
                 deliver(&self.node.actors().heartbeat, heartbeat::Input::Filled { worker, workers, level });
+            }
+            Effect::PinnedBytes(bytes) => {
+                for other in (0..self.node.workers).filter(|other| *other != self.number) {
+                    deliver(&self.stores[other], Input::PinnedBytes { worker: self.number, bytes });
+                }
             }
             Effect::Parked { range, epoch } => {
                 deliver(&self.node.actors().ownership, ownership::Input::Parked { range, epoch });

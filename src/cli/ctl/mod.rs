@@ -60,7 +60,7 @@ pub(super) struct Arguments {
 enum Config {
     /// Change a mesh-wide setting, overriding the nodes' own settings.
     Set {
-        /// archive.wait_for_members, node_expiry, replication.on_total_loss or replication.repair_after.
+        /// archive.wait_for_members, databases.pin_zero, node_expiry, replication.on_total_loss or replication.repair_after.
         key: String,
         /// The value as in config/default.toml, without quotes.
         value: String,
@@ -82,13 +82,13 @@ enum Verb {
     },
     /// Show the state of a range or node, and the events that led to it.
     Explain {
-        /// range:N, slot:N, node:NAME, a number (a slot) or a node's name.
+        /// range:N, slot:N, db:N (a pinned database), node:NAME, a number (a slot) or a node's name.
         #[arg(value_name = "RANGE|SLOT|NODE")]
         what: String,
     },
     /// Check that all replicas hold the same data, without blocking clients. Exits with 1 if a replica differs or does not reply.
     Verify {
-        /// range:N or slot:N. Defaults to all ranges.
+        /// range:N, slot:N or db:N (a pinned database). Defaults to all ranges.
         #[arg(value_name = "RANGE|SLOT")]
         what: Option<String>,
         /// Check the archives for corruption instead. Every node reads its whole archive.

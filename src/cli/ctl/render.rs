@@ -132,6 +132,10 @@ pub(super) fn map(map: &Map) -> String {
     rows.extend(map.runs.iter().map(|run: &Run| {
         vec![span(run.slots), span(run.ranges), if run.served { "yes" } else { "NO" }.to_owned(), holders(&run.holders)]
     }));
+    rows.extend(map.databases.iter().map(|pinned| {
+        let served = if pinned.served { "yes" } else { "NO" }.to_owned();
+        vec![format!("db {}", pinned.database), pinned.range.to_string(), served, holders(&pinned.holders)]
+    }));
     table(&rows)
 }
 
@@ -200,7 +204,7 @@ fn copy_row(range: &RangeCompared, holder: &HolderCompared) -> Vec<String> {
     };
     vec![
         range.range.to_string(),
-        span(range.slots),
+        range.database.map_or_else(|| span(range.slots), |database| format!("db {database}")),
         range.epoch.to_string(),
         holder.name.clone(),
         holder.state.clone(),
@@ -298,6 +302,7 @@ mod tests {
         let text = map(&Map {
             version: 1,
             ranges: 3,
+            databases: Vec::new(),
             runs: vec![
                 run((0, 31), (0, 1), true, vec![holder("n1", "serving"), holder("n2", "loading")]),
                 run((32, 47), (2, 2), false, Vec::new()),

@@ -11,9 +11,9 @@ use keyval_messages::election::Seats;
 use keyval_messages::ownership::{Chain, HolderState, Member, Role, Standing};
 use keyval_messages::status::{
     Commander, EventStatus, FeatureLevelStatus, Head, HolderStatus, Location, Map, NodeCounts, NodeName, NodeStatus,
-    Nodes, RangeCounts, Run,
+    Nodes, PinnedDatabase, RangeCounts, Run,
 };
-use keyval_types::{FeatureLevel, NodeId, RangeId, Slot};
+use keyval_types::{Database, FeatureLevel, NodeId, RangeId, Slot};
 
 /// Before a node knows a dictionary there is nothing to tell.
 pub(super) const NO_MESH: &str = "NOMESH this node belongs to no mesh yet; MESH STATUS shows what it is waiting for";
@@ -202,9 +202,9 @@ pub(super) fn role(role: Role) -> &'static str {
 pub fn map(view: &View<'_>) -> Result<Map, String> {
     let agreed = view.published.ok_or(NO_MESH)?;
     let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
-    let total = dictionary.chains.len();
+    let total = dictionary.sharded_ranges();
     let mut runs: Vec<Run> = Vec::new();
-    for (range, chain) in dictionary.ranges() {
+    for (range, chain) in dictionary.sharded() {
         let (first, last) = range.slots(total);
         let (holders, served) = (holders(dictionary, chain), availability.is_served(chain));
         match runs.last_mut() {
@@ -215,7 +215,13 @@ pub fn map(view: &View<'_>) -> Result<Map, String> {
             _ => runs.push(Run { slots: (first.0, last.0), ranges: (range.0, range.0), served, holders }),
         }
     }
-    Ok(Map { version: dictionary.version.0, ranges: total, runs })
+    let databases = dictionary.pinned().map(|(database, range, chain)| PinnedDatabase {
+        database: database.number(),
+        range: range.0,
+        served: availability.is_served(chain),
+        holders: holders(dictionary, chain),
+    });
+    Ok(Map { version: dictionary.version.0, ranges: total, runs, databases: databases.collect() })
 }
 
 /// `MESH LOCATE`.
@@ -226,7 +232,7 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
     let agreed = view.published.ok_or(NO_MESH)?;
     let (dictionary, availability) = (&agreed.dictionary, availability(view, agreed));
     let slot = Slot::of_key(key);
-    let range = slot.range(dictionary.chains.len());
+    let range = existing(dictionary, dictionary.key_map(Database::ZERO).range_of(key))?;
     let chain = dictionary.chain(range);
     let head = chain.head().and_then(|head| dictionary.roster.get(&head.node)).map(|member| Head {
         id: member.node.id.to_string(),
@@ -244,6 +250,14 @@ pub fn locate(view: &View<'_>, key: &[u8]) -> Result<Location, String> {
         head,
         holders: holders(dictionary, chain),
     })
+}
+
+/// Refuses the range of a pinned database that has not been created.
+pub(super) fn existing(dictionary: &Dictionary, range: RangeId) -> Result<RangeId, String> {
+    match usize::from(range.0) < dictionary.chains.len() {
+        true => Ok(range),
+        false => Err(format!("ERR {} has not been used yet, so it has no replicas", dictionary.describe_range(range))),
+    }
 }
 
 fn holders(dictionary: &Dictionary, chain: &Chain) -> Vec<HolderStatus> {

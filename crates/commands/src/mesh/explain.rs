@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use super::View;
 use super::describe::{self, NO_MESH, availability, role, standing};
+use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::status::{EventStatus, Explanation};
-use keyval_types::{NodeId, RangeId, SLOTS, Slot};
+use keyval_types::{Database, NodeId, RangeId, SLOTS, Slot};
 
 /// So many of the newest events are told.
 const TOLD: usize = 50;
@@ -18,7 +19,7 @@ enum Target {
     Node(NodeId),
 }
 
-/// Explains `range:N`, `slot:N`, `node:NAME`, a number (a slot) or a node's name.
+/// Explains `range:N`, `slot:N`, `db:N`, `node:NAME`, a number (a slot) or a node's name.
 ///
 /// # Errors
 /// When there is no such thing, or before this node knows a dictionary.
@@ -30,7 +31,7 @@ pub fn explain(view: &View<'_>, what: &str) -> Result<Explanation, String> {
     }
 }
 
-/// The range that `range:N`, `slot:N` or a number (a slot) means.
+/// The range that `range:N`, `slot:N`, `db:N` or a number (a slot) means.
 ///
 /// # Errors
 /// When it means something else, or before this node knows a dictionary.
@@ -43,7 +44,7 @@ pub(super) fn range(view: &View<'_>, what: &str) -> Result<RangeId, String> {
 }
 
 fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target, String> {
-    let total = dictionary.chains.len();
+    let (total, sharded) = (dictionary.chains.len(), dictionary.sharded_ranges());
     let number = |text: &str, below: usize| {
         let number = text.parse().ok().filter(|number: &u16| usize::from(*number) < below);
         number.ok_or_else(|| format!("ERR {what:?}: expected a number from 0 to {}", below - 1))
@@ -51,10 +52,17 @@ fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target
     let slots = usize::from(SLOTS);
     match what.split_once(':') {
         Some(("range", text)) => Ok(Target::Range(RangeId(number(text, total)?))),
-        Some(("slot", text)) => Ok(Target::Range(Slot(number(text, slots)?).range(total))),
+        Some(("slot", text)) => Ok(Target::Range(Slot(number(text, slots)?).range(sharded))),
+        Some(("db", text)) => {
+            let database = Database::new(number(text, Database::COUNT)?.into()).expect("the number was checked");
+            match dictionary.key_map(database) {
+                KeyMap::Pinned(range) => describe::existing(dictionary, range).map(Target::Range),
+                KeyMap::Sharded(_) => Err("ERR database 0 is sharded; name one of its ranges or slots".into()),
+            }
+        }
         Some(("node", name)) => describe::find_node(view, name).map(Target::Node),
         _ if what.bytes().all(|byte| byte.is_ascii_digit()) && !what.is_empty() => {
-            Ok(Target::Range(Slot(number(what, slots)?).range(total)))
+            Ok(Target::Range(Slot(number(what, slots)?).range(sharded)))
         }
         _ => describe::find_node(view, what).map(Target::Node),
     }
@@ -63,7 +71,6 @@ fn target(view: &View<'_>, dictionary: &Dictionary, what: &str) -> Result<Target
 fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explanation {
     let dictionary = &agreed.dictionary;
     let chain = dictionary.chain(range);
-    let (first, last) = range.slots(dictionary.chains.len());
     let mut now = vec![format!(
         "epoch {}, generation {}, last changed in dictionary version {} (current version {})",
         chain.epoch, chain.generation, chain.changed, dictionary.version
@@ -102,7 +109,7 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
     };
     let events = view.chronicle.events().filter(|recorded| concerns(&recorded.event));
     let events = newest(events.map(|recorded| describe::event(view, recorded)).collect());
-    Explanation { what: format!("range {range}, slots {first} to {last}"), now, events }
+    Explanation { what: format!("range {range}, {}", dictionary.describe_range(range)), now, events }
 }
 
 fn explain_node(view: &View<'_>, agreed: &Published, node: NodeId) -> Explanation {

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
-use keyval_types::{Now, Slot};
+use keyval_types::{Now, SLOTS, Slot};
 
-use super::{Args, ChangeLog, CommandError, DataCommand, Options, ReplyWriter, Txn, arg_list, errors, resolve};
+use super::{Args, ChangeLog, CommandError, DataCommand, KeyMap, Options, ReplyWriter, Txn, arg_list, errors, resolve};
 use crate::keyspace::Keyspace;
 
 /// A data command with arguments that fit its arity.
@@ -43,9 +43,16 @@ impl<'a> Call<'a> {
     /// The first key, if the call needs no planning: its keys share one slot and it is within its limit on arguments.
     #[inline(always)]
     pub fn routing_key(self) -> Option<&'a [u8]> {
+        self.routing_key_in(KeyMap::Sharded(SLOTS.into()))
+    }
+
+    /// Like [`Call::routing_key`], in any database. The keys of a pinned one need not share a slot.
+    #[inline(always)]
+    pub fn routing_key_in(self, map: KeyMap) -> Option<&'a [u8]> {
         let first = self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments)?;
         let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
-        (has_one_key || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first))).then_some(first)
+        let share_slot = || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first));
+        (has_one_key || map.is_pinned() || share_slot()).then_some(first)
     }
 
     /// Runs the handler. After an error the caller must roll the transaction back.

@@ -111,6 +111,19 @@ pub fn needs_pinned_database(name: &str) -> Reply {
     ))
 }
 
+/// [`cross_slot`] as the client port words it. Its clients know nothing of slots.
+pub fn cross_slot_with_advice() -> Reply {
+    Reply::error(
+        "CROSSSLOT Keys in request don't hash to the same slot. Database 0 is sharded: give the keys a common {hash tag}, or use \
+         one of the pinned databases 1 to 15, where any keys work together",
+    )
+}
+
+/// A command was routed by an outdated value of `databases.pin_zero`.
+pub fn database_moved() -> Reply {
+    Reply::error("TRYAGAIN databases.pin_zero has just changed; nothing was applied")
+}
+
 /// More keys than one command may have.
 pub fn too_many_keys(most: usize) -> Reply {
     Reply::error(format!(

@@ -1,6 +1,8 @@
 //! Commands on keys of any type.
 
 use super::expiry::Unit;
+use keyval_types::Database;
+
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, ReplyWriter, Route, Txn};
 
 /// DEL key [key ...]
@@ -123,7 +125,7 @@ fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
     Ok(())
 }
 
-/// COPY source destination [DB 0] [REPLACE]
+/// COPY source destination [DB selected] [REPLACE]
 fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut replaces, mut index) = (false, 3);
     while index < args.len() {
@@ -131,7 +133,11 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
             replaces = true;
             index += 1;
         } else if args.is(index, "DB") && index + 1 < args.len() {
-            check_database(args.integer(index + 1)?)?;
+            if database_number(args.integer(index + 1)?)? != txn.pinned_database().unwrap_or(Database::ZERO) {
+                return Err(CommandError::other(
+                    "ERR Copying to another database is not supported; use DUMP and RESTORE",
+                ));
+            }
             index += 2;
         } else {
             return Err(CommandError::Syntax);
@@ -145,10 +151,13 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     Ok(())
 }
 
-fn check_database(number: i64) -> Result<(), CommandError> {
+/// The database that a command names.
+///
+/// # Errors
+/// When there is no such database.
+pub fn database_number(number: i64) -> Result<Database, CommandError> {
     match i32::try_from(number) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err(CommandError::other("ERR DB index is out of range")),
+        Ok(_) => Database::new(number).ok_or_else(|| CommandError::other("ERR DB index is out of range")),
         Err(_) => Err(CommandError::other("ERR value is out of range, value must between -2147483648 and 2147483647")),
     }
 }

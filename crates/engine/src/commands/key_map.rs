@@ -1,5 +1,7 @@
 //! How the keys of a database map to ranges.
 
+use std::ops::Range;
+
 use keyval_messages::client::Reply;
 use keyval_types::{Database, RangeId, Slot};
 
@@ -61,11 +63,15 @@ impl KeyMap {
 
     /// All ranges of the database, in order.
     pub fn ranges(self) -> impl Iterator<Item = RangeId> {
-        let ids = match self {
+        self.ids().map(RangeId)
+    }
+
+    /// The numbers of these ranges.
+    pub fn ids(self) -> Range<u16> {
+        match self {
             Self::Sharded(ranges) => 0..ranges as u16,
             Self::Pinned(range) => range.0..range.0 + 1,
-        };
-        ids.map(RangeId)
+        }
     }
 }
 

@@ -63,6 +63,7 @@ pub use args::{ArgList, Args, arg_list};
 pub use call::{Call, Executed, execute, execute_with};
 pub use change_log::{ChangeLog, Savepoint};
 pub use error::CommandError;
+pub use generic::database_number;
 pub use index::{NameIndex, concat, count};
 pub use key_map::KeyMap;
 pub use movable_keys::MovableKeys;

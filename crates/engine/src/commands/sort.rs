@@ -1,7 +1,7 @@
 //! `SORT` and `SORT_RO`.
 //!
 //! The patterns of `BY` and `GET` name keys that are not among the arguments. They are accepted only if all those keys lie in the
-//! slot of the sorted key, so that one range has them.
+//! slot of the sorted key, so that one range has them. A pinned database accepts any pattern.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -45,8 +45,9 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Refuses a pattern unless it names only keys in `slot`. Like Valkey, it wants the hash tag before any glob character.
-fn check_slot(option: &str, pattern: &[u8], slot: Slot) -> Result<(), CommandError> {
+/// Refuses a pattern unless it names only keys in `slot`, if there is one. Like Valkey, it wants the hash tag before any glob character.
+fn check_slot(option: &str, pattern: &[u8], slot: Option<Slot>) -> Result<(), CommandError> {
+    let Some(slot) = slot else { return Ok(()) };
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
     let after_brace = literal.splitn(2, |&byte| byte == b'{').nth(1).unwrap_or_default();
     let has_tag = after_brace.iter().position(|&byte| byte == b'}').is_some_and(|length| length > 0);
@@ -114,8 +115,9 @@ struct Sort<'a> {
 }
 
 impl<'a> Sort<'a> {
-    fn parse(args: Args<'a>, may_store: bool) -> Result<Self, CommandError> {
-        let (mut sort, slot, mut index) = (Self::default(), Slot::of_key(args[1]), 2);
+    fn parse(txn: &Txn<'_>, args: Args<'a>, may_store: bool) -> Result<Self, CommandError> {
+        let slot = txn.pinned_database().is_none().then(|| Slot::of_key(args[1]));
+        let (mut sort, mut index) = (Self::default(), 2);
         while index < args.len() {
             let is = |name: &str| args.is(index, name);
             match args.0[index + 1..] {
@@ -142,7 +144,7 @@ impl<'a> Sort<'a> {
         Ok(sort)
     }
 
-    fn set_by(&mut self, text: &'a [u8], slot: Slot) -> Result<(), CommandError> {
+    fn set_by(&mut self, text: &'a [u8], slot: Option<Slot>) -> Result<(), CommandError> {
         match Pattern::parse(text) {
             Pattern::Element | Pattern::Constant => self.keeps_order = true,
             pattern => self.by = check_slot("BY", text, slot).map(|()| Some(pattern))?,
@@ -150,7 +152,7 @@ impl<'a> Sort<'a> {
         Ok(())
     }
 
-    fn add_get(&mut self, text: &'a [u8], slot: Slot) -> Result<(), CommandError> {
+    fn add_get(&mut self, text: &'a [u8], slot: Option<Slot>) -> Result<(), CommandError> {
         if text != b"#" {
             check_slot("GET", text, slot)?;
         }
@@ -242,7 +244,7 @@ fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> 
 
 /// SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]
 fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_store: bool) -> Result<(), CommandError> {
-    let mut sort = Sort::parse(args, may_store)?;
+    let mut sort = Sort::parse(txn, args, may_store)?;
     let values = sort.run(txn, args[1])?;
     if let Some(destination) = sort.destination {
         let mut list = ListMut::replace(txn, destination);
@@ -306,7 +308,7 @@ mod tests {
 
     #[test]
     fn patterns_must_stay_in_the_slot_of_the_key() {
-        let is_allowed = |pattern: &str| check_slot("GET", pattern.as_bytes(), Slot::of_key(b"t")).is_ok();
+        let is_allowed = |pattern: &str| check_slot("GET", pattern.as_bytes(), Some(Slot::of_key(b"t"))).is_ok();
         for pattern in ["{t}*", "w{t}?*->f", "{t}[*", "{t}*{u}", "{t}w", "t"] {
             assert!(is_allowed(pattern), "{pattern}");
         }

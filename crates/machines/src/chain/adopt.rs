@@ -8,7 +8,7 @@ use crate::chain::reconcile::{Predecessor, Successor};
 use crate::chain::{Context, Parking, RangeReplica};
 use crate::dictionary::is_leap;
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Chain, HolderState};
+use keyval_messages::ownership::{Cause, Chain, HolderState};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, Sequence};
 
 /// Where a node stands in a chain in this life; with another incarnation it is no member (G1).
@@ -102,7 +102,8 @@ impl RangeReplica {
         // G14: who becomes Serving makes the same promise. Epochs that were skipped may have been without us: the worst
         // is assumed, for comparing the two ends alone would miss it.
         let served = before.role.is_some_and(|(_, state)| state.serves());
-        let owes = self.serves() && !(served && follows && same_generation);
+        // The first chain of a pinned range has no earlier head to wait for.
+        let owes = self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
         self.hold_back(&before.chain, owes, promises, ctx);
         if owes && !planted::is(Bug::PromotedFreely) {
             let lease = ctx.around.timing.lease();
@@ -152,6 +153,13 @@ impl RangeReplica {
         }
         self.say_hello(ctx);
         self.ask_successor(ctx);
+    }
+
+    /// Leaves a chain that no longer exists, and ends its held commands and waiting replies.
+    pub(crate) fn abandon(&mut self, ctx: &mut Context) {
+        self.role = None;
+        self.drop_stream(ctx);
+        self.queue.dismiss_all(self.epoch, ctx);
     }
 
     /// Who is no head any more, or not of this copy, lets its clients go: to the next head with what was not numbered;

@@ -1,6 +1,7 @@
 //! What is the same for all ranges of a store, and what one step of a range is given.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use keyval_messages::client::Outcome;
 use keyval_messages::ownership::{MeshSettings, Pause, ReplicationMode};
 use keyval_messages::pool::Pool;
 use keyval_types::{Eviction, FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
+
+/// A pinned range keeps this many times more recent writes than a sharded one, because it may take all writes of the mesh.
+const PINNED_BACKLOG_FACTOR: usize = 16;
 
 /// Bounds on what a store keeps for ranges whose commands or copies have to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +156,14 @@ pub struct Around {
     /// Of which sessions a command for which range was refused in this step because there was no room.
     pub refused: BTreeSet<(Session, RangeId)>,
     pub memory: Memory,
+    /// The ranges from this number on are pinned.
+    pub sharded_ranges: usize,
+    /// Whether database 0 is pinned.
+    pub pin_zero: bool,
+    /// The ranges that database 0 would use otherwise. They refuse commands on keys.
+    pub unused_ranges: Range<u16>,
+    /// Replaces [`Limits::backlog_bytes`] for a pinned range.
+    pub pinned_backlog_bytes: usize,
     /// What was adopted last.
     pub dictionary: Option<Arc<Dictionary>>,
     pub transfers: Transfers,
@@ -176,11 +188,26 @@ impl Around {
         self.change_log.as_mut().expect("no commit is under way")
     }
 
-    /// The options of a command's transaction.
+    /// Whether a range holds a pinned database.
     #[inline]
-    pub fn options(&self) -> Options {
+    pub fn is_pinned(&self, range: RangeId) -> bool {
+        usize::from(range.0) >= self.sharded_ranges
+    }
+
+    /// How many bytes and how many writes the backlog of a range may keep.
+    #[inline]
+    pub fn backlog_limits(&self, range: RangeId) -> (usize, usize) {
+        match self.is_pinned(range) {
+            true => (self.pinned_backlog_bytes, self.limits.backlog_writes.saturating_mul(PINNED_BACKLOG_FACTOR)),
+            false => (self.limits.backlog_bytes, self.limits.backlog_writes),
+        }
+    }
+
+    /// The options of a command's transaction in a range.
+    #[inline]
+    pub fn options(&self, range: RangeId) -> Options {
         let level = self.dictionary.as_ref().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
-        Options { level, packed_bytes: self.limits.packed_bytes }
+        Options { level, packed_bytes: self.limits.packed_bytes, pinned: range.pinned_database(self.sharded_ranges) }
     }
 
     /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.

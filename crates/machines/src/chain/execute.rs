@@ -10,7 +10,9 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, CallRules, ChangeLog, Flags, KeyScope, ReplyWriter, Txn, arg_list, errors};
+use keyval_engine::commands::{
+    Args, Call, CallRules, ChangeLog, Flags, KeyScope, ReplyWriter, Route, Txn, arg_list, errors,
+};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
@@ -176,7 +178,7 @@ impl RangeReplica {
         if let Some(refusal) = self.refusal(call, ctx) {
             return reply.replace(refusal);
         }
-        let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options());
+        let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
         let nesting = call.command.work.is_compound.then(|| (self.key_scope(ctx), self.refuse_growth(ctx)));
         let log = ctx.around.change_log();
         let mut txn = Txn::new(&mut self.keyspace, log, now);
@@ -209,6 +211,9 @@ impl RangeReplica {
             && let Some(Err(refusal)) = ctx.around.dictionary.as_ref().map(|it| it.check_command(call.command))
         {
             return Some(refusal);
+        }
+        if ctx.around.unused_ranges.contains(&self.range.0) && !matches!(call.command.work.route, Route::Every(_)) {
+            return Some(errors::database_moved());
         }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
     }

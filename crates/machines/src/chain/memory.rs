@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::chain::pinned_memory::PinnedMemory;
 use crate::chain::{Around, Context, Limits, RangeReplica};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{PLACE_BITS, Sample};
@@ -48,6 +49,8 @@ const SLACK: usize = 64 << 10;
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
+    /// The part of the node's memory that pinned ranges take.
+    pub pinned: PinnedMemory,
     /// Bytes that the heads here have to make room for.
     pub debt: usize,
     /// For so much of that nothing could give way when it was last looked for.
@@ -71,6 +74,17 @@ pub struct Gone {
 }
 
 impl Memory {
+    /// The memory of one of a node's workers.
+    pub fn of_worker(worker: usize, workers: usize) -> Self {
+        Self { pinned: PinnedMemory::new(worker, workers), ..Self::default() }
+    }
+
+    /// The bytes that count toward [`Limits::memory`].
+    #[inline]
+    fn charged(&self) -> usize {
+        self.pinned.charged(self.held)
+    }
+
     /// Bytes of keys and values, with the pages that hold them.
     pub fn held(&self) -> usize {
         self.held
@@ -84,20 +98,15 @@ impl Memory {
         self.full = full;
     }
 
-    /// A copy is not held any more.
-    fn forget(&mut self, bytes: usize) {
-        self.held -= bytes;
-    }
-
     /// Whether nobody is known to be full: then nothing else has to be asked.
     #[inline]
     pub fn has_room(&self, limits: &Limits) -> bool {
-        self.held < limits.memory && self.full.is_empty()
+        self.charged() < limits.memory && self.full.is_empty()
     }
 
     /// The most that has to go for a write, however large it is.
     fn beyond(&self, limits: &Limits) -> usize {
-        if self.full.is_empty() { self.held.saturating_sub(limits.memory) } else { usize::MAX }
+        if self.full.is_empty() { self.charged().saturating_sub(limits.memory) } else { usize::MAX }
     }
 
     fn is_easy(&self, limits: &Limits) -> bool {
@@ -122,7 +131,7 @@ impl Memory {
 
     /// How full this store is, in thousandths.
     fn level(&self, limits: &Limits) -> u16 {
-        let held = (self.held as u64).saturating_mul(FULL.into());
+        let held = (self.charged() as u64).saturating_mul(FULL.into());
         u16::try_from(held / limits.memory.max(1) as u64).unwrap_or(u16::MAX)
     }
 
@@ -147,8 +156,7 @@ impl RangeReplica {
     /// give way to it.
     pub fn weigh(&mut self, around: &mut Around) {
         let now = if self.is_recalled && self.role.is_none() { 0 } else { self.keyspace.bytes() };
-        let before = std::mem::replace(&mut self.weight, now);
-        around.memory.held = around.memory.held + now - before;
+        let before = self.set_weight(now, around);
         if !self.heads() {
             return;
         }
@@ -161,7 +169,18 @@ impl RangeReplica {
 
     /// The copy is about to be given up.
     pub(super) fn weigh_nothing(&mut self, around: &mut Around) {
-        around.memory.forget(std::mem::take(&mut self.weight));
+        self.set_weight(0, around);
+    }
+
+    /// Returns the previous weight.
+    #[inline]
+    fn set_weight(&mut self, weight: usize, around: &mut Around) -> usize {
+        let before = std::mem::replace(&mut self.weight, weight);
+        around.memory.held = around.memory.held + weight - before;
+        if around.is_pinned(self.range) {
+            around.memory.pinned.resize(before, weight);
+        }
+        before
     }
 
     /// Whether a write may run outside a step of the store, where nothing is evicted.

@@ -28,6 +28,7 @@ mod keep;
 mod large;
 mod lease;
 mod memory;
+mod pinned_memory;
 mod prefetch;
 mod queue;
 mod recipe;

@@ -261,13 +261,14 @@ impl RangeReplica {
         let mut clean = if self.serves() { self.clean } else { self.applied.sequence };
         // G26: what is clean may be known a lease late, and writes go on. All behind have more than that, so nobody will ask for it. Which keys
         // it was about is forgotten as well: all are dirty then.
-        let most = limits.backlog_bytes.saturating_add(limits.dirty_bytes);
+        let (bytes, writes) = ctx.around.backlog_limits(self.range);
+        let most = bytes.saturating_add(limits.dirty_bytes);
         if !self.heads() && self.is_held_back(ctx) && self.backlog.bytes() > most && self.held_behind(limits) > clean {
             clean = self.held_behind(limits);
             self.dirty.clear();
             self.dirty.note_all(self.applied.sequence);
         }
-        let (bytes, writes) = (limits.backlog_bytes.min(self.worth_keeping(ctx)), limits.backlog_writes);
+        let bytes = bytes.min(self.worth_keeping(ctx));
         if self.backlog.is_within(bytes, writes) {
             return;
         }

@@ -175,7 +175,7 @@ impl Dictionary {
     }
 
     /// Whether a node may become a holder, in this life.
-    fn can_hold(&self, holder: &Holder) -> Result<(), String> {
+    pub(super) fn can_hold(&self, holder: &Holder) -> Result<(), String> {
         let node = holder.node;
         let member = self.roster.get(&node).ok_or_else(|| format!("node {node} is not on the roster"))?;
         if member.node.role != Role::Drone {
@@ -256,6 +256,7 @@ impl Dictionary {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
             Cause::Founded => "the mesh was founded".into(),
+            Cause::Created => "the database was created".into(),
             Cause::Placement => "rebalanced to give each drone its share".into(),
             Cause::Lost { node, evidence } => format!("{} was lost: {evidence}", name(node)),
             Cause::Restarted(node) => format!("{} restarted and holds no data", name(node)),
@@ -303,7 +304,7 @@ fn concerned(cause: &Cause) -> Option<NodeId> {
         Cause::HandedOver { to, .. } => Some(*to),
         Cause::Recalled { from, .. } => Some(*from),
         Cause::BegunAnew { lost, .. } => lost.first().copied(),
-        Cause::Founded | Cause::Placement | Cause::CalledOff => None,
+        Cause::Founded | Cause::Created | Cause::Placement | Cause::CalledOff => None,
     }
 }
 

@@ -1,9 +1,18 @@
-//! Which ranges belong to which database.
+//! Which ranges belong to which database, and how the ranges of pinned databases come into being.
+//!
+//! - The id of a pinned range follows from its database's number, so a request can name a range that does not exist yet.
+//! - [`Dictionary::chains`] has no gaps. Creating a range also creates the missing ones before it, which stay empty.
+//! - A new range starts with all its replicas serving, so that its first write is already replicated.
+
+use std::sync::Arc;
 
 use keyval_engine::commands::KeyMap;
-use keyval_types::{Database, RangeId};
+use keyval_messages::events::{Event, EventKind};
+use keyval_messages::ownership::{Cause, Chain, Holder};
+use keyval_types::{Database, Epoch, FeatureLevel, Generation, RangeId};
 
-use crate::dictionary::Dictionary;
+use crate::dictionary::chains::well_formed;
+use crate::dictionary::{Dictionary, LEAP};
 
 impl Dictionary {
     /// How many ranges the slots are divided into. The ranges of pinned databases follow them in [`Dictionary::chains`].
@@ -12,15 +21,146 @@ impl Dictionary {
         self.settings.ranges.into()
     }
 
+    /// The sharded ranges with their chains.
+    pub fn sharded(&self) -> impl Iterator<Item = (RangeId, &Arc<Chain>)> {
+        self.ranges().take(self.sharded_ranges())
+    }
+
+    /// The pinned ranges that exist, with their databases and chains.
+    pub fn pinned(&self) -> impl Iterator<Item = (Database, RangeId, &Arc<Chain>)> {
+        let ranges = self.ranges().skip(self.sharded_ranges());
+        ranges.filter_map(|(range, chain)| Some((self.pinned_database(range)?, range, chain)))
+    }
+
+    /// The database that is pinned to a range. None for a sharded range.
+    #[inline]
+    pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
+        range.pinned_database(self.sharded_ranges())
+    }
+
     /// How the keys of a database map to ranges. A pinned range has no chain before its first use.
     #[inline]
     pub fn key_map(&self, database: Database) -> KeyMap {
-        KeyMap::of_database(database, self.sharded_ranges(), false)
+        KeyMap::of_database(database, self.sharded_ranges(), self.settings.pin_zero)
     }
 
     /// The map of the database that a range belongs to.
     #[inline]
     pub fn key_map_of(&self, range: RangeId) -> KeyMap {
         KeyMap::of_range(range, self.sharded_ranges())
+    }
+
+    /// The ranges that database 0 would use with the other value of `databases.pin_zero`.
+    pub fn unused_by_zero(&self) -> KeyMap {
+        KeyMap::of_database(Database::ZERO, self.sharded_ranges(), !self.settings.pin_zero)
+    }
+
+    /// Whether a range is a pinned one that does not exist yet, and the feature level allows it to.
+    pub fn can_create(&self, range: RangeId) -> bool {
+        usize::from(range.0) >= self.chains.len()
+            && self.pinned_database(range).is_some()
+            && self.feature_level >= FeatureLevel::TRANSACTIONS
+    }
+
+    /// What a range holds, in words: its slots or its database.
+    pub fn describe_range(&self, range: RangeId) -> String {
+        let (first, last) = range.slots(self.sharded_ranges());
+        match self.pinned_database(range) {
+            Some(database) => format!("database {database}"),
+            None => format!("slots {first} to {last}"),
+        }
+    }
+
+    pub(super) fn create_ranges(&mut self, first: RangeId, chains: &[Vec<Holder>]) -> Result<Vec<Event>, String> {
+        let ranges: Vec<RangeId> = (first.0..u16::MAX).take(chains.len()).map(RangeId).collect();
+        if usize::from(first.0) != self.chains.len() || !ranges.last().is_some_and(|last| self.can_create(*last)) {
+            return Err(format!("{} ranges cannot be created from range {first} on", chains.len()));
+        }
+        for holders in chains {
+            well_formed(holders)?;
+            holders.iter().try_for_each(|holder| self.can_hold(holder))?;
+        }
+        let mut events = Vec::new();
+        for (range, holders) in ranges.into_iter().zip(chains) {
+            let chain = self.new_chain(holders.clone());
+            self.counts.add(&chain);
+            self.chains.push(Arc::new(chain));
+            let text = format!("{} was created on {}", self.describe_range(range), self.name_of(holders[0].node));
+            events.push(self.event(EventKind::ChainsChanged, Some(holders[0].node), vec![range], text));
+        }
+        Ok(events)
+    }
+
+    /// A take-over may have forgotten a range of this id. The new one outranks the copies of that, as the epochs of all others do.
+    fn new_chain(&self, holders: Vec<Holder>) -> Chain {
+        let leaps = self.version.0 / LEAP * LEAP;
+        Chain {
+            epoch: Epoch(leaps + 1),
+            generation: Generation(leaps + 1),
+            changed: self.version.next(),
+            holders,
+            former: Vec::new(),
+            revived: None,
+            begun: Epoch(if leaps == 0 { 0 } else { leaps + 1 }),
+            cause: Cause::Created,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_messages::ownership::{Addresses, Applied, Candidate, Command, HolderState, MeshSettings, Role};
+    use keyval_types::{Incarnation, MeshId, NodeId};
+    use keyval_wire::codec;
+
+    use super::*;
+
+    fn founded(level: FeatureLevel) -> Dictionary {
+        let founder = Candidate {
+            id: NodeId(1),
+            incarnation: Incarnation(1),
+            name: "one".into(),
+            addresses: Addresses::default(),
+            zone: String::new(),
+            weight: 100,
+            role: Role::Drone,
+            archives: false,
+            shares: false,
+        };
+        Dictionary::found_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
+    }
+
+    fn creates(dictionary: &mut Dictionary, first: u16, count: usize, node: u64) -> bool {
+        let holder = Holder { node: NodeId(node), incarnation: Incarnation(1), state: HolderState::Serving };
+        let command = Command::CreateRanges { first: RangeId(first), chains: vec![vec![holder]; count] };
+        matches!(dictionary.apply(&command).0, Applied::Changed(_))
+    }
+
+    #[test]
+    fn pinned_ranges_are_created_once_and_without_gaps() {
+        let mut dictionary = founded(FeatureLevel::TRANSACTIONS);
+        for (first, count, node) in [(15, 2, 1), (17, 1, 1), (16, 0, 1), (16, 17, 1), (16, 1, 2)] {
+            assert!(!creates(&mut dictionary, first, count, node), "{count} from {first} on node {node}");
+        }
+        assert!(creates(&mut dictionary, 16, 2, 1) && !creates(&mut dictionary, 16, 2, 1));
+        assert_eq!(dictionary.pinned().map(|(database, ..)| database.number()).collect::<Vec<_>>(), [1, 2]);
+        assert_eq!((dictionary.key_map(Database::ZERO), dictionary.unserved()), (KeyMap::Sharded(16), 0));
+        assert_eq!(codec::decode::<Dictionary>(&codec::encode(&dictionary)).expect("a valid snapshot"), dictionary);
+    }
+
+    #[test]
+    fn a_lower_feature_level_allows_no_pinned_database() {
+        let mut dictionary = founded(FeatureLevel::DATA_TYPES);
+        assert!(!creates(&mut dictionary, 16, 1, 1));
+        assert!(dictionary.would_configure("databases.pin_zero", "true").is_err_and(|why| why.contains("level 5")));
+    }
+
+    #[test]
+    fn a_range_that_is_created_after_a_take_over_outranks_forgotten_copies() {
+        let mut dictionary = founded(FeatureLevel::TRANSACTIONS);
+        dictionary.leap();
+        assert!(creates(&mut dictionary, 16, 1, 1));
+        let forgotten = keyval_types::Stamp { epoch: Epoch(7), sequence: keyval_types::Sequence(1) };
+        assert!(dictionary.chain(RangeId(16)).has_lost(forgotten));
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
-use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
+use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
 
 /// What is written in place of a [`Dictionary`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -105,7 +105,9 @@ impl TryFrom<Form> for Dictionary {
             _ => return Err("the header contradicts the feature level".into()),
         };
         check_supported(feature_level, FeatureLevel::HIGHEST)?;
-        if form.chains.len() != form.settings.ranges as usize {
+        let sharded = usize::from(form.settings.ranges);
+        let pinned = if feature_level >= FeatureLevel::TRANSACTIONS { Database::COUNT } else { 0 };
+        if !(sharded..=sharded + pinned).contains(&form.chains.len()) {
             return Err(format!("{} chains for {} ranges", form.chains.len(), form.settings.ranges));
         }
         let mut chains: Vec<Arc<Chain>> =

@@ -46,7 +46,7 @@ pub struct Dictionary {
     pub settings: MeshSettings,
     /// The nodes.
     pub roster: BTreeMap<NodeId, Member>,
-    /// Range by range.
+    /// By range: the sharded ranges, then those of pinned databases.
     pub chains: Vec<Arc<Chain>>,
     /// Clients' writes are paused, since when and by whom.
     pub paused: Option<Pause>,
@@ -182,6 +182,7 @@ impl Dictionary {
             Command::Enfranchise { node, franchise } => self.enfranchise(*node, *franchise),
             Command::Assign { node, part } => self.assign(*node, part),
             Command::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
+            Command::CreateRanges { first, chains } => self.create_ranges(*first, chains),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

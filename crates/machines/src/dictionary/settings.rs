@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::dictionary::Dictionary;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, Pause, ReplicationMode};
-use keyval_types::Version;
+use keyval_types::{FeatureLevel, Version};
 
 /// The most holders a range may be told to have, and so the largest `replication.factor`.
 pub const MAX_FACTOR: u8 = 9;
@@ -35,6 +35,9 @@ impl Dictionary {
     /// Why it cannot be so, in words for the operator.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
         let changed = with(&self.settings, self.version.next(), key, value)?;
+        if changed.pin_zero {
+            self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("{key} {why}"))?;
+        }
         // Refused here and not in `with`, because a command that is already in the log must apply as it did on every node.
         if value.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
             let (minutes, months) = (value.replace('M', "m"), value.replace('M', "month"));
@@ -106,6 +109,9 @@ fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Re
             }
         }
         "replication.repair_after" => new.repair_after = span(key, value)?,
+        "databases.pin_zero" => {
+            new.pin_zero = value.parse().map_err(|_| format!("{key} must be true or false, not {value}"))?;
+        }
         "election.voters" => new.voters = number(key, value, 1..=MAX_VOTERS)?,
         "node_expiry" => new.node_expiry = span(key, value)?,
         "archive.wait_for_members" => new.wait_for_members = span(key, value)?,

@@ -143,6 +143,8 @@ pub enum Effect {
     },
     /// A node could not be reached for clients' commands (to the heartbeat machine).
     Unreachable(NodeId),
+    /// Commands wait for this pinned range, which does not exist (to the ownership machine). Repeated while they do.
+    CreateRange(RangeId),
 }
 
 /// The machine. One a worker thread.
@@ -264,7 +266,7 @@ impl Door {
             if is_next && reads && reads_here && self.is_read_here(range) && self.send(which, Destination::Here) {
                 continue;
             }
-            match self.turn(now, session, range, passes_on) {
+            match self.turn(now, session, range, passes_on || self.is_pinned(range)) {
                 Turn::Send(to) if is_next && self.send(which, to) => {}
                 Turn::Send(_) => self.park_new(now, which, Why::Order, effects),
                 Turn::Park(why) => self.park_new(now, which, why, effects),
@@ -326,6 +328,11 @@ impl Door {
         let route = self.traffic_of(range).route.unwrap_or_else(|| self.route(range));
         debug_assert_eq!(route, self.route(range), "{range}");
         *self.traffic_of(range).route.insert(route)
+    }
+
+    /// Cluster clients cannot be redirected to a pinned range, because it has no slots. Both ports forward its commands.
+    fn is_pinned(&self, range: RangeId) -> bool {
+        self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.key_map_of(range).is_pinned())
     }
 
     /// Whether this life is on the roster and not known to be over.

@@ -43,6 +43,16 @@ impl Door {
         self.parked_bytes += bytes;
         self.standing.insert((range, session));
         self.lines.of(range, session).parked.insert(which);
+        self.request_creation(now, range, effects);
+    }
+
+    /// Asks for a pinned range that does not exist, unless that was done just now.
+    fn request_creation(&mut self, now: Instant, range: RangeId, effects: &mut Vec<Effect>) {
+        let is_missing = self.adoption.as_ref().is_some_and(|adoption| adoption.published.dictionary.can_create(range));
+        if is_missing && self.traffic_of(range).not_before.is_none_or(|at| at <= now) {
+            effects.push(Effect::CreateRange(range));
+            self.hold_back(now, range);
+        }
     }
 
     fn unpark(&mut self, which: Which) {
@@ -179,12 +189,14 @@ impl Door {
 
     /// Goes on with what is parked of a line, in order, as far as it can.
     fn resume_line(&mut self, now: Instant, range: RangeId, session: u64, effects: &mut Vec<Effect>) {
-        let Route::To(to) = self.route(range) else { return };
+        let Route::To(to) = self.route(range) else { return self.request_creation(now, range, effects) };
         if self.traffic_of(range).not_before.is_some_and(|at| now < at) || self.lines.of(range, session).flying > 0 {
             return;
         }
         while let Some(which) = self.first_parked(range, session) {
-            let passes_on = self.batches[&which.batch].passes_on || self.lessons.spares(now, session, range);
+            let passes_on = self.batches[&which.batch].passes_on
+                || self.is_pinned(range)
+                || self.lessons.spares(now, session, range);
             if !self.go_on(now, which, to, passes_on, effects) {
                 return;
             }

@@ -65,6 +65,7 @@ impl Door {
         let entry = &batch.commands[which.place as usize];
         let Some(range) = entry.request.as_ref().map(|request| request.range) else { return overfull() };
         if !batch.passes_on
+            && !self.is_pinned(range)
             && let Route::To(super::Destination::There(node, _)) = self.route(range)
         {
             return self.moved(node, which);
@@ -125,10 +126,13 @@ impl Door {
     }
 
     fn ranges(&self) -> usize {
-        self.adoption.as_ref().map_or(1, |adoption| adoption.published.dictionary.chains.len().max(1))
+        self.adoption.as_ref().map_or(1, |adoption| adoption.published.dictionary.sharded_ranges().max(1))
     }
 
     fn slots(&self, range: RangeId) -> String {
+        if let Some(database) = self.adoption.as_ref().and_then(|it| it.published.dictionary.pinned_database(range)) {
+            return format!("the keys of database {database}");
+        }
         let (first, last) = range.slots(self.ranges());
         format!("slots {first}-{last}")
     }

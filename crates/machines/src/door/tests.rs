@@ -440,3 +440,17 @@ fn a_large_transfer_extends_no_deadline_of_another_chain_or_of_a_suspected_head(
         assert_eq!(error_codes(&case.until(ms(1_000) + PARK + GRACE)), ["UNCERTAIN"]);
     }
 }
+
+#[test]
+fn a_command_waits_for_its_pinned_range_and_is_forwarded_from_the_cluster_port() {
+    let (mut case, range) = (Case::new(Some(ME)), RangeId(RANGES));
+    let write = [Request { range, ..request("a", true) }];
+    assert_eq!(case.submit_at(1, &write, false), [Effect::CreateRange(range)]);
+    assert_eq!(case.submit_at(2, &write, false), []);
+    let repeated = case.until(case.now + PARK / 2);
+    assert!(repeated.len() > 1 && repeated.iter().all(|effect| *effect == Effect::CreateRange(range)), "{repeated:?}");
+    let mut created = dictionary(2, Some(ME));
+    created.chains.push(chain(Some(TWO), 2));
+    let effects = case.step(adopt(created));
+    assert!(matches!(&effects[..], [Effect::Carry { to: TWO, requests, .. }] if requests.len() == 2), "{effects:?}");
+}

@@ -1,5 +1,6 @@
 //! What the ownership machine hears, and what it can ask for.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,6 +140,15 @@ pub enum Input {
         /// For these.
         ranges: Vec<RangeId>,
     },
+    /// Like [`Input::Verify`], for those of these ranges that exist.
+    VerifyRanges {
+        /// Names the question.
+        id: u64,
+        /// The numbers of the ranges.
+        ranges: Range<u16>,
+    },
+    /// A local router has commands for a pinned range that does not exist.
+    CreateRange(RangeId),
 }
 
 /// What the ownership machine can ask for.

@@ -13,6 +13,7 @@
 //! (`placement`), what a command does (`dictionary`), how data travels (`chain`).
 
 mod contract;
+mod databases;
 mod drain;
 mod errands;
 mod evidence;
@@ -34,6 +35,7 @@ mod watch;
 mod wishes;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -244,6 +246,7 @@ impl Ownership {
                 effects.push(Effect::Count { asker: from.node, id, range, epoch, from: place });
             }
             OwnershipMessage::Counted { id, counted } => self.on_counted(from, id, &counted),
+            OwnershipMessage::CreateRange(range) => self.on_create_range(now, range, false, effects),
         }
     }
 
@@ -336,14 +339,11 @@ impl Ownership {
         }
     }
 
-    /// An operator at this node asks how copies compare.
-    fn on_verify(&mut self, id: u64, range: Option<RangeId>, effects: &mut Vec<Effect>) {
-        let ranges = self.published.as_ref().map_or(0, |published| published.dictionary.chains.len());
-        let all = (0..ranges as u16).map(RangeId);
-        match range {
-            Some(range) => self.verifications.begin(id, all.filter(|it| *it == range), effects),
-            None => self.verifications.begin(id, all, effects),
-        }
+    /// Compares the replicas of the wanted ranges, or of all.
+    fn on_verify(&mut self, id: u64, wanted: Option<Range<u16>>, effects: &mut Vec<Effect>) {
+        let total = self.published.as_ref().map_or(0, |published| published.dictionary.chains.len());
+        let ranges = (0..total as u16).filter(|range| wanted.as_ref().is_none_or(|wanted| wanted.contains(range)));
+        self.verifications.begin(id, ranges.map(RangeId), effects);
     }
 
     /// What a member holds, for a comparison that is made here.
@@ -511,8 +511,12 @@ impl Machine for Ownership {
             Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_life(), effects),
             Input::Vouched { id, ranges } => self.on_vouched(now, id, ranges, effects),
             Input::Recollected { id, copies } => self.on_recollected(now, id, copies, effects),
-            Input::Verify { id, range } => self.on_verify(id, range, effects),
+            Input::Verify { id, range } => {
+                self.on_verify(id, range.map(|range| range.0..range.0.saturating_add(1)), effects)
+            }
+            Input::VerifyRanges { id, ranges } => self.on_verify(id, Some(ranges), effects),
             Input::Counted { asker, id, counted } => self.tell_counted(asker, id, counted, effects),
+            Input::CreateRange(range) => self.on_create_range(now, range, true, effects),
         }
         self.go_on(now, effects);
     }

@@ -76,7 +76,7 @@ impl Reign {
 
     /// Who may hold ranges: who is heard, and who may soon be back and keeps its place. Not who is to leave, be it `leaver` or
     /// by the roster, unless nobody else is there. A drone whose archive has failed keeps its share only if no healthy drone can take it.
-    fn able(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
+    pub(super) fn able(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
         let has_healthy_drone = dictionary.drones().any(|member| {
             !member.drains
                 && self.watch.can_be_given(dictionary, member)
@@ -121,8 +121,14 @@ impl Reign {
             }
             present
         };
-        let present = dictionary.ranges().map(present).collect();
-        let mut plan = placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
+        let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
+        // Pinned ranges are balanced among themselves, because one of them may outweigh all sharded ones.
+        let mut sharded: Vec<Present> = dictionary.ranges().map(present).collect();
+        let pinned = sharded.split_off(dictionary.sharded_ranges().min(sharded.len()));
+        let mut plan = place(sharded);
+        if !pinned.is_empty() {
+            plan.extend(place(pinned));
+        }
         // Who rests keeps its place, and holds nothing meanwhile.
         plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.resting.contains(*node)));
         if factor > 1 {
@@ -156,7 +162,7 @@ impl Reign {
 }
 
 /// Where a range lies, for placement. Who is Leaving is on its way out, unless nobody better is left.
-fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
+pub(super) fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
     let alive = chain.holders.iter().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation));
     let (leaving, staying): (Vec<&Holder>, Vec<&Holder>) =
         alive.partition(|holder| holder.state == HolderState::Leaving);

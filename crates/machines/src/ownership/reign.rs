@@ -48,6 +48,8 @@ pub(super) struct Reign {
     pub evidence: Evidence,
     pub desk: Desk,
     pub resting: Resting,
+    /// The highest pinned range that a router has asked for.
+    pub wanted_range: Option<RangeId>,
     nodes: Lane,
     chains: Lane,
     pub(super) target: Target,
@@ -157,6 +159,7 @@ impl Reign {
             evidence: Evidence::default(),
             desk: Desk::default(),
             resting: Resting::default(),
+            wanted_range: None,
             nodes: Lane::default(),
             chains: Lane::default(),
             target: Target::default(),
@@ -240,7 +243,9 @@ impl Reign {
         if !self.nodes.is_free(now, dictionary.version) {
             return;
         }
-        if let Some(command) = self.desk.next(now, dictionary, &self.watch) {
+        if let Some(command) =
+            self.desk.next(now, dictionary, &self.watch).or_else(|| self.create_ranges(now, dictionary))
+        {
             self.nodes.propose(now, numbers, command, effects);
         }
     }

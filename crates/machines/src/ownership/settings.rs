@@ -7,9 +7,14 @@ use keyval_messages::ownership::Command;
 
 use super::roster::{Asker, Reply};
 
-/// What may be changed while a mesh runs: for what, and for how long, a commander waits. No chain and no lease rests on these.
-const CHANGEABLE: [&str; 4] =
-    ["archive.wait_for_members", "node_expiry", "replication.on_total_loss", "replication.repair_after"];
+/// What may be changed while a mesh runs. No chain and no lease rests on these.
+const CHANGEABLE: [&str; 5] = [
+    "archive.wait_for_members",
+    "databases.pin_zero",
+    "node_expiry",
+    "replication.on_total_loss",
+    "replication.repair_after",
+];
 
 /// Changes that are not agreed yet, the oldest first.
 #[derive(Debug, Default)]

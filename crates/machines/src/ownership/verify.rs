@@ -14,7 +14,7 @@ use crate::dictionary::Dictionary;
 use keyval_messages::chain::{Contents, Counted};
 use keyval_messages::ownership::{Chain, Holder, HolderState, OwnershipMessage};
 use keyval_messages::status::{Compared, HolderCompared, RangeCompared, Verification};
-use keyval_types::{Instant, NodeId, RangeId};
+use keyval_types::{Database, Instant, NodeId, RangeId};
 
 use super::Effect;
 use super::evidence::Life;
@@ -142,6 +142,10 @@ impl Comparing {
     fn run(&mut self, now: Instant, me: NodeId, dictionary: &Dictionary, numbers: &mut u64, effects: &mut Vec<Effect>) {
         let pause = dictionary.settings.timing.failure_timeout;
         let late = |inquiry: &Inquiry| inquiry.asked.is_some_and(|(_, at)| now >= at + pause);
+        // A take-over may forget the newest pinned ranges.
+        let exists = |range: &RangeId| usize::from(range.0) < dictionary.chains.len();
+        self.under_way.retain(|range, _| exists(range));
+        while self.left.pop_back_if(|range| !exists(range)).is_some() {}
         for inquiry in self.under_way.values_mut() {
             inquiry.follow(dictionary.chain(inquiry.range));
             if late(inquiry) {
@@ -313,11 +317,12 @@ impl Inquiry {
                 digest: seen.map(|contents| format!("{:016x}", contents.digest)),
             }
         };
-        let (first, last) = self.range.slots(dictionary.chains.len());
+        let (first, last) = self.range.slots(dictionary.sharded_ranges());
         let holders: Vec<HolderCompared> = self.chain.holders.iter().map(holder).collect();
         RangeCompared {
             range: self.range.0,
             slots: (first.0, last.0),
+            database: dictionary.pinned_database(self.range).map(Database::number),
             epoch: self.chain.epoch.0,
             well: holders.iter().all(|it| matches!(it.compared, Compared::Same | Compared::Loading)),
             holders,

@@ -6,10 +6,11 @@
 
 use crate::chain::{Archiving, RangeReplica, Touch};
 use crate::store::Store;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::keyspace::{Approach, Hint};
 use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 /// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
 pub const GROUP: usize = 16;
@@ -29,10 +30,16 @@ impl Default for Way {
 }
 
 impl Store {
-    /// The way to a key, which is to be written or not; none if this store does not hold its range.
+    /// Locates a key of database 0 for a read or a write. None if this store does not hold its range.
     #[inline(always)]
     pub fn way(&self, key: &[u8], writes: bool) -> Option<Way> {
-        self.way_in(self.range_of(key)?, key, writes)
+        self.way_by(self.key_map(Database::ZERO)?, key, writes)
+    }
+
+    /// Like [`Store::way`], in any database.
+    #[inline(always)]
+    pub fn way_by(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<Way> {
+        self.way_in(map.range_of(key), key, writes)
     }
 
     #[inline(always)]

@@ -108,7 +108,7 @@ impl Store {
     /// The worker that probably can run a command on this key. `here` is as for [`Store::get_at_once`].
     #[deprecated(note = "use `keyval_machines::direct::locate`")]
     pub fn worker_for(&self, key: &[u8], here: bool) -> Option<usize> {
-        locate(self, key, here).map(|(_, worker)| worker)
+        locate(self, self.key_map(keyval_types::Database::ZERO)?, key, here).map(|(_, worker)| worker)
     }
 
     fn execute_brief(

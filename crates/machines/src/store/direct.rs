@@ -1,15 +1,15 @@
 //! Direct execution: a session runs commands on a store between two steps, straight from its input buffer.
 //!
-//! Any data command whose keys share a slot qualifies. It takes the same path as a request (`chain::execute`), but nothing is copied
+//! Any data command whose keys share a slot or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but nothing is copied
 //! or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the same range,
 //! and must step the store afterwards if [`Store::is_unsettled`].
 
 use std::ops::Range;
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
+use keyval_engine::commands::{Args, Call, DataCommand, KeyMap, ReplyWriter};
 use keyval_engine::resp;
-use keyval_types::{Now, RangeId};
+use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
@@ -43,7 +43,7 @@ pub enum Execution {
 /// A data command for a range that a store holds.
 #[derive(Clone, Copy, Debug)]
 pub struct DirectCall<'a> {
-    /// The command. Its keys share a slot.
+    /// The command. Its keys share a range.
     pub call: Call<'a>,
     /// The location of its first key.
     pub way: Way,
@@ -100,19 +100,21 @@ struct Parsed {
 }
 
 impl<'a> Lookahead<'a> {
-    /// Reads up to `limit` commands, as long as they qualify for direct execution on `store`. Returns how many.
+    /// Reads up to `limit` commands for a database, as long as they qualify for direct execution on `store`. Returns how many.
     #[inline]
-    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, limit: usize) -> usize {
+    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) -> usize {
         self.arguments.clear();
         self.commands.clear();
         self.ways.clear();
         self.rejected = None;
+        let Some(map) = store.key_map(database) else { return 0 };
         while self.commands.len() < limit.min(GROUP) {
             let first = self.arguments.len();
             let Some(length) = resp::borrow_arguments(input, MAX_ARGUMENTS, &mut self.arguments) else { break };
             let Some(call) = Call::new(Args(&self.arguments[first..])) else { break };
             let parsed = Parsed { command: call.command, arguments: first..self.arguments.len(), length };
-            let Some(way) = call.routing_key().and_then(|key| store.way(key, call.command.writes())) else {
+            let Some(way) = call.routing_key_in(map).and_then(|key| store.way_by(map, key, call.command.writes()))
+            else {
                 self.rejected = Some(parsed);
                 break;
             };
@@ -150,10 +152,10 @@ impl<'a> Lookahead<'a> {
 /// The range of a key and its worker, if this node heads the range or, with `replica_reads`, may be read for it. This is a guess from
 /// the dictionary: that worker's store decides.
 #[inline]
-pub fn locate(store: &Store, key: &[u8], replica_reads: bool) -> Option<(RangeId, usize)> {
-    let (range, dictionary) = (store.range_of(key)?, store.around.dictionary.as_ref()?);
+pub fn locate(store: &Store, map: KeyMap, key: &[u8], replica_reads: bool) -> Option<(RangeId, usize)> {
+    let (range, dictionary) = (map.range_of(key), store.around.dictionary.as_ref()?);
     let candidates = if replica_reads && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
-    let mut replicas = dictionary.chain(range).holders.iter().take(candidates);
+    let mut replicas = dictionary.chains.get(usize::from(range.0))?.holders.iter().take(candidates);
     let is_local = replicas.any(|holder| holder.node == store.config.me && holder.state.serves());
     is_local.then(|| (range, range.worker(store.config.workers)))
 }

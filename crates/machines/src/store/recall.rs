@@ -169,7 +169,7 @@ impl Store {
         let dictionary = &adoption.published.dictionary;
         // The range has gone on meanwhile, which this node may not know yet, and whoever serves it has more; or what this has was agreed to be
         // lost.
-        let chain = dictionary.chain(range);
+        let Some(chain) = chain_of(&adoption, range) else { return };
         if chain.epoch != epoch || archived.epoch > epoch || chain.has_lost(archived.applied) {
             return;
         }

@@ -125,6 +125,13 @@ pub enum Input {
     },
     /// These nodes are busy with large values.
     LargeTransfers(Arc<LargeTransfers>),
+    /// The [`Effect::PinnedBytes`] of another worker of this node.
+    PinnedBytes {
+        /// Which worker.
+        worker: usize,
+        /// The bytes of its pinned ranges.
+        bytes: usize,
+    },
 }
 
 /// What a store machine can ask for.
@@ -204,4 +211,6 @@ pub enum Effect {
         /// What.
         counted: Counted,
     },
+    /// This store's pinned ranges take this many bytes (to the other stores of this node).
+    PinnedBytes(usize),
 }

@@ -133,6 +133,10 @@ impl Node {
                 let workers = self.stores.len();
                 self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Filled { worker, workers, level }));
             }
+            store::Effect::PinnedBytes(bytes) => {
+                let others = (0..self.stores.len()).filter(|other| *other != worker);
+                self.mail.extend(others.map(|other| Mail::Store(other, store::Input::PinnedBytes { worker, bytes })));
+            }
             store::Effect::Parked { range, epoch } => {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Parked { range, epoch }));
             }
@@ -158,6 +162,9 @@ impl Node {
                 self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
             }
             door::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
+            door::Effect::CreateRange(range) => {
+                self.mail.push_back(Mail::Ownership(ownership::Input::CreateRange(range)));
+            }
             door::Effect::Unreachable(peer) => {
                 self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Unreachable(peer, Silence::Unreachable)));
             }

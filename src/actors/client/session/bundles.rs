@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 use bytes::{Buf, BytesMut};
-use keyval_engine::commands::{ArgList, Args, Call};
+use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
 use keyval_engine::resp::borrow_arguments;
 use keyval_machines::direct::{MAX_ARGUMENTS, locate};
 
@@ -116,8 +116,8 @@ impl Session {
         turn.commands += commands;
         self.round = self.round.wrapping_add(1);
         let (protocol, replica_reads) = (self.connection.protocol(), self.connection.accepts_replica_reads());
-        let sender =
-            Sender { session: Arc::new(context.address().recipient()), round: self.round, protocol, replica_reads };
+        let (session, database) = (Arc::new(context.address().recipient()), self.connection.database());
+        let sender = Sender { session, round: self.round, protocol, replica_reads, database };
         let reply_bytes = self.last_write_bytes.div_ceil(order.len()).min(COPIED);
         let reads = BytesMut::from(&input[reads.unwrap_or(consumed)..consumed]);
         let (since, returned) = (turn.now.instant, shares.iter().map(|_| None).collect());
@@ -146,22 +146,23 @@ impl Session {
                 length
             });
         };
-        if let Some(key) = call.routing_key() {
+        let map = self.worker.store().key_map(self.connection.database())?;
+        if let Some(key) = call.routing_key_in(map) {
             let writes = call.command.writes();
-            let worker = self.worker_for(key, writes)?;
+            let worker = self.worker_for(map, key, writes)?;
             if writes && round.reads.is_some() || worker == self.worker.number && round.order.is_empty() {
                 return None;
             }
             round.add(worker, |index| Source::Bundle { index, writes }).extend_from_slice(&input[..length]);
         } else {
-            (self.runs_per_key(call) && args.len() - 1 <= room).then(|| self.add_per_key(call, round))??;
+            (self.runs_per_key(call) && args.len() - 1 <= room).then(|| self.add_per_key(map, call, round))??;
         }
         self.connection.command = call.command.name;
         Some(length)
     }
 
-    fn add_per_key(&self, call: Call<'_>, round: &mut Round) -> Option<()> {
-        let workers: Vec<usize> = call.keys().map(|key| self.worker_for(key, false)).collect::<Option<_>>()?;
+    fn add_per_key(&self, map: KeyMap, call: Call<'_>, round: &mut Round) -> Option<()> {
+        let workers: Vec<usize> = call.keys().map(|key| self.worker_for(map, key, false)).collect::<Option<_>>()?;
         round.reads.get_or_insert(round.consumed);
         round.order.push(Source::Array(workers.len() as u16));
         for (key, worker) in call.keys().zip(workers) {
@@ -176,8 +177,9 @@ impl Session {
 
     /// The worker for a key. None if it belongs to another node, or has to follow a request of this session.
     #[inline]
-    fn worker_for(&self, key: &[u8], writes: bool) -> Option<usize> {
-        let (range, worker) = locate(&self.worker.store(), key, !writes && self.connection.accepts_replica_reads())?;
+    fn worker_for(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<usize> {
+        let (range, worker) =
+            locate(&self.worker.store(), map, key, !writes && self.connection.accepts_replica_reads())?;
         (!self.batch.may_have_request(range)).then_some(worker)
     }
 

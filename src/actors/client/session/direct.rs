@@ -24,7 +24,7 @@ impl Session {
             return false;
         }
         let Some(glance) = resp::glance(input).filter(|glance| glance.length == input.len()) else { return false };
-        matches!(glance.words(), [_, key, rest @ ..] if self.worker.expect(key, !rest.is_empty()))
+        matches!(glance.words(), [_, key, rest @ ..] if self.worker.expect(self.connection.database(), key, !rest.is_empty()))
     }
 
     /// Executes commands from the front of `input` up to the first that the store cannot run. Returns their length in bytes.
@@ -33,7 +33,7 @@ impl Session {
         let worker = self.worker.clone();
         let (mut store, mut lookahead, mut consumed) = (worker.store(), Lookahead::default(), 0);
         while consumed < input.len() {
-            if lookahead.fill(&input[consumed..], &store, turn.lookahead) == 0 {
+            if lookahead.fill(&input[consumed..], &store, self.connection.database(), turn.lookahead) == 0 {
                 match lookahead.rejected() {
                     Some((call, length)) if self.execute_per_key(call, &mut store, turn) => consumed += length,
                     _ => break,
@@ -98,11 +98,12 @@ impl Session {
         if !self.runs_per_key(call) || !self.batch.is_done() || !self.has_room() {
             return false;
         }
+        let Some(map) = store.key_map(self.connection.database()) else { return false };
         let (client, protocol, start) = (self.direct_client(turn), self.connection.protocol(), self.output.len());
         resp::encode_array(call.args.len() - 1, &mut self.output);
         for keys in call.args[1..].chunks(GROUP) {
             let mut ways = [Way::default(); GROUP];
-            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way(key, false).unwrap_or_default());
+            ways.iter_mut().zip(keys).for_each(|(way, key)| *way = store.way_by(map, key, false).unwrap_or_default());
             store.approach(&mut ways[..keys.len()]);
             for (key, way) in keys.iter().zip(ways) {
                 let (args, mut reply) =

@@ -16,12 +16,12 @@ use crate::actors::state::node::Node;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
-use crate::commands::{KeyMap, Plan, Reach, Route, Spec, Work, admit, plan};
+use crate::commands::{KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use crate::machines::election::Published;
 use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Limits, Protocol};
 use crate::settings::Settings;
-use crate::types::{RangeId, Version};
+use crate::types::{Database, RangeId, Version};
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
@@ -128,16 +128,22 @@ impl Connection {
 
     /// How the keys of the selected database map to ranges.
     pub(super) fn key_map(&self, node: &Node) -> KeyMap {
+        self.layout(node).map
+    }
+
+    fn layout(&self, node: &Node) -> Layout {
         match &self.published {
-            Some(published) => published.dictionary.key_map(self.state.database),
-            None => KeyMap::of_database(self.state.database, self.ranges(node), false),
+            Some(published) => Layout::of(&published.dictionary, self.database()),
+            None => {
+                Layout::assumed(node.settings.mesh.ranges.into(), node.settings.databases.pin_zero, self.database())
+            }
         }
     }
 
-    /// The number of sharded ranges.
-    fn ranges(&self, node: &Node) -> usize {
-        let agreed = self.published.as_ref().map(|published| published.dictionary.sharded_ranges());
-        agreed.unwrap_or_else(|| usize::from(node.settings.mesh.ranges))
+    /// The selected database.
+    #[inline]
+    pub(super) fn database(&self) -> Database {
+        self.state.database
     }
 
     /// Updates the list of ranges that this node heads, if the dictionary has changed.
@@ -238,7 +244,7 @@ impl Session {
     }
 
     fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, arguments: WordList) {
-        let ranges = self.connection.key_map(&self.node).ranges().count();
+        let layout = self.connection.layout(&self.node);
         if self.connection.door == Door::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
@@ -250,7 +256,7 @@ impl Session {
             Door::Cluster => Reach::Node(&self.connection.headed.1),
         };
         let protocol = self.connection.protocol();
-        match plan(spec, arguments, ranges, reach) {
+        match plan_in(spec, arguments, layout, reach) {
             Ok(Plan::One(request)) => self.batch.one(protocol, request),
             Ok(Plan::Many(requests, merge)) => self.batch.many(protocol, requests, merge),
             Ok(Plan::Walk(walk)) => {

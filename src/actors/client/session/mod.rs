@@ -38,6 +38,7 @@ use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
+use crate::commands::errors;
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::Reply;
 use crate::resp::{self, Parser};
@@ -222,6 +223,9 @@ impl Session {
 
     /// Adds the next reply. It is encoded at once if possible, so that the replies after it can be encoded in place.
     fn reply(&mut self, reply: Reply) {
+        let needs_advice =
+            matches!(reply, Reply::Error(_)) && self.connection.forwards() && reply == errors::cross_slot();
+        let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
         let protocol = self.connection.protocol();
         if !self.batch.is_done() || reply.weight().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
             return self.batch.ready(protocol, reply);

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::{COPIED, DataRef, RecordKind};
-use keyval_types::{FeatureLevel, Now};
+use keyval_types::{Database, FeatureLevel, Now};
 
 use super::ChangeLog;
 use crate::keyspace::{Entry, Hint, Keyspace};
@@ -28,11 +28,13 @@ pub struct Options {
     pub level: FeatureLevel,
     /// A collection is packed while its elements take at most this many bytes.
     pub packed_bytes: usize,
+    /// The database, if the keyspace is all of a pinned one.
+    pub pinned: Option<Database>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED }
+        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None }
     }
 }
 
@@ -73,6 +75,11 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn packed_bytes(&self) -> usize {
         self.options.packed_bytes
+    }
+
+    /// See [`Options::pinned`].
+    pub fn pinned_database(&self) -> Option<Database> {
+        self.options.pinned
     }
 
     /// A pseudo-random number. The sequence is deterministic, so that the simulator can repeat a run.

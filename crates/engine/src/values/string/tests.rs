@@ -23,7 +23,11 @@ fn any_write() -> impl Strategy<Value = Write> {
 
 fn any_options() -> impl Strategy<Value = Options> {
     let level = prop_oneof![4 => Just(FeatureLevel::DATA_TYPES), 1 => Just(FeatureLevel::BASE)];
-    (level, prop::sample::select(vec![24, 960])).prop_map(|(level, packed_bytes)| Options { level, packed_bytes })
+    (level, prop::sample::select(vec![24, 960])).prop_map(|(level, packed_bytes)| Options {
+        level,
+        packed_bytes,
+        pinned: None,
+    })
 }
 
 fn with_txn<T>(options: Options, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {

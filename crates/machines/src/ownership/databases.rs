@@ -1,0 +1,108 @@
+//! Creates the ranges of pinned databases when a router asks for one.
+//!
+//! The commander keeps nothing but the highest range asked for. Routers repeat their request while commands wait, so it survives a
+//! change of commander.
+
+use keyval_messages::ownership::{Command, Holder, HolderState, OwnershipMessage};
+use keyval_types::{Instant, NodeId, RangeId};
+
+use super::plan::present;
+use super::reign::Reign;
+use super::{Effect, Ownership};
+use crate::dictionary::Dictionary;
+use crate::placement::{self, Drone, PlacementInput, Present};
+
+impl Ownership {
+    /// A router of this node, or another node, has commands for a range that does not exist.
+    pub(super) fn on_create_range(&mut self, now: Instant, range: RangeId, is_local: bool, effects: &mut Vec<Effect>) {
+        if !self.published.as_ref().is_some_and(|published| published.dictionary.can_create(range)) {
+            return;
+        }
+        if self.reign.is_some() {
+            self.on_verdict(now, |reign| reign.wanted_range = reign.wanted_range.max(Some(range)));
+        } else if is_local {
+            self.tell_commander(OwnershipMessage::CreateRange(range), effects);
+        }
+    }
+}
+
+impl Reign {
+    /// The command that creates the wanted range and the missing ones before it, on drones that are up.
+    pub(super) fn create_ranges(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
+        let last = self.wanted_range.filter(|range| dictionary.can_create(*range))?;
+        let is_up = |drone: &Drone| {
+            !self.resting.contains(drone.node)
+                && dictionary.member(drone.node).is_some_and(|member| self.watch.can_be_given(dictionary, member))
+        };
+        let drones: Vec<Drone> = self.able(now, dictionary, None).into_iter().filter(is_up).collect();
+        if drones.is_empty() {
+            return None;
+        }
+        let present = dictionary.pinned().map(|(.., chain)| present(dictionary, chain)).collect();
+        let mut input = PlacementInput { drones, factor: dictionary.settings.factor.into(), present };
+        let holder = |node: NodeId| Holder {
+            node,
+            incarnation: dictionary.roster[&node].node.incarnation,
+            state: HolderState::Serving,
+        };
+        let first = dictionary.chains.len() as u16;
+        let chains = (first..=last.0).map(|_| place_next(&mut input).into_iter().map(holder).collect()).collect();
+        Some(Command::CreateRanges { first: RangeId(first), chains })
+    }
+}
+
+/// Adds one range and returns its replicas. Placing them one by one gives neighbouring databases different heads.
+fn place_next(input: &mut PlacementInput) -> Vec<NodeId> {
+    input.present.push(Present::default());
+    let holders = placement::plan(input).pop().expect("a range was added");
+    input.present.last_mut().expect("a range was added").holders.clone_from(&holders);
+    holders
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn input(drones: Vec<Drone>, factor: usize) -> PlacementInput {
+        PlacementInput { drones, factor, present: Vec::new() }
+    }
+
+    fn drone(node: usize, weight: u32, zone: &str) -> Drone {
+        Drone { node: NodeId(node as u64 + 1), weight, zone: zone.into() }
+    }
+
+    #[test]
+    fn the_first_databases_get_different_heads_and_keep_them() {
+        for (nodes, factor) in (1..=6).flat_map(|nodes| (1..=3).map(move |factor| (nodes, factor))) {
+            let mut input = input((0..nodes).map(|node| drone(node, 100, "")).collect(), factor);
+            let placed: Vec<Vec<NodeId>> = (0..nodes).map(|_| place_next(&mut input)).collect();
+            let planned = placement::plan(&input);
+            assert_eq!(planned.iter().map(|holders| holders[0]).collect::<BTreeSet<_>>().len(), nodes, "{planned:?}");
+            assert!(placed.iter().all(|holders| holders.len() == factor.min(nodes)), "{placed:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_plan_for_a_few_ranges_is_stable(
+            drones in prop::collection::vec((1..400u32, prop::sample::select(vec!["", "a", "b", "c"])), 1..8),
+            factor in 1..4usize,
+            ranges in 1..=16usize,
+        ) {
+            let drones = drones.into_iter().enumerate().map(|(node, (weight, zone))| drone(node, weight, zone));
+            let mut input = input(drones.collect(), factor);
+            (0..ranges).for_each(|_| drop(place_next(&mut input)));
+            let mut replan = || {
+                let plan = placement::plan(&input);
+                input.present = plan.iter().map(|holders| Present { holders: holders.clone(), traces: Vec::new() }).collect();
+                plan
+            };
+            let first = replan();
+            prop_assert_eq!(replan(), first);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! What a store does for pinned databases: it maps keys to ranges, and shares the node's memory with the other workers.
+
+use keyval_engine::commands::KeyMap;
+use keyval_types::{Database, Now, RangeId};
+
+use super::{BACKLOG_BYTES, Effect, Store};
+use crate::chain::RangeReplica;
+use crate::dictionary::Dictionary;
+
+impl Store {
+    /// How the keys of a database map to ranges. None before the first dictionary.
+    #[inline(always)]
+    pub fn key_map(&self, database: Database) -> Option<KeyMap> {
+        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.around.pin_zero))
+    }
+
+    pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
+        self.ranges = Some(dictionary.sharded_ranges());
+        self.around.sharded_ranges = dictionary.sharded_ranges();
+        self.around.pin_zero = dictionary.settings.pin_zero;
+        self.around.unused_ranges = dictionary.unused_by_zero().ids();
+        self.share_backlog(dictionary);
+    }
+
+    /// Pinned ranges get half of the backlog, because each of them may take all the writes of the mesh.
+    fn share_backlog(&mut self, dictionary: &Dictionary) {
+        let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
+        let pinned = dictionary.pinned().filter(|(_, range, _)| self.owns(*range)).count();
+        let bytes = BACKLOG_BYTES.min(self.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
+        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
+        self.around.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
+    }
+
+    /// Drops the ranges that `before` had and `dictionary` lacks. That happens only when a node that was behind takes over.
+    pub(super) fn drop_forgotten_ranges(
+        &mut self,
+        now: Now,
+        (before, dictionary): (&Dictionary, &Dictionary),
+        effects: &mut Vec<Effect>,
+    ) {
+        for range in (dictionary.chains.len()..before.chains.len()).map(|range| RangeId(range as u16)) {
+            self.with(now, range, effects, RangeReplica::abandon);
+            self.free(now, range, effects);
+        }
+    }
+
+    /// Tells the other workers how much memory the pinned ranges of this one take, if that has changed noticeably.
+    pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
+        if self.config.workers > 1 {
+            effects.extend(self.around.memory.pinned.news(self.limits.memory).map(Effect::PinnedBytes));
+        }
+    }
+}

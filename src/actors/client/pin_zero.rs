@@ -1,0 +1,35 @@
+//! Guards `databases.pin_zero`. Changing it moves database 0 to other ranges, so it must have no keys.
+
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::state::messages::VerifyRequest;
+use crate::actors::state::node::Node;
+use crate::messages::ownership::Order;
+use crate::types::Database;
+
+const KEY: &str = "databases.pin_zero";
+
+/// Refuses an order that would change the setting while database 0 has keys, or while they cannot be counted.
+pub(super) async fn check(node: &Node, order: &Order) -> Result<(), String> {
+    let Order::Configure { key, value } = order else { return Ok(()) };
+    if key != KEY {
+        return Ok(());
+    }
+    let published = node.published().ok_or("this node belongs to no mesh yet")?;
+    if !published.dictionary.would_configure(key, value)? {
+        return Ok(());
+    }
+    let (answer, result) = oneshot::channel();
+    let ranges = Some(published.dictionary.key_map(Database::ZERO).ids());
+    if !offer(&node.actors().verifications, VerifyRequest { ranges, answer }) {
+        return Err("this node is overloaded; try again".into());
+    }
+    match result.await.map_err(|_| "this node is shutting down")?? {
+        counted if counted.keys > 0 => {
+            Err(format!("{KEY} can change only while database 0 is empty, but it has {} keys", counted.keys))
+        }
+        counted if !counted.well => Err("the keys of database 0 cannot be counted now; see `keyval ctl status`".into()),
+        _ => Ok(()),
+    }
+}
