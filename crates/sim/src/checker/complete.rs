@@ -32,7 +32,7 @@ impl Checker for Complete {
 }
 
 fn look(dictionary: &Dictionary) -> Result<(), String> {
-    if dictionary.chains.len() != dictionary.settings.ranges as usize {
+    if dictionary.chains.len() != dictionary.sharded_ranges() + dictionary.pinned().count() {
         return Err(format!("{} chains for {} ranges", dictionary.chains.len(), dictionary.settings.ranges));
     }
     for (range, chain) in dictionary.ranges() {

@@ -34,11 +34,11 @@ pub fn uneven(dictionary: &Dictionary) -> Option<String> {
         .collect();
     let total: f64 = weights.values().sum();
     let mut heads: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for head in dictionary.ranges().filter_map(|(_, chain)| chain.head()) {
+    for head in dictionary.sharded().filter_map(|(_, chain)| chain.head()) {
         *heads.entry(head.node).or_default() += 1;
     }
     weights.iter().find_map(|(node, weight)| {
-        let share = weight / total * dictionary.chains.len() as f64;
+        let share = weight / total * dictionary.sharded_ranges() as f64;
         let held = heads.get(node).copied().unwrap_or(0) as f64;
         let slack = (share * 0.05).max(1.0);
         ((held - share).abs() > slack).then(|| {

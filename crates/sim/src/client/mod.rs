@@ -20,8 +20,9 @@ use super::checker::{Asked, Call, Came, Counted, Kind, Operation};
 use super::clock::Time;
 use super::network::{Host, between};
 use super::world::Told;
+use keyval_engine::commands::KeyMap;
 use keyval_messages::client::Reply;
-use keyval_types::{Generation, RangeId};
+use keyval_types::{Database, Generation, RangeId};
 
 /// How a client works.
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +91,8 @@ pub struct Client {
     pub habits: Habits,
     /// Where it is connected.
     pub at: Host,
+    /// The database that it has selected.
+    pub database: Database,
     /// Whether it goes on once its present operations are over.
     pub works: bool,
     /// When it acts next.
@@ -152,6 +155,7 @@ impl Client {
         Self {
             habits,
             at,
+            database: Database::ZERO,
             works: true,
             due: Time(0),
             name,
@@ -183,7 +187,7 @@ impl Client {
         (0..count)
             .map(|_| {
                 let (what, words) = self.choose(eras, random);
-                let range = RangeId::of_key(&words[1], ranges);
+                let range = KeyMap::of_database(self.database, ranges, false).range_of(&words[1]);
                 self.busy.push(Some(Busy { what, range, start: (now, generation(range)) }));
                 words
             })

@@ -18,7 +18,7 @@ use keyval_messages::chain::{Change, Value};
 use keyval_messages::heartbeat::{HeartbeatMessage, Silence};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Order, ReplicationMode, Role};
 use keyval_messages::peer::Lane;
-use keyval_types::{Eviction, FeatureLevel, NodeId, RangeId, SLOTS, Timing, Version};
+use keyval_types::{Database, Eviction, FeatureLevel, NodeId, SLOTS, Timing, Version};
 
 /// No wall clock is further from the truth.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -52,7 +52,9 @@ pub(super) fn mesh(arguments: &mut Arguments) -> Result<World, Box<dyn Error>> {
         node_expiry: arguments.key_span("expiry")?.unwrap_or(Duration::from_secs(900)),
         ..MeshSettings::default()
     })?;
-    Ok(World::new(arguments.number("seed", 1)?, settings))
+    let mut world = World::new(arguments.number("seed", 1)?, settings);
+    world.database = Database::new(arguments.number("db", 0)?).ok_or("db= takes 0 to 15")?;
+    Ok(world)
 }
 
 /// What no settings of a node may say, no story may: machines believe that somebody has looked.
@@ -526,8 +528,7 @@ fn verify(world: &mut World, arguments: &mut Arguments) -> Answer {
         Some(name) => place(world, &name)?,
         None => world.commander().ok_or("there is no commander: specify at=")?.host,
     };
-    let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
-    let range = arguments.word().map(|key| RangeId::of_key(key.as_bytes(), ranges));
+    let range = arguments.word().map(|key| world.key_map().range_of(key.as_bytes()));
     let ask = world.verify(at, range, PATIENCE);
     Ok(told(world, ask))
 }
@@ -545,8 +546,7 @@ fn told(world: &mut World, ask: u64) -> String {
 fn tamper(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn Error>> {
     let host = place(world, &arguments.word().ok_or("tamper needs a node")?)?;
     let key = Bytes::from(arguments.word().ok_or("expected a key")?);
-    let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
-    let range = RangeId::of_key(&key, ranges);
+    let range = world.key_map().range_of(&key);
     let change = match arguments.word() {
         Some(value) => Change::Put(key, Value { data: Bytes::from(value), expires_ms: None }),
         None => Change::Delete(key),

@@ -10,7 +10,6 @@ use crate::network::Host;
 use crate::world::{Deed, Watch, World};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::ownership::{HolderState, Role, Standing};
-use keyval_types::RangeId;
 
 /// A condition.
 #[derive(Clone, Debug)]
@@ -65,8 +64,7 @@ impl Condition {
             _ => return None,
         };
         let after = |preposition: &str| rest.chunks(2).find(|pair| pair[0] == preposition).map(|pair| pair[1].clone());
-        let ranges = world.newest_dictionary().map_or(1, |it| it.chains.len());
-        let range = after("of").map(|key| RangeId::of_key(key.as_bytes(), ranges));
+        let range = after("of").map(|key| world.key_map().range_of(key.as_bytes()));
         Some(Watch::new(by.clone(), deed, word.clone(), after("from").or_else(|| after("to")), range))
     }
 
@@ -111,8 +109,8 @@ fn compare<T: Ord>(how: &str, now: T, then: T) -> bool {
 }
 
 fn are_members(world: &World, dictionary: &Dictionary, key: &str, members: &str) -> bool {
-    let range = RangeId::of_key(key.as_bytes(), dictionary.chains.len());
-    shows::members(world, dictionary.chain(range)) == members
+    let range = world.key_map().range_of(key.as_bytes());
+    dictionary.chains.get(usize::from(range.0)).is_some_and(|chain| shows::members(world, chain) == members)
 }
 
 fn is_agreed(world: &World) -> bool {

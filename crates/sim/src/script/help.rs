@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 /// [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
         "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (

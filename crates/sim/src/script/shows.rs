@@ -147,9 +147,9 @@ pub(super) fn chain_of<'a>(
     arguments: &mut Arguments,
 ) -> Result<(RangeId, &'a Chain), Box<dyn Error>> {
     let key = arguments.word().ok_or("expected a key")?;
-    let dictionary = world.newest_dictionary().ok_or("nothing is agreed yet")?;
-    let range = RangeId::of_key(key.as_bytes(), dictionary.chains.len());
-    Ok((range, dictionary.chain(range)))
+    world.newest_dictionary().ok_or("nothing is agreed yet")?;
+    let range = world.key_map().range_of(key.as_bytes());
+    Ok((range, world.newest_chain(range).ok_or("the database has not been used yet")?))
 }
 
 fn chain_words(world: &World, chain: &Chain) -> String {

@@ -132,8 +132,7 @@ impl Nemesis {
         let longest = world.settings.timing.failure_timeout * 6 + world.settings.repair_after;
         world.until(longest, |world| {
             let replaced = |chain: &Chain| !lists(chain, &out) && chain.holders.len() > 1;
-            world.checkers.violation().is_some()
-                || world.newest_dictionary().is_some_and(|it| replaced(it.chain(range)))
+            world.checkers.violation().is_some() || world.newest_chain(range).is_some_and(|chain| replaced(chain))
         });
         let moment = between(&mut self.random, (Duration::ZERO, MS * 5));
         self.undo.push((world.now() + moment, Undo::Resume(host)));
@@ -151,7 +150,7 @@ impl Nemesis {
         }
         self.cut_off(world, head, next, 6);
         let timing = world.settings.timing;
-        let newest = |world: &World| world.newest_dictionary().map(|it| it.chain(range).clone());
+        let newest = |world: &World| world.newest_chain(range).cloned();
         let dropped = |world: &World| newest(world).is_some_and(|chain| !lists(&chain, &first));
         let succeeded =
             |world: &World| newest(world).is_some_and(|chain| chain.serving().any(|it| is_other(it, &chain, &second)));

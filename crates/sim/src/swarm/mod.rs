@@ -27,7 +27,7 @@ use super::world::{Spec, World};
 use keyval_machines::store::{Archiving, Limits};
 use keyval_messages::ownership::ReplicationMode::{Command, Value};
 use keyval_messages::ownership::{GiveUp, MeshSettings, Role};
-use keyval_types::{Timing, Version};
+use keyval_types::{Database, Timing, Version};
 use nemesis::Nemesis;
 pub use nemesis::{Harm, harms};
 
@@ -161,6 +161,7 @@ fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
         ..MeshSettings::default()
     };
     let mut world = World::new(seed, settings);
+    world.database = database(seed);
     world.trace.keep(options.keep);
     world.sites = options.sites;
     let witness = nodes >= 3 && random.gen_ratio(1, 5);
@@ -260,6 +261,12 @@ fn memory(seed: u64) -> usize {
 /// In one mesh in three any member that serves is read. Drawn by itself, too.
 fn reads_anywhere(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x4EA).gen_ratio(1, 3)
+}
+
+/// In one mesh in five the clients use one of the first pinned databases. It has a random stream of its own.
+fn database(seed: u64) -> Database {
+    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xDB);
+    Database::new(if random.gen_ratio(1, 5) { random.gen_range(1..=3) } else { 0 }).expect("one of the databases")
 }
 
 fn weather(random: &mut ChaCha8Rng) -> Weather {

@@ -102,11 +102,11 @@ pub(super) fn make_room(world: &mut World) {
     if !is_bounded || drones < usize::from(world.settings.min_copies) {
         return;
     }
-    let ranges = usize::from(world.settings.ranges);
+    let map = world.key_map();
     let mut keys: BTreeMap<RangeId, String> = BTreeMap::new();
     for name in (0..).map(|number| format!("room:{number}")) {
-        keys.entry(RangeId::of_key(name.as_bytes(), ranges)).or_insert(name);
-        if keys.len() == ranges {
+        keys.entry(map.range_of(name.as_bytes())).or_insert(name);
+        if keys.len() == map.ids().len() {
             break;
         }
     }

@@ -14,7 +14,7 @@ use crate::clock::Time;
 use crate::network::{Host, between};
 use crate::node::Mail;
 use keyval_commands::view::{ConnectionState, Door, Identity, View};
-use keyval_commands::{self as commands, Merge, Plan, Reach};
+use keyval_commands::{self as commands, Layout, Merge, Plan, Reach};
 use keyval_machines::{door, ownership};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::ownership::Order;
@@ -154,8 +154,9 @@ impl World {
         let view = self.view_of(host).expect("only a process reads commands");
         let mut state = ConnectionState::new(name, false);
         let spec = commands::admit(&state, &words)?;
-        let ranges = view.published.as_ref().map_or(usize::from(self.settings.ranges), |it| it.dictionary.chains.len());
-        let (requests, merge) = match commands::plan(spec, words[..].into(), ranges, Reach::Mesh)? {
+        let assumed = Layout::assumed(self.settings.ranges.into(), false, self.database);
+        let layout = view.published.as_ref().map_or(assumed, |known| Layout::of(&known.dictionary, self.database));
+        let (requests, merge) = match commands::plan_in(spec, words[..].into(), layout, Reach::Mesh)? {
             Plan::Connection => {
                 let ran = commands::connection::run(&mut state, &view, spec, &words);
                 return Err(ran.reply);
@@ -265,6 +266,7 @@ impl World {
     pub fn add_client(&mut self, habits: Habits, at: Host) {
         let index = self.clients.len();
         self.clients.push(Client::new(index as u64 + 1, at, habits));
+        self.clients[index].database = self.database;
         self.wake_client(index, Duration::ZERO);
     }
 
@@ -320,7 +322,7 @@ impl World {
     /// Where the head of a range is, as the node at a place knows.
     fn head_by(&self, at: Host, range: RangeId) -> Option<Host> {
         let dictionary = &self.places[at.0].node.as_ref()?.known()?.dictionary;
-        let head = dictionary.roster.get(&dictionary.chain(range).head()?.node)?;
+        let head = dictionary.roster.get(&dictionary.chains.get(usize::from(range.0))?.head()?.node)?;
         self.host(&head.node.name)
     }
 

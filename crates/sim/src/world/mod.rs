@@ -31,6 +31,7 @@ use super::node::{Mail, Node, Out, Room};
 use super::queue::Queue;
 use super::trace::Trace;
 use asks::Ask;
+use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::store::{Archiving, Lookup};
@@ -39,7 +40,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::events;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Cause, Chain, MeshSettings};
-use keyval_types::{Generation, NodeId, Now, RangeId};
+use keyval_types::{Database, Generation, NodeId, Now, RangeId};
 
 /// How often all nodes are looked at.
 const SAMPLE: Duration = Duration::from_millis(50);
@@ -106,6 +107,8 @@ struct Joiner {
 pub struct World {
     /// What all meshes here are founded with.
     pub settings: MeshSettings,
+    /// The database that all connections select.
+    pub database: Database,
     /// The network.
     pub network: Network,
     /// The rules.
@@ -151,6 +154,7 @@ impl World {
     pub fn new(seed: u64, settings: MeshSettings) -> Self {
         let mut world = Self {
             settings,
+            database: Database::ZERO,
             network: Network::default(),
             checkers: Checkers::default(),
             trace: Trace::default(),
@@ -426,7 +430,7 @@ impl World {
     /// A dictionary is agreed that nobody had published before: which chains are new in it.
     fn on_agreed(&mut self, before: Option<&Published>, dictionary: &Dictionary) {
         for (range, chain) in dictionary.ranges() {
-            let known = before.map(|before| before.dictionary.chain(range));
+            let known = before.and_then(|before| before.dictionary.chains.get(usize::from(range.0)));
             self.seamless(range, known, chain);
             if known.is_none_or(|known| known.epoch < chain.epoch) {
                 let copies = &self.copies(range);
@@ -440,7 +444,7 @@ impl World {
         let Some(node) = &place.node else { return };
         let (id, life) = node.me();
         let others = self.answerers(range).into_iter().filter(|other| *other != id).collect();
-        let Some(newest) = self.newest.as_ref().map(|newest| newest.dictionary.chain(range)) else { return };
+        let Some(newest) = self.newest_chain(range) else { return };
         let copies = &self.copies(range);
         let fact = Fact::Answered { node: id, life, range, chain, newest, copies, others };
         self.checkers.observe(self.queue.now(), &fact);
@@ -474,8 +478,19 @@ impl World {
     /// The generation of a range, as known to be agreed by anybody, and as clients may notice it.
     pub fn generation(&self, range: RangeId) -> Generation {
         let seamless = self.seamless.get(&range).copied().unwrap_or_default();
-        let agreed = self.newest.as_ref().map_or(0, |newest| newest.dictionary.chain(range).generation.0);
-        Generation(agreed - seamless)
+        // A pinned range starts in generation 1.
+        let agreed = self.newest_chain(range).map_or(self.newest.is_some().into(), |chain| chain.generation.0);
+        Generation(agreed.saturating_sub(seamless))
+    }
+
+    /// The chain of a range in the newest dictionary, if the range exists.
+    pub fn newest_chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
+        self.newest.as_ref()?.dictionary.chains.get(usize::from(range.0))
+    }
+
+    /// How the keys of [`World::database`] map to ranges.
+    pub fn key_map(&self) -> KeyMap {
+        KeyMap::of_database(self.database, self.settings.ranges.into(), false)
     }
 
     /// The newest that any node has published.
