@@ -106,12 +106,17 @@ fn databases_are_separate_also_within_one_pipeline() {
     expect(&mut client, &[("SELECT 0", "OK"), ("SET zero 0", "OK"), ("SELECT 2", "OK"), ("SET two 2 EX 100", "OK")]);
     expect(&mut client, &[("DBSIZE", "1"), ("SCAN 0", "[0 [two]]"), ("SELECT 16", "-ERR DB index is out of range")]);
     expect(&mut client, &[("KEYS *", "[two]"), ("RANDOMKEY", "two")]);
+    let mut first_use = connect(&mesh.nodes[0].client, 9);
+    first_use.raw(b"SET a 1\r\nSELECT 8\r\nFLUSHDB\r\nSELECT 9\r\nGET a\r\n").expect("sent");
+    assert_eq!([(); 5].map(|()| show(first_use.reply().expect("a reply"))), ["OK", "OK", "OK", "OK", "1"]);
     assert!(ask(&mut client, "CLIENT INFO").contains(" db=2 "));
     until("INFO counts each database", PATIENCE, || {
         ask(&mut client, "INFO keyspace")
             .contains("db0:keys=1,expires=0,avg_ttl=0\r\ndb2:keys=1,expires=1,avg_ttl=0\r\n")
     });
     expect(&mut client, &[("FLUSHDB", "OK"), ("DBSIZE", "0"), ("RESET", "RESET"), ("SCAN 0 COUNT 100", "[0 [zero]]")]);
+    client.raw(b"SELECT 12\r\nSET a 1\r\nSELECT 0\r\nFLUSHALL\r\nSELECT 12\r\nGET a\r\n").expect("sent");
+    assert_eq!([(); 6].map(|()| show(client.reply().expect("a reply"))), ["OK", "OK", "OK", "OK", "OK", "nil"]);
 }
 
 #[test]

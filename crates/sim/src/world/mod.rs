@@ -444,9 +444,9 @@ impl World {
         let Some(node) = &place.node else { return };
         let (id, life) = node.me();
         let others = self.answerers(range).into_iter().filter(|other| *other != id).collect();
-        let Some(newest) = self.newest_chain(range) else { return };
+        let Some(newest) = self.newest_chain(range).cloned() else { return };
         let copies = &self.copies(range);
-        let fact = Fact::Answered { node: id, life, range, chain, newest, copies, others };
+        let fact = Fact::Answered { node: id, life, range, chain, newest: &newest, copies, others };
         self.checkers.observe(self.queue.now(), &fact);
     }
 

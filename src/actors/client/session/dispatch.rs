@@ -32,6 +32,8 @@ pub struct Connection {
     published: Option<Arc<Published>>,
     /// The ranges that this node headed at that version, for the cluster port.
     headed: (Version, Vec<RangeId>),
+    /// All ranges that this connection has sent requests to are below this. `FLUSHALL` must cover those that are still being created.
+    ranges_in_use: u16,
     /// The last command.
     pub(super) command: &'static str,
     /// The client sent `MULTI`, which was refused. The commands of that transaction must not run on their own.
@@ -47,6 +49,7 @@ impl Connection {
             door: client.door,
             published: None,
             headed: (Version(0), Vec::new()),
+            ranges_in_use: 0,
             command: "",
             in_transaction: false,
         }
@@ -132,12 +135,13 @@ impl Connection {
     }
 
     fn layout(&self, node: &Node) -> Layout {
-        match &self.published {
+        let layout = match &self.published {
             Some(published) => Layout::of(&published.dictionary, self.database()),
             None => {
                 Layout::assumed(node.settings.mesh.ranges.into(), node.settings.databases.pin_zero, self.database())
             }
-        }
+        };
+        Layout { total: layout.total.max(self.ranges_in_use.into()), ..layout }
     }
 
     /// The selected database.
@@ -245,6 +249,9 @@ impl Session {
 
     fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, arguments: WordList) {
         let layout = self.connection.layout(&self.node);
+        if layout.map.is_pinned() && self.connection.published.is_some() {
+            self.connection.ranges_in_use = self.connection.ranges_in_use.max(layout.map.ids().end);
+        }
         if self.connection.door == Door::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());
