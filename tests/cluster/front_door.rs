@@ -26,21 +26,6 @@ fn any_node_takes_any_key_and_names_the_commander() {
     nc.read_to_string(&mut text).expect("the door closes after QUIT");
     assert!(text.contains(&mesh.nodes[commander].client), "HELLO names the commander: {text}");
 
-    // A transaction that comes at once is refused with all that belongs to it, and the connection goes on.
-    let mut client = mesh.client(0);
-    client.raw(b"MULTI\r\nINCR transacted\r\nSET transacted 2\r\nEXEC\r\n").expect("written");
-    (0..4).for_each(|place| assert!(matches!(client.reply(), Ok(Reply::Error(_))), "{place}"));
-    assert_eq!(client.ask(&["GET", "transacted"]).expect("a reply"), Reply::Null);
-    client.raw(b"MULTI\r\nSET transacted 2\r\n").expect("written");
-    (0..2).for_each(|place| assert!(matches!(client.reply(), Ok(Reply::Error(_))), "{place}"));
-    assert!(matches!(client.ask(&["EXEC"]), Ok(Reply::Error(_))), "its end may come later");
-    // Of one that comes piece by piece nothing is carried out either: the connection ends with the first.
-    client.raw(b"MULTI\r\n").expect("written");
-    assert!(matches!(client.reply(), Ok(Reply::Error(_))));
-    client.raw(b"SET transacted 2\r\nEXEC\r\n").expect("written");
-    assert!(client.reply().is_err());
-    assert_eq!(mesh.ask(0, &["GET", "transacted"]).expect("a reply"), Reply::Null);
-
     // Many keys of many ranges in one command, and the whole mesh counted.
     assert_eq!(mesh.ask(0, &["MSET", "a", "1", "b", "2", "c", "3"]).expect("a reply"), Reply::Simple("OK".into()));
     assert_eq!(

@@ -49,6 +49,7 @@ mod s3;
 mod shared;
 mod shift;
 mod siege;
+mod transactions;
 mod upgrade;
 mod whole_mesh;
 

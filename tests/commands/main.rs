@@ -101,8 +101,12 @@ fn every_command_is_in_a_script_or_a_differential_template() {
     };
     // The tests in `table` run those that list the table.
     let is_listing = |spec: &Spec| spec.own_name() == "help" || ["command", "command|count"].contains(&spec.name);
+    // tests/differential/transactions.rs sends the transaction commands.
     let is_covered = |spec: &Spec| {
-        matches!(spec.work, Work::Subcommands) || is_listing(spec) || scripted.contains(spec.name) || in_template(spec)
+        matches!(spec.work, Work::Subcommands | Work::Transaction(_))
+            || is_listing(spec)
+            || scripted.contains(spec.name)
+            || in_template(spec)
     };
     let missing: Vec<&str> = table::all().filter(|spec| !is_covered(spec)).map(|spec| spec.name).collect();
     assert!(missing.is_empty(), "no test sends {missing:?}");

@@ -8,6 +8,7 @@ mod mesh;
 mod resp;
 mod runner;
 mod template;
+mod transactions;
 mod valkey;
 
 use std::net::TcpStream;

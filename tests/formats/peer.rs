@@ -8,9 +8,10 @@ use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels
 use keyval::messages::ownership::{Order, OwnershipMessage};
 use keyval::messages::peer::PeerMessage;
 use keyval::messages::writes::{WriteRef, Writes, put_write};
-use keyval::types::Sequence;
+use keyval::types::{Epoch, Sequence};
 use keyval::wire::codec;
 use keyval::wire::frame::{self, Frames};
+use keyval_engine::commands::transaction;
 
 use crate::golden::{Cases, Golden, case, wrap};
 use crate::samples::*;
@@ -238,4 +239,20 @@ fn relay_messages_keep_their_bytes() {
         wrap(outcomes.concat(), |outcome| RelayMessage::Carried { id: 9, from: 2, outcomes: vec![outcome] }),
     ];
     check_frames("relay.txt", wrap(cases.concat(), PeerMessage::Relay));
+}
+
+#[test]
+fn transaction_requests_keep_their_bytes() {
+    let watched = || vec![(KEY, transaction::WatchToken { epoch: Epoch(3), serial: 12 })];
+    let commands = vec![vec!["SET".into(), KEY, DATA].into(), vec!["GET".into(), KEY].into()];
+    let cases = [
+        case("watch", transaction::watch_request([KEY])),
+        case("unwatch", transaction::unwatch_request(watched())),
+        case("exec", transaction::exec_request(KEY, watched(), commands)),
+    ];
+    let carry = |words| RelayMessage::Carry {
+        id: 9,
+        requests: vec![Request { range: RANGE, words, write: false, session: 17 }],
+    };
+    check_frames("transactions.txt", wrap(cases.concat(), |words| PeerMessage::Relay(carry(words))));
 }

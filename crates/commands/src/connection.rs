@@ -444,7 +444,7 @@ fn line(client: &ClientInfo, view: &View) -> String {
     let state = &client.state;
     let seconds = |since: u64| view.now.wall_ms.saturating_sub(since) / 1000;
     format!(
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi=-1 watch=0 qbuf={} \
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default \
          redir=-1 resp={} lib-name={} lib-ver={}\n",
         state.id,
@@ -453,8 +453,10 @@ fn line(client: &ClientInfo, view: &View) -> String {
         state.name,
         seconds(client.since_ms),
         seconds(client.active_ms),
-        if state.readonly { "r" } else { "N" },
+        flags(state),
         state.database,
+        state.queued_commands.map_or(-1, |count| count as i64),
+        state.watched_keys,
         client.input_bytes,
         client.output_bytes,
         client.input_bytes + client.output_bytes,
@@ -463,4 +465,11 @@ fn line(client: &ClientInfo, view: &View) -> String {
         state.library,
         state.library_version,
     )
+}
+
+/// The `flags` field of `CLIENT LIST`.
+fn flags(state: &ConnectionState) -> String {
+    let all = [(state.queued_commands.is_some(), 'x'), (state.readonly, 'r')];
+    let letters: String = all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect();
+    if letters.is_empty() { "N".into() } else { letters }
 }

@@ -22,6 +22,7 @@ mod plan;
 mod spec;
 mod streams;
 mod table;
+pub mod transaction;
 mod usage;
 pub mod view;
 mod wait;

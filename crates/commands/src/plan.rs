@@ -87,7 +87,7 @@ enum How {
 /// What the client is told when nothing can be done.
 pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
-        Work::Connection(_) | Work::Subcommands => return Ok(Plan::Connection),
+        Work::Connection(_) | Work::Subcommands | Work::Transaction(_) => return Ok(Plan::Connection),
         Work::Mesh => return Ok(Plan::Mesh),
         Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &words, ranges, reach)?))),
         Work::Data(route, command) => (route, command.work.max_arguments),

@@ -6,6 +6,7 @@ pub use keyval_engine::commands::{Flags, Join, KeyPlaces, Route};
 
 use super::connection::Ran;
 use super::key_walk::Goal;
+use super::transaction::Control;
 use super::view::{ConnectionState, View};
 
 /// A command or subcommand.
@@ -26,6 +27,8 @@ pub enum Work {
     Mesh,
     /// Nobody: the command has only subcommands.
     Subcommands,
+    /// The connection's [`Transaction`](super::transaction::Transaction).
+    Transaction(Control),
 }
 
 /// The defaults of an entry.

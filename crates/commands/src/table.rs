@@ -6,7 +6,9 @@ use keyval_messages::client::Reply;
 
 use super::spec::{DEFAULTS, Flags, Spec, Work, data_command, movable_keys};
 use super::view::ConnectionState;
-use super::{cluster, configuration, connection, errors, info, introspection, key_walk, mesh, streams, usage, wait};
+use super::{
+    cluster, configuration, connection, errors, info, introspection, key_walk, mesh, streams, transaction, usage, wait,
+};
 
 /// The families, in the order in which `COMMAND` lists them.
 const FAMILIES: &[&[Spec]] = &[
@@ -20,6 +22,7 @@ const FAMILIES: &[&[Spec]] = &[
     streams::COMMANDS,
     key_walk::COMMANDS,
     wait::COMMANDS,
+    transaction::COMMANDS,
     DATA_COMMANDS,
 ];
 

@@ -41,6 +41,10 @@ pub struct ConnectionState {
     pub readonly: bool,
     /// The selected database.
     pub database: Database,
+    /// The number of commands since `MULTI`, if a transaction is open.
+    pub queued_commands: Option<usize>,
+    /// The number of keys that it watches.
+    pub watched_keys: usize,
 }
 
 impl ConnectionState {

@@ -23,7 +23,7 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, Window, place_in,
+    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, Watches, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -86,7 +86,7 @@ impl Machine for Store {
         self.around.read_bytes = 0;
         self.around.refused.clear();
         match input {
-            Input::Timer => {}
+            Input::Timer => self.around.watches.trim(now.instant),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
             Input::Leases(leases) => self.on_leases(leases),
             Input::Batch { ticket, from, requests } => self.on_batch(now, (ticket, from), requests, effects),
@@ -138,7 +138,7 @@ impl Machine for Store {
         let Around { garbage, budget, keeping, recall_until, .. } = &self.around;
         let relief = self.relief.deadline();
         let others = [garbage.deadline(), budget.deadline(), keeping.deadline(), *recall_until, self.unread.deadline()];
-        others.into_iter().chain([alarm, relief]).flatten().min()
+        others.into_iter().chain([alarm, relief, self.around.watches.deadline()]).flatten().min()
     }
 }
 
@@ -190,6 +190,7 @@ impl Store {
                 sent: Pool::new(SENT_PIECE),
                 garbage: Garbage::default(),
                 change_log: Some(Box::default()),
+                watches: Watches::default(),
                 keeping: Keeping::default(),
                 recall_until: None,
                 #[cfg(feature = "planted")]

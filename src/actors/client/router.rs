@@ -40,6 +40,15 @@ pub struct Submit {
     pub reads_here: bool,
 }
 
+/// Requests on behalf of a client whose replies nobody waits for. They are not ordered with the client's commands.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Notify {
+    /// The client id.
+    pub client: u64,
+    pub requests: Vec<Request>,
+}
+
 /// Replies for a session, each with the position of its command in the batch.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -146,6 +155,17 @@ impl Handler<Submit> for Router {
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
         self.step(input, context);
+    }
+}
+
+impl Handler<Notify> for Router {
+    type Result = ();
+
+    fn handle(&mut self, Notify { client, requests }: Notify, context: &mut Context<Self>) {
+        self.last_ticket += 1;
+        // The complement of a client id is no client's id.
+        let (ticket, session) = (self.last_ticket, !client);
+        self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
     }
 }
 

@@ -154,6 +154,12 @@ impl ChangeLog {
         Savepoint { changes: self.staged.len(), bytes: self.bytes.len(), expired: self.expired }
     }
 
+    pub(super) fn bytes_since(&self, savepoint: Savepoint) -> usize {
+        /// What a change takes besides its key and value, in memory or on the wire.
+        const OVERHEAD: usize = 64;
+        self.staged[savepoint.changes..].iter().map(|staged| OVERHEAD + self.change(staged).data_bytes()).sum()
+    }
+
     /// Restores the keyspace and the log to a savepoint.
     pub(super) fn roll_back_to(&mut self, savepoint: Savepoint, keyspace: &mut Keyspace) {
         self.undo_after(savepoint.changes, keyspace);

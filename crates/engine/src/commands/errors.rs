@@ -23,19 +23,30 @@ pub fn unknown_command(words: &[Bytes]) -> Reply {
     Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
 }
 
-/// The reply to `MULTI`.
+/// What release 0.1.0 replied to `MULTI`.
 pub fn no_transactions() -> Reply {
     Reply::error(
         "ERR transactions are not supported; send the commands without MULTI (in redis-py: pipeline(transaction=False))",
     )
 }
 
-/// The reply to a command after `MULTI`, or to `EXEC`.
+/// What release 0.1.0 replied to a command after `MULTI`, or to `EXEC`.
 pub fn of_a_transaction(is_end: bool) -> Reply {
     Reply::error(match is_end {
         true => "EXECABORT Transaction discarded: transactions are not supported",
         false => "ERR not executed: the command is part of a transaction, and MULTI/EXEC is not supported",
     })
+}
+
+/// The command cannot be queued after `MULTI`.
+pub fn not_in_transaction(name: &str) -> Reply {
+    Reply::error(format!("ERR Command '{name}' not allowed inside a transaction"))
+}
+
+/// The text of the error for an `EXEC` that applied nothing because of another error.
+pub fn exec_aborted_by(cause: &Reply) -> String {
+    let cause = if let Reply::Error(text) = cause { text.strip_prefix("ERR ").unwrap_or(text) } else { "an error" };
+    format!("EXECABORT Transaction discarded because of: {cause}")
 }
 
 /// The command has no such subcommand.

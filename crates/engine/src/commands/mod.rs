@@ -33,6 +33,7 @@ mod key_map;
 mod lists;
 pub mod long_double;
 mod movable_keys;
+mod nested_only;
 mod random;
 mod reply;
 mod reply_budget;
@@ -49,6 +50,7 @@ mod string_numbers;
 mod string_parts;
 mod strings;
 mod table;
+pub mod transaction;
 mod txn;
 mod usage;
 

@@ -95,7 +95,7 @@ impl KeyPlaces {
 
 /// A set of flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flags(u16);
+pub struct Flags(u32);
 
 impl Flags {
     /// None.
@@ -124,8 +124,12 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Self = Self(1 << 10);
     /// May block the client.
     pub const BLOCKING: Self = Self(1 << 11);
+    /// Refused between `MULTI` and `EXEC`.
+    pub const NO_MULTI: Self = Self(1 << 20);
+    /// Not recorded in the log of slow commands.
+    pub const SKIP_COMMANDLOG: Self = Self(1 << 21);
 
-    const NAMES: [(Self, &'static str); 12] = [
+    const NAMES: [(Self, &'static str); 14] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
@@ -134,8 +138,10 @@ impl Flags {
         (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
         (Self::STALE, "stale"),
+        (Self::SKIP_COMMANDLOG, "skip_commandlog"),
         (Self::FAST, "fast"),
         (Self::NO_AUTH, "no_auth"),
+        (Self::NO_MULTI, "no_multi"),
         (Self::ALLOW_BUSY, "allow_busy"),
         (Self::NO_ASYNC_LOADING, "no_async_loading"),
     ];
@@ -239,7 +245,7 @@ impl<W> CommandSpec<W> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 18] = [
+const CATEGORIES: [(&str, Option<Flags>); 19] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -258,4 +264,5 @@ const CATEGORIES: [(&str, Option<Flags>); 18] = [
     ("blocking", Some(Flags::BLOCKING)),
     ("dangerous", Some(Flags::ADMIN)),
     ("connection", None),
+    ("transaction", None),
 ];

@@ -159,6 +159,7 @@ impl RangeReplica {
     pub(crate) fn abandon(&mut self, ctx: &mut Context) {
         self.role = None;
         self.drop_stream(ctx);
+        ctx.around.watches.forget(self.range);
         self.queue.dismiss_all(self.epoch, ctx);
     }
 
@@ -167,6 +168,11 @@ impl RangeReplica {
     fn keep_promises_to_clients(&mut self, before: &Before, ctx: &mut Context) {
         if !before.headed {
             return;
+        }
+        // Another node may have been the head in an epoch that was skipped.
+        if !self.heads() || before.chain.epoch.next() != self.epoch || before.chain.generation != self.chain.generation
+        {
+            ctx.around.watches.forget(self.range);
         }
         if !self.heads() {
             self.queue.dismiss_all(self.epoch, ctx);

@@ -10,8 +10,9 @@
 
 use std::time::Duration;
 
+use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
-    Args, Call, CallRules, ChangeLog, Flags, KeyScope, ReplyWriter, Route, Txn, arg_list, errors,
+    Args, Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, arg_list, errors,
 };
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
@@ -49,7 +50,7 @@ pub(crate) struct Invocation<'a> {
 pub(crate) enum Operation<'a> {
     /// A data command, with the location of its first key if that was prefetched.
     Data(Call<'a>, Option<Hint>),
-    /// Any other request: one for the replication state, or an unknown command from a peer.
+    /// Any other request: one for the replication state or the watched keys, or an unknown command from a peer.
     Other(&'a Request),
 }
 
@@ -92,15 +93,21 @@ impl RangeReplica {
         let mut reply = ReplyWriter::building();
         let status = {
             let (request, args) = (&pending.request, arg_list(&pending.request.words));
+            let command = Call::new(Args(&args));
+            let call = command.or_else(|| exec_call(Args(&args)));
             let invocation = Invocation {
-                operation: Call::new(Args(&args)).map_or(Operation::Other(request), |call| Operation::Data(call, None)),
+                operation: call.map_or(Operation::Other(request), |call| Operation::Data(call, None)),
                 writes: request.write,
                 is_direct: false,
                 // The router sends a read to another replica only for a client that accepts that.
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
-            self.execute(&invocation, &mut reply, ctx)
+            let status = self.execute(&invocation, &mut reply, ctx);
+            if command.is_none() && status != Status::Blocked {
+                self.update_watches(Args(&args), ctx);
+            }
+            status
         };
         match status {
             Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
@@ -172,11 +179,17 @@ impl RangeReplica {
             Operation::Data(call, hint) => (call, hint),
             Operation::Other(request) => {
                 let answer = self.tell_follower(&request.words, ctx);
+                let answer = answer.or_else(|| self.watch_reply(Args(&arg_list(&request.words)), ctx));
                 return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
             }
         };
         if let Some(refusal) = self.refusal(call, ctx) {
             return reply.replace(refusal);
+        }
+        if call.command.work.is_compound
+            && let Some(aborted) = self.watch_reply(call.args, ctx)
+        {
+            return reply.replace(aborted);
         }
         let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
         let nesting = call.command.work.is_compound.then(|| (self.key_scope(ctx), self.refuse_growth(ctx)));
@@ -196,10 +209,10 @@ impl RangeReplica {
         }
     }
 
-    /// The keys that belong to this range. The ranges after the sharded ones hold a whole database each.
+    /// The keys that belong to this range.
     pub(super) fn key_scope(&self, ctx: &Context) -> KeyScope {
-        match ctx.around.dictionary.as_ref().map(|dictionary| dictionary.settings.ranges as usize) {
-            Some(ranges) if usize::from(self.range.0) < ranges => KeyScope::Shard { range: self.range, ranges },
+        match ctx.around.dictionary.as_ref().map(|dictionary| dictionary.key_map_of(self.range)) {
+            Some(KeyMap::Sharded(ranges)) => KeyScope::Shard { range: self.range, ranges },
             _ => KeyScope::Database,
         }
     }

@@ -36,6 +36,7 @@ mod reconcile;
 mod sweep;
 mod transfer;
 mod verify;
+mod watch;
 mod window;
 mod write;
 
@@ -74,6 +75,7 @@ use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use sweep::Sweep;
 use transfer::Gate;
+pub(super) use watch::Watches;
 pub(super) use window::Window;
 
 /// Whether a head answers and numbers (G20, G21).

@@ -63,7 +63,7 @@ impl RangeReplica {
     }
 
     /// The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the archive, the
-    /// dirty keys and the backlog. `change` applies the write to the keyspace.
+    /// watched keys, the dirty keys and the backlog. `change` applies the write to the keyspace.
     #[inline]
     pub(super) fn record_by<'a>(
         &mut self,
@@ -79,6 +79,9 @@ impl RangeReplica {
         change(self, write, ctx);
         self.weigh(ctx.around);
         self.keep_write(write, ctx);
+        if !ctx.around.watches.is_empty() && self.heads() {
+            ctx.around.watches.note_write(self.range, write);
+        }
         self.applied = stamp;
         if alone {
             return self.forget_alone();

@@ -6,6 +6,7 @@
 //! the copies shows: keys that end, grow, are deleted and come again.
 
 mod objects;
+pub mod teller;
 mod values;
 
 use std::time::Duration;

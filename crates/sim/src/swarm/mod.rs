@@ -21,6 +21,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::checker::Violation;
+use super::client::teller::Method;
 use super::network::{Host, Weather};
 use super::trace::{Happening, Keep};
 use super::world::{Spec, World};
@@ -196,6 +197,7 @@ fn run(world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
     }
+    (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
     let until = world.now() + options.harm;
     while world.now() < until && world.checkers.violation().is_none() {
         nemesis.act(world);

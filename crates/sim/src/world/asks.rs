@@ -43,12 +43,16 @@ pub enum Asker {
     Story,
     /// A client that works by itself.
     Client(usize),
+    /// A client that makes transfers.
+    Teller(usize),
 }
 
 /// What is asked.
 #[derive(Clone, Debug)]
 pub(super) enum What {
     Words(Vec<Vec<Bytes>>, Door),
+    /// A request that the asker has planned itself.
+    Request(Request),
     Order(Order),
     Verify(Option<RangeId>),
 }
@@ -91,7 +95,7 @@ impl World {
         self.ask_for(host, What::Verify(range), Asker::Story, patience)
     }
 
-    fn ask_for(&mut self, host: Host, what: What, asker: Asker, patience: Duration) -> u64 {
+    pub(super) fn ask_for(&mut self, host: Host, what: What, asker: Asker, patience: Duration) -> u64 {
         let count = if let What::Words(all, _) = &what { all.len() } else { 1 };
         let names: Vec<u64> = (0..count).map(|_| self.next()).collect();
         let (name, process) = (names[0], self.places[host.0].process);
@@ -123,6 +127,12 @@ impl World {
             }
             What::Verify(range) => {
                 self.tell_process(host, process, Mail::Ownership(ownership::Input::Verify { id: name, range }));
+            }
+            What::Request(request) => {
+                self.asks.get_mut(&name).expect("it was looked up").each[0].parts = vec![None];
+                let (ticket, session, requests) = (name, name, vec![request]);
+                let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here: true };
+                self.tell_process(host, process, Mail::Door(input));
             }
             What::Words(all, door) => self.on_batch(host, process, name, all, door),
         }
@@ -243,6 +253,7 @@ impl World {
         }
         match asker {
             Asker::Story => drop(self.told.insert(first, (self.queue.now(), told))),
+            Asker::Teller(teller) => self.teller_told(teller, &told),
             Asker::Client(client) => news.into_iter().for_each(|place| self.client_told(client, place, &told)),
         }
     }
@@ -292,6 +303,7 @@ impl World {
     /// All clients stop once their present operations are over.
     pub fn rest_clients(&mut self) {
         self.clients.iter_mut().for_each(|client| client.works = false);
+        self.tellers.iter_mut().for_each(|teller| teller.works = false);
     }
 
     pub(super) fn on_client(&mut self, index: usize) {

@@ -7,6 +7,7 @@
 mod asks;
 mod hosts;
 mod sight;
+mod tellers;
 mod watch;
 mod wires;
 
@@ -20,6 +21,7 @@ use rand_chacha::ChaCha8Rng;
 pub use asks::{Asker, Told};
 pub use hosts::{Place, Spec};
 pub use sight::Standing;
+pub use tellers::Teller;
 pub use watch::{Deed, Watch};
 
 use super::archive::Archive;
@@ -83,6 +85,8 @@ enum Event {
     GivenUp(u64),
     /// A client acts.
     Client(usize),
+    /// A teller sends its next command.
+    Teller(usize),
     /// All nodes are looked at.
     Sample,
     /// A process that ended to begin again begins.
@@ -121,6 +125,8 @@ pub struct World {
     pub places: Vec<Place>,
     /// Clients that work by themselves.
     pub clients: Vec<Client>,
+    /// The clients that make transfers between accounts.
+    pub tellers: Vec<Teller>,
     /// Whether fault sites are on in processes that start.
     pub sites: bool,
     eras: Eras,
@@ -161,6 +167,7 @@ impl World {
             random: ChaCha8Rng::seed_from_u64(seed),
             places: Vec::new(),
             clients: Vec::new(),
+            tellers: Vec::new(),
             sites: false,
             eras: Eras::default(),
             queue: Queue::default(),
@@ -267,6 +274,7 @@ impl World {
             Event::Told(ask, told) => self.on_told(ask, told),
             Event::GivenUp(ask) => self.on_told(ask, Told::Nothing),
             Event::Client(client) => self.on_client(client),
+            Event::Teller(teller) => self.on_teller(teller),
             Event::Sample => self.on_sample(),
             Event::Introduce(host, process, pause) => self.on_introduce(host, process, pause),
             Event::Begin(host, process) => {
@@ -561,6 +569,7 @@ impl Event {
             | Self::Told(..)
             | Self::GivenUp(_)
             | Self::Client(_)
+            | Self::Teller(_)
             | Self::Begin(..)
             | Self::Sample => None,
         }

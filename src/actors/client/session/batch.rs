@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::large_reply::LargeReply;
 use crate::commands::key_walk::{KeyWalk, Step};
-use crate::commands::{Merge, Spec, errors};
+use crate::commands::{Merge, Spec, errors, transaction};
 use crate::messages::client::{Reply, Request, WordList};
 use crate::resp::Protocol;
 use crate::types::RangeId;
@@ -59,6 +59,8 @@ enum State {
     Begun,
     /// The session runs this command when the replies before it are written.
     Deferred(&'static Spec, Vec<Bytes>),
+    /// The session finishes this command with the range's reply, once that has arrived.
+    Intercepted(Box<transaction::Continuation>, Option<Reply>),
     /// One range answers, or an actor.
     Waiting,
     /// Several ranges do.
@@ -79,7 +81,7 @@ enum Continuation {
 impl Slot {
     /// Whether somebody has still to answer.
     fn is_open(&self) -> bool {
-        matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred(..))
+        matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred(..) | State::Intercepted(..))
     }
 }
 
@@ -124,7 +126,7 @@ impl Batch {
             State::Ready(reply) => reply.weight(),
             State::Encoded(bytes) => bytes.len(),
             State::Many { replies, .. } => replies.iter().map(Reply::weight).sum(),
-            State::Begun | State::Waiting | State::Deferred(..) => 0,
+            State::Begun | State::Waiting | State::Deferred(..) | State::Intercepted(..) => 0,
         });
         known.sum::<usize>() + self.large_reply.left()
     }
@@ -209,6 +211,29 @@ impl Batch {
         Some((self.written, *spec, std::mem::take(arguments)))
     }
 
+    /// A command for one range that the session finishes. It seals the batch.
+    pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
+        self.one(protocol, request);
+        self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
+        self.is_sealed = true;
+    }
+
+    /// The intercepted command, if it is next and its range has replied. The caller must call [`Batch::finish_intercepted`].
+    pub fn take_intercepted(&mut self) -> Option<(transaction::Continuation, Reply)> {
+        let slot = self.slots.front_mut().filter(|slot| matches!(slot.state, State::Intercepted(_, Some(_))))?;
+        self.held -= std::mem::take(&mut slot.held);
+        let State::Intercepted(continuation, reply) = std::mem::replace(&mut slot.state, State::Waiting) else {
+            return None;
+        };
+        Some((*continuation, reply?))
+    }
+
+    /// Gives the intercepted command its reply.
+    pub fn finish_intercepted(&mut self, protocol: Protocol, reply: Reply) {
+        self.slots[0].protocol = protocol;
+        self.answer_later(self.written, reply);
+    }
+
     /// Adds the requests of the command at `place`, and returns its state.
     fn scatter(&mut self, place: u32, requests: Vec<Request>, then: Continuation) -> State {
         let left = requests.len();
@@ -265,6 +290,10 @@ impl Batch {
         let (slot, held) = (&mut self.slots[index], reply.footprint());
         slot.held += held;
         self.held += held;
+        if let State::Intercepted(_, answer) = &mut slot.state {
+            *answer = Some(reply);
+            return;
+        }
         let State::Many { replies, left, .. } = &mut slot.state else {
             slot.state = State::Ready(reply);
             return;
@@ -311,7 +340,7 @@ impl Batch {
                     }
                 }
                 State::Encoded(bytes) => output.extend_from_slice(bytes),
-                State::Waiting | State::Many { .. } | State::Deferred(..) => return false,
+                State::Waiting | State::Many { .. } | State::Deferred(..) | State::Intercepted(..) => return false,
             }
             self.held -= slot.held;
             self.slots.pop_front();

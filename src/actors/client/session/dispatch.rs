@@ -26,18 +26,16 @@ use crate::types::{Database, RangeId, Version};
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
 pub struct Connection {
-    state: ConnectionState,
+    pub(super) state: ConnectionState,
     door: Door,
     /// The mesh's state when this batch began.
-    published: Option<Arc<Published>>,
+    pub(super) published: Option<Arc<Published>>,
     /// The ranges that this node headed at that version, for the cluster port.
     headed: (Version, Vec<RangeId>),
     /// All ranges that this connection has sent requests to are below this. `FLUSHALL` must cover those that are still being created.
     ranges_in_use: u16,
     /// The last command.
     pub(super) command: &'static str,
-    /// The client sent `MULTI`, which was refused. The commands of that transaction must not run on their own.
-    pub(super) in_transaction: bool,
 }
 
 impl Connection {
@@ -51,7 +49,6 @@ impl Connection {
             headed: (Version(0), Vec::new()),
             ranges_in_use: 0,
             command: "",
-            in_transaction: false,
         }
     }
 
@@ -63,19 +60,6 @@ impl Connection {
     /// Updates what `CLIENT LIST` shows.
     pub fn record_activity(&self, client: &Client, wall_ms: u64) {
         client.record_activity(wall_ms, &self.state, self.command);
-    }
-
-    /// Transactions are not supported. Clients pipeline them, so the whole transaction must be refused, not only `MULTI`.
-    fn refuse_transaction(&mut self, arguments: &[Bytes]) -> Option<Reply> {
-        let is = |name: &str| arguments.first().is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-        if is("MULTI") {
-            self.in_transaction = true;
-            return Some(errors::no_transactions());
-        }
-        self.in_transaction &= !is("RESET") && !is("QUIT");
-        let refused = self.in_transaction.then(|| errors::of_a_transaction(is("EXEC")));
-        self.in_transaction &= !is("EXEC") && !is("DISCARD");
-        refused
     }
 
     /// The protocol of the replies.
@@ -144,6 +128,13 @@ impl Connection {
         Layout { total: layout.total.max(self.ranges_in_use.into()), ..layout }
     }
 
+    /// Records that requests may go to the ranges of a database.
+    pub(super) fn note_use_of(&mut self, map: KeyMap) {
+        if map.is_pinned() && self.published.is_some() {
+            self.ranges_in_use = self.ranges_in_use.max(map.ids().end);
+        }
+    }
+
     /// The selected database.
     #[inline]
     pub(super) fn database(&self) -> Database {
@@ -163,25 +154,20 @@ impl Connection {
 impl Session {
     /// Answers a command, or adds its requests to the batch.
     pub(super) fn dispatch(&mut self, arguments: WordList, context: &mut Context<Self>) {
-        let refused = self.connection.in_transaction;
-        if let Some(reply) = self.connection.refuse_transaction(&arguments) {
-            // With nothing after MULTI, the rest of the transaction may be in flight, or the client may go on with something else.
-            // The two cannot be told apart, so the connection is closed after the reply.
-            self.closing |= !refused && self.connection.in_transaction && self.input.is_empty();
-            return self.reply(reply);
-        }
         let spec = match admit(&self.connection.state, &arguments) {
             Ok(spec) => spec,
-            Err(reply) => return self.reply(reply),
+            Err(reply) => return self.refuse(&arguments, reply),
         };
         self.connection.command = spec.name;
         // The head checks this too, but an older head would only report an unknown command.
         if let (Work::Data(_, command), Some(published)) = (spec.work, &self.connection.published)
             && let Err(refusal) = published.dictionary.check_command(command)
         {
-            return self.reply(refusal);
+            return self.refuse(&arguments, refusal);
         }
         match spec.work {
+            _ if self.transaction.queues(spec) => self.on_transaction(spec, arguments),
+            Work::Transaction(_) => self.on_transaction(spec, arguments),
             Work::Data(route, _) | Work::Head(route) => {
                 self.on_data(spec, matches!(route, Route::Every(_) | Route::Scan), arguments);
             }
@@ -198,14 +184,23 @@ impl Session {
         if is_cached(spec.name, arguments.len()) {
             return self.on_cached(spec, arguments, context);
         }
+        if spec.name == "reset" {
+            self.reset_transaction();
+        }
+        let reply = self.run_locally(spec, arguments);
+        self.reply(reply);
+    }
+
+    /// Runs a connection command, and returns its reply.
+    pub(super) fn run_locally(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Reply {
         if connection_commands::need(spec) == Some(Need::Facts) {
             self.worker.count_now();
         }
         let view = self.connection.view(&self.node, spec);
         let ran = connection_commands::run(&mut self.connection.state, &view, spec, arguments);
-        self.reply(ran.reply);
         self.closing |= ran.close;
         self.parser.set_limits(self.connection.limits());
+        ran.reply
     }
 
     /// Runs the command that waited for the replies before it, if those are written. Returns whether there was one.
@@ -249,9 +244,7 @@ impl Session {
 
     fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, arguments: WordList) {
         let layout = self.connection.layout(&self.node);
-        if layout.map.is_pinned() && self.connection.published.is_some() {
-            self.connection.ranges_in_use = self.connection.ranges_in_use.max(layout.map.ids().end);
-        }
+        self.connection.note_use_of(layout.map);
         if self.connection.door == Door::Cluster && covers_all_ranges {
             if self.connection.published.is_none() {
                 return self.reply(errors::joining());

@@ -16,6 +16,7 @@ mod pipeline;
 mod read_ahead;
 mod reading;
 mod reply_cache;
+mod transaction;
 
 use std::cell::RefCell;
 use std::io;
@@ -39,6 +40,7 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
 use crate::commands::errors;
+use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::Reply;
 use crate::resp::{self, Parser};
@@ -123,6 +125,7 @@ pub struct Session {
     /// The memory last reported for this client, in bytes.
     held: usize,
     connection: Connection,
+    transaction: Transaction,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -179,6 +182,7 @@ impl Session {
             parsed: 0,
             held: 0,
             connection,
+            transaction: Transaction::default(),
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -267,7 +271,8 @@ impl Session {
         for round in 0.. {
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
-                    || self.run_deferred();
+                    || self.run_deferred()
+                    || self.resume_transaction();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
@@ -310,7 +315,7 @@ impl Session {
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() { 0 } else { self.parsed };
         let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
-        let held = said + self.batch.held() + self.longest;
+        let held = said + self.transaction.memory() + self.batch.held() + self.longest;
         let held = held - held % STEP;
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -412,6 +417,7 @@ impl Actor for Session {
     }
 
     fn stopped(&mut self, _context: &mut Context<Self>) {
+        self.reset_transaction();
         deliver(&self.gateway, Ended(self.client.id));
     }
 }

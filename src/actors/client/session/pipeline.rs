@@ -77,7 +77,7 @@ impl Session {
 
     /// Starts the commands at the front of `input` that need no parser. Returns their length in bytes.
     fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
-        if input.is_empty() || self.closing || !self.connection.is_authenticated() || self.connection.in_transaction {
+        if input.is_empty() || self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
             return 0;
         }
         let mut consumed = self.execute_direct(input, turn);
@@ -136,7 +136,7 @@ impl Session {
             Ok(Some(arguments)) => self.dispatch(arguments, context),
             Ok(None) => return false,
             Err(error) => {
-                self.reply(error.reply());
+                self.refuse(&[], error.reply());
                 if error.is_final() {
                     self.closing = true;
                     return false;

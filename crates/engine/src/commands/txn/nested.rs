@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
 use super::Txn;
-use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, table};
+use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, nested_only, table};
 use crate::resp::ProtocolError;
 
 /// What the nested commands of a transaction may do.
@@ -112,7 +112,7 @@ impl<'a> Txn<'a> {
     /// # Errors
     /// If the command may not run in this transaction.
     pub fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Refusal> {
-        let command = table::lookup(args).ok_or(Refusal::Unknown)?;
+        let command = table::lookup(args).or_else(|| nested_only::lookup(args)).ok_or(Refusal::Unknown)?;
         let (call, rules) = (Call { command, args }, self.rules);
         let out_of_memory = rules.out_of_memory.filter(|_| command.flags.has(Flags::DENYOOM));
         Err(match () {
@@ -141,6 +141,11 @@ impl<'a> Txn<'a> {
     /// Marks the present state, for [`Txn::roll_back_to`].
     pub fn savepoint(&mut self) -> Savepoint {
         self.log.savepoint(self.keyspace)
+    }
+
+    /// About how many bytes the changes since a savepoint add to the replicated write.
+    pub fn changed_bytes_since(&self, savepoint: Savepoint) -> usize {
+        self.log.bytes_since(savepoint)
     }
 
     /// Undoes every change since a savepoint. Later savepoints become invalid.

@@ -1,0 +1,203 @@
+//! `MULTI`, `EXEC` and `WATCH` on the side of the connection.
+//!
+//! [`Transaction`] queues commands and remembers the watched keys. `EXEC` turns the data commands into one request to the head of their
+//! range, which runs them as one write. Queued connection commands run afterwards, and only if that write happened.
+//!
+//! - A command that is refused while queueing aborts the transaction, so that no part of it runs.
+//! - No command starts before an earlier `WATCH` is answered. Otherwise a read could precede a `WATCH` that had to be resent.
+
+mod exec;
+mod queue;
+mod table;
+#[cfg(test)]
+mod tests;
+mod watches;
+
+use bytes::Bytes;
+use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::transaction::watch_request;
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::client::{Reply, Request, WordList};
+use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
+
+use super::errors;
+use super::spec::{Flags, Spec, Work};
+use exec::LocalCommands;
+use queue::Queue;
+pub(super) use table::COMMANDS;
+use watches::Watches;
+
+/// The commands that control a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Control {
+    /// `MULTI`.
+    Multi,
+    /// `EXEC`.
+    Exec,
+    /// `DISCARD`.
+    Discard,
+    /// `WATCH`.
+    Watch,
+    /// `UNWATCH`.
+    Unwatch,
+}
+
+/// What routes the commands of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Routing<'a> {
+    /// The selected database.
+    pub database: Database,
+    /// How its keys map to ranges.
+    pub key_map: KeyMap,
+    /// None while the node is joining.
+    pub dictionary: Option<&'a Dictionary>,
+    /// This node, if the connection is redirected for the keys of others.
+    pub redirects_from: Option<NodeId>,
+}
+
+impl Routing<'_> {
+    fn require_feature_level(&self, name: &str) -> Result<(), Reply> {
+        let level = self.dictionary.map_or(Ok(()), |it| it.require_feature_level(FeatureLevel::TRANSACTIONS));
+        level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
+    }
+}
+
+/// What the session does for a command.
+#[derive(Debug)]
+pub enum Step {
+    /// Replies.
+    Reply(Reply),
+    /// Sends a request, whose reply is the client's.
+    Forward(Request),
+    /// Sends a request and passes its reply to [`Transaction::resume`], before it starts another command.
+    Await(Request, Continuation),
+    /// Calls [`Transaction::resume`] with this reply at once.
+    Resume(Reply, Continuation),
+}
+
+/// The rest of a command that waits for a head.
+#[derive(Debug)]
+pub struct Continuation(Rest);
+
+#[derive(Debug)]
+enum Rest {
+    Watch(RangeId, Vec<Bytes>),
+    Exec(LocalCommands),
+}
+
+/// The transaction state of one connection.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    /// Present between `MULTI` and `EXEC`.
+    queue: Option<Queue>,
+    watches: Watches,
+}
+
+impl Transaction {
+    /// Whether commands are being queued.
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// The number of queued commands, if a transaction is open.
+    pub fn queued(&self) -> Option<usize> {
+        self.queue.as_ref().map(Queue::len)
+    }
+
+    /// The number of watched keys.
+    pub fn watched(&self) -> usize {
+        self.watches.len()
+    }
+
+    /// About how many bytes of memory the queued commands and the watched keys take.
+    #[inline]
+    pub fn memory(&self) -> usize {
+        self.queue.as_ref().map_or(0, Queue::memory) + self.watches.memory()
+    }
+
+    /// Whether an open transaction takes this command. `QUIT` and `RESET` are never queued.
+    #[inline]
+    pub fn queues(&self, spec: &Spec) -> bool {
+        self.is_open() && !matches!(spec.name, "quit" | "reset")
+    }
+
+    /// Handles a transaction command, or one that the transaction [queues](Self::queues).
+    pub fn step(&mut self, spec: &'static Spec, arguments: WordList, routing: &Routing<'_>) -> Step {
+        let result = match (spec.work, &mut self.queue) {
+            (_, Some(_)) if spec.flags.has(Flags::NO_MULTI) => Err(errors::not_in_transaction(spec.name)),
+            (Work::Transaction(Control::Exec), _) => Ok(self.exec(routing)),
+            (Work::Transaction(Control::Discard), Some(_)) => Ok(self.discard()),
+            (_, Some(queue)) => {
+                queue.push(spec, arguments, routing).map(|()| Step::Reply(Reply::Simple("QUEUED".into())))
+            }
+            (Work::Transaction(Control::Multi), None) => {
+                self.queue = Some(Queue::default());
+                Ok(Step::Reply(Reply::ok()))
+            }
+            (Work::Transaction(Control::Watch), None) => self.watch(&arguments[1..], routing),
+            (Work::Transaction(Control::Unwatch), None) => Ok(self.discard()),
+            (_, None) => Err(Reply::error("ERR DISCARD without MULTI")),
+        };
+        result.unwrap_or_else(|error| Step::Reply(self.refuse(&[], error)))
+    }
+
+    /// Records that a command was refused before it could be queued. Returns the reply.
+    pub fn refuse(&mut self, arguments: &[Bytes], error: Reply) -> Reply {
+        if arguments.first().is_some_and(|name| name.eq_ignore_ascii_case(b"EXEC")) {
+            self.reset();
+            return Reply::error(errors::exec_aborted_by(&error));
+        }
+        if let Some(queue) = &mut self.queue {
+            queue.abort();
+        }
+        error
+    }
+
+    /// Finishes a command with the head's reply. `run` executes a connection command.
+    pub fn resume(
+        &mut self,
+        continuation: Continuation,
+        reply: Reply,
+        run: impl FnMut(&'static Spec, &[Bytes]) -> Reply,
+    ) -> Reply {
+        match continuation.0 {
+            Rest::Watch(range, keys) => self.watches.record(range, keys, reply),
+            Rest::Exec(local) => local.finish(reply, run),
+        }
+    }
+
+    /// Discards the queue and stops watching, for `RESET` and at the end of the connection.
+    pub fn reset(&mut self) {
+        self.queue = None;
+        self.watches.release();
+    }
+
+    /// The requests that tell heads of keys that are no longer watched. Their order and replies do not matter.
+    pub fn take_releases(&mut self) -> Vec<Request> {
+        self.watches.take_releases()
+    }
+
+    fn discard(&mut self) -> Step {
+        self.reset();
+        Step::Reply(Reply::ok())
+    }
+
+    fn watch(&mut self, keys: &[Bytes], routing: &Routing<'_>) -> Result<Step, Reply> {
+        routing.require_feature_level("watch")?;
+        let range = routing.key_map.shared_range(keys)?;
+        let keys = self.watches.unwatched(range, keys)?;
+        if keys.is_empty() {
+            return Ok(Step::Reply(Reply::ok()));
+        }
+        let request = Request { range, words: watch_request(keys.clone()), write: false, session: 0 };
+        Ok(Step::Await(request, Continuation(Rest::Watch(range, keys))))
+    }
+
+    fn exec(&mut self, routing: &Routing<'_>) -> Step {
+        let Some(queue) = self.queue.take() else { return Step::Reply(Reply::error("ERR EXEC without MULTI")) };
+        let step = exec::plan(queue, &mut self.watches, routing).unwrap_or_else(Step::Reply);
+        self.watches.release();
+        step
+    }
+}

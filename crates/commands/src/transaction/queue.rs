@@ -1,0 +1,102 @@
+//! The commands between `MULTI` and `EXEC`, and the checks that each passes when it is queued.
+
+use bytes::Bytes;
+use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
+use keyval_engine::resp;
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::ownership::Standing;
+use keyval_types::{Database, RangeId, Slot};
+
+use super::Routing;
+use crate::spec::{Route, Spec, Work};
+use crate::{errors, keys};
+
+/// A head runs all commands in one step, during which its worker serves nobody else.
+pub(super) const MAX_COMMANDS: usize = 100_000;
+const MAX_ARGUMENTS: usize = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    pub commands: Vec<(&'static Spec, WordList)>,
+    /// A command was refused. Later ones are checked but not kept.
+    pub is_aborted: bool,
+    arguments: usize,
+    bytes: usize,
+}
+
+impl Queue {
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub fn memory(&self) -> usize {
+        self.bytes + self.arguments * size_of::<Bytes>()
+    }
+
+    pub fn abort(&mut self) {
+        *self = Self { is_aborted: true, ..Self::default() };
+    }
+
+    pub fn push(&mut self, spec: &'static Spec, arguments: WordList, routing: &Routing<'_>) -> Result<(), Reply> {
+        check(spec, &arguments, routing)?;
+        if self.is_aborted {
+            return Ok(());
+        }
+        self.arguments += arguments.len();
+        self.bytes += arguments.iter().map(Bytes::len).sum::<usize>();
+        if self.len() == MAX_COMMANDS || self.arguments > MAX_ARGUMENTS || self.bytes > MAX_TRANSACTION_BYTES {
+            return Err(too_large());
+        }
+        self.commands.push((spec, arguments));
+        Ok(())
+    }
+}
+
+/// Whether the session runs a queued command itself.
+pub(super) fn is_local(spec: &Spec) -> bool {
+    matches!(spec.work, Work::Connection(_) | Work::Transaction(_))
+}
+
+fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
+    match spec.work {
+        _ if spec.name == "select" => check_select(&arguments[1], routing.database),
+        // It spans all databases.
+        _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
+        _ if is_local(spec) => Ok(()),
+        Work::Data(Route::Keys | Route::Split(_), _) => check_keys(spec, arguments, routing),
+        Work::Data(..) | Work::Walk(_) if routing.key_map.is_pinned() => Ok(()),
+        Work::Data(..) | Work::Walk(_) => Err(errors::needs_pinned_database(spec.name)),
+        _ => Err(errors::not_in_transaction(spec.name)),
+    }
+}
+
+/// An invalid number is left for `SELECT` itself to report.
+fn check_select(number: &[u8], selected: Database) -> Result<(), Reply> {
+    match resp::integer(number).and_then(Database::new) {
+        Some(database) if database != selected => {
+            Err(Reply::error("ERR a transaction works on one database; send SELECT before MULTI"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_keys(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
+    let range = routing.key_map.shared_range(keys(spec, arguments))?;
+    keys(spec, arguments).next().and_then(|key| redirection(key, range, routing)).map_or(Ok(()), Err)
+}
+
+/// `MOVED` for a cluster client, if another node heads the range. A head that may have failed is left to the router, which waits for it.
+fn redirection(key: &[u8], range: RangeId, routing: &Routing<'_>) -> Option<Reply> {
+    let (me, dictionary) = routing.redirects_from.zip(routing.dictionary).filter(|_| !routing.key_map.is_pinned())?;
+    let head = dictionary.chains.get(usize::from(range.0))?.head().filter(|head| head.node != me)?;
+    let member = dictionary.roster.get(&head.node)?;
+    let is_up = member.standing != Standing::Suspect && !dictionary.is_dead(head.node, head.incarnation);
+    is_up.then(|| errors::moved(Slot::of_key(key), &member.node.addresses.cluster))
+}
+
+fn too_large() -> Reply {
+    let mib = MAX_TRANSACTION_BYTES >> 20;
+    Reply::error(format!(
+        "ERR the transaction is too large: the limits are {MAX_COMMANDS} commands, {MAX_ARGUMENTS} arguments and {mib} MiB; split it"
+    ))
+}

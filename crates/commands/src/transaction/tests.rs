@@ -1,0 +1,124 @@
+//! The connection's side of a transaction, with the head's replies given by hand.
+
+use super::*;
+use crate::resolve;
+
+const SHARDED: Routing<'_> =
+    Routing { database: Database::ZERO, key_map: KeyMap::Sharded(16), dictionary: None, redirects_from: None };
+const PINNED: Routing<'_> = Routing { key_map: KeyMap::Pinned(RangeId(16)), ..SHARDED };
+
+/// Sends the commands, which `;` separates, and returns the step for the last.
+fn send(transaction: &mut Transaction, routing: &Routing<'_>, lines: &str) -> Step {
+    let step = |line: &str| {
+        let arguments: WordList = line.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect();
+        match resolve(&arguments) {
+            Ok(spec) => transaction.step(spec, arguments, routing),
+            Err(error) => Step::Reply(transaction.refuse(&arguments, error)),
+        }
+    };
+    lines.split(';').map(step).collect::<Vec<_>>().pop().expect("a command")
+}
+
+fn watch(transaction: &mut Transaction, routing: &Routing<'_>, keys: &str, from_head: Reply) -> Reply {
+    let Step::Await(_, continuation) = send(transaction, routing, &format!("WATCH {keys}")) else { panic!("not sent") };
+    transaction.resume(continuation, from_head, |_, _| unreachable!("WATCH runs no command"))
+}
+
+fn text(request: &Request) -> String {
+    request.words.iter().map(|word| String::from_utf8_lossy(word)).collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn assert_error(step: Step, prefix: &str) {
+    assert!(matches!(&step, Step::Reply(Reply::Error(text)) if text.starts_with(prefix)), "{step:?}");
+}
+
+#[test]
+fn exec_is_one_request_that_is_a_write_only_if_a_command_is() {
+    for (commands, words, write) in [("GET a", "2 GET a", false), ("GET a; DEL {a}b", "2 GET a 2 DEL {a}b", true)] {
+        let step = send(&mut Transaction::default(), &SHARDED, &format!("MULTI; {commands}; EXEC"));
+        let Step::Forward(request) = step else { panic!("{step:?}") };
+        assert_eq!((text(&request), request.write), (format!("EXEC a 0 {words}"), write));
+        assert_eq!(request.range, SHARDED.key_map.range_of(b"a"));
+    }
+}
+
+#[test]
+fn a_refused_command_aborts_the_transaction() {
+    for refused in ["NOSUCH", "GET", "MULTI", "WATCH a", "MSET a 1 b 2", "DBSIZE", "KEYS *", "SELECT 1", "MESH STATUS"]
+    {
+        let mut transaction = Transaction::default();
+        assert!(matches!(send(&mut transaction, &SHARDED, &format!("MULTI; {refused}")), Step::Reply(Reply::Error(_))));
+        assert_error(send(&mut transaction, &SHARDED, "SET a 1; EXEC"), "EXECABORT");
+        assert!(!transaction.is_open());
+    }
+}
+
+#[test]
+fn keys_of_several_slots_need_a_pinned_database() {
+    let lines = "MULTI; SET a 1; SET b 2; EXEC";
+    assert_error(send(&mut Transaction::default(), &SHARDED, lines), "CROSSSLOT");
+    assert!(matches!(send(&mut Transaction::default(), &PINNED, lines), Step::Forward(_)));
+    assert!(matches!(send(&mut Transaction::default(), &PINNED, "MULTI; KEYS *; FLUSHDB; EXEC"), Step::Forward(_)));
+}
+
+#[test]
+fn connection_commands_run_only_after_the_head_has_run_the_rest() {
+    let run = |spec: &'static Spec, _: &[Bytes]| Reply::text(spec.name);
+    let joined = Reply::Array(vec![Reply::text("ping"), Reply::Integer(1), Reply::ok(), Reply::Integer(2)]);
+    let from_head = Reply::Array(vec![Reply::Integer(1), Reply::Integer(2)]);
+    for (from_head, expected) in [(from_head, joined), (errors::uncertain(), errors::uncertain())] {
+        let mut transaction = Transaction::default();
+        let step = send(&mut transaction, &SHARDED, "MULTI; PING; INCR a; UNWATCH; INCR a; EXEC");
+        let Step::Await(_, continuation) = step else { panic!("{step:?}") };
+        assert_eq!(transaction.resume(continuation, from_head, run), expected);
+    }
+}
+
+#[test]
+fn exec_carries_the_first_token_of_each_watched_key() {
+    let mut transaction = Transaction::default();
+    assert_eq!(watch(&mut transaction, &PINNED, "a a", Reply::text("1-5")), Reply::ok());
+    watch(&mut transaction, &PINNED, "a b", Reply::text("1-9"));
+    let Step::Forward(request) = send(&mut transaction, &PINNED, "MULTI; EXEC") else { panic!("not sent") };
+    assert_eq!(text(&request), "EXEC a 2 a 1-5 b 1-9");
+    assert_eq!((transaction.memory(), transaction.take_releases()), (0, Vec::new()));
+}
+
+#[test]
+fn keys_are_released_when_no_exec_carries_them() {
+    for lines in ["UNWATCH", "MULTI; DISCARD", "MULTI; NOSUCH; EXEC", "MULTI; GET b; EXEC", "MULTI; EXEC now"] {
+        let mut transaction = Transaction::default();
+        watch(&mut transaction, &SHARDED, "a", Reply::text("1-5"));
+        assert!(matches!(send(&mut transaction, &SHARDED, lines), Step::Reply(_)));
+        assert_eq!(transaction.take_releases().iter().map(text).collect::<Vec<_>>(), ["UNWATCH a 1-5"], "{lines}");
+    }
+}
+
+#[test]
+fn a_watch_that_timed_out_aborts_unless_it_is_repeated() {
+    let mut transaction = Transaction::default();
+    assert_eq!(watch(&mut transaction, &SHARDED, "a", errors::try_again()), errors::try_again());
+    assert!(matches!(send(&mut transaction, &SHARDED, "MULTI; SET a 1; EXEC"), Step::Reply(Reply::NullArray)));
+    watch(&mut transaction, &SHARDED, "a", errors::try_again());
+    watch(&mut transaction, &SHARDED, "a", Reply::text("1-5"));
+    assert!(matches!(send(&mut transaction, &SHARDED, "MULTI; SET a 1; EXEC"), Step::Forward(_)));
+}
+
+#[test]
+fn a_key_watched_in_another_database_aborts() {
+    let mut transaction = Transaction::default();
+    watch(&mut transaction, &SHARDED, "a", Reply::text("1-5"));
+    assert_error(send(&mut transaction, &PINNED, "MULTI; SET a 1; EXEC"), "EXECABORT");
+}
+
+#[test]
+fn the_queue_and_the_watched_keys_are_bounded() {
+    let mut transaction = Transaction::default();
+    let keys: Vec<String> = (0..=watches::MAX_KEYS).map(|key| key.to_string()).collect();
+    assert_error(send(&mut transaction, &PINNED, &format!("WATCH {}", keys.join(" "))), "ERR too many watched keys");
+    send(&mut transaction, &PINNED, &format!("MULTI{}", ";PING".repeat(queue::MAX_COMMANDS)));
+    assert_error(send(&mut transaction, &PINNED, "PING"), "ERR the transaction is too large");
+    assert_eq!(transaction.memory(), 0);
+    assert_error(send(&mut transaction, &PINNED, "EXEC"), "EXECABORT");
+}

@@ -1,0 +1,188 @@
+//! `EXEC` and `WATCH` at the head.
+
+use keyval_engine::commands::transaction::{WatchToken, exec_request, unwatch_request};
+use keyval_messages::client::Words;
+
+use super::*;
+use crate::chain::watch::{MAX_AGE, MAX_ENTRIES};
+
+const ABORTED: Reply = Reply::NullArray;
+
+impl World {
+    fn submit(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
+        self.tickets += 1;
+        let (ticket, requests) = (self.tickets - 1, vec![Request { range: R, words, write, session: 0 }]);
+        self.tell(at, Input::Batch { ticket, from: at, requests });
+        ticket
+    }
+
+    fn start_exec(&mut self, at: NodeId, watched: &[(Bytes, WatchToken)], lines: &[&str]) -> u64 {
+        let commands = lines.iter().map(|line| request(line).words.iter().cloned().collect()).collect();
+        self.submit(at, exec_request(Bytes::new(), watched.to_vec(), commands), true)
+    }
+
+    fn reply_to(&mut self, ticket: u64) -> Reply {
+        self.deliver();
+        match self.outcome(ticket) {
+            Some(Outcome::Replied(reply)) => reply.clone(),
+            other => panic!("no reply: {other:?}"),
+        }
+    }
+
+    fn watch(&mut self, at: NodeId, key: &str) -> [(Bytes, WatchToken); 1] {
+        let ticket = self.ask(at, &format!("WATCH {key}"));
+        let Reply::Bulk(token) = self.reply_to(ticket) else { panic!("no token") };
+        [(Bytes::from(key.to_owned()), WatchToken::parse(&token).expect("a token"))]
+    }
+
+    /// Whether an empty transaction runs.
+    fn commits(&mut self, at: NodeId, watched: &[(Bytes, WatchToken)]) -> bool {
+        let ticket = self.start_exec(at, watched, &[]);
+        let reply = self.reply_to(ticket);
+        assert!(reply == ABORTED || reply == Reply::Array(Vec::new()), "{reply:?}");
+        reply != ABORTED
+    }
+
+    fn has_watches(&self, at: NodeId) -> bool {
+        !self.nodes[&at].store.look_into(R).0.watches.is_empty()
+    }
+
+    fn change_chain(&mut self, members: &[NodeId]) {
+        self.serving(members);
+        self.adopt_all();
+        self.advance(2_000);
+        self.lease_all();
+        self.deliver();
+    }
+}
+
+/// Two keys of range [`R`].
+fn keys() -> [String; 2] {
+    let tag =
+        (0..).map(|tag: u32| tag.to_string()).find(|tag| RangeId::of_key(tag.as_bytes(), 16) == R).expect("a tag");
+    [format!("{{{tag}}}a"), format!("{{{tag}}}b")]
+}
+
+#[test]
+fn a_transaction_is_one_write_and_its_reply_waits_for_the_chain() {
+    let (mut world, [a, b]) = (World::chain_of(&[A, B], 2, 2), keys());
+    let before = world.see(A).applied.sequence;
+    let ticket = world.start_exec(A, &[], &[&format!("SET {a} 1"), &format!("RPUSH {b} x y"), &format!("INCR {a}")]);
+    assert_eq!(world.outcome(ticket), None);
+    assert_eq!(world.reply_to(ticket), Reply::Array(vec![Reply::ok(), Reply::Integer(2), Reply::Integer(2)]));
+    assert_eq!(world.see(A).applied.sequence, before.next());
+    world.equal(&[A, B]);
+}
+
+#[test]
+fn a_transaction_with_a_key_of_another_range_changes_nothing() {
+    let (mut world, [a, _]) = (World::chain_of(&[A, B], 2, 2), keys());
+    let ticket = world.start_exec(A, &[], &[&format!("SET {a} 1"), "SET a 1"]);
+    assert!(matches!(world.reply_to(ticket), Reply::Error(text) if text.starts_with("EXECABORT")));
+    assert_eq!(world.see(A).len, 0);
+}
+
+#[test]
+fn only_a_change_of_the_watched_key_aborts() {
+    let cases = [
+        ("SET k 1", false),
+        ("DEL k", false),
+        ("PEXPIRE k 90000", false),
+        ("FLUSHALL", false),
+        ("GET k", true),
+        ("SET other 1", true),
+        ("SETNX k 2", true),
+    ];
+    for (command, commits) in cases {
+        let mut world = World::chain_of(&[A, B], 2, 2);
+        world.at_once(A, "SET k 1");
+        let watched = world.watch(A, "k");
+        world.at_once(A, command);
+        assert_eq!(world.commits(A, &watched), commits, "{command}");
+        assert!(!world.has_watches(A));
+    }
+}
+
+#[test]
+fn a_flush_does_not_change_a_missing_key() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.at_once(A, "SET other 1");
+    let watched = world.watch(A, "k");
+    world.at_once(A, "FLUSHALL");
+    assert!(world.commits(A, &watched));
+}
+
+#[test]
+fn a_later_watch_does_not_revive_an_earlier_one() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let first = world.watch(A, "k");
+    world.at_once(A, "SET k 1");
+    let (second, third) = (world.watch(A, "k"), world.watch(A, "k"));
+    assert_eq!([first, second, third].map(|watched| world.commits(A, &watched)), [false, true, true]);
+}
+
+#[test]
+fn a_key_that_expires_aborts_unless_it_had_expired_before_the_watch() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.at_once(A, "SET k 1 PX 10");
+    let watched = world.watch(A, "k");
+    world.now.wall_ms += 20;
+    assert!(!world.commits(A, &watched));
+
+    world.at_once(A, "SET k 1 PX 10");
+    world.now.wall_ms += 20;
+    let watched = world.watch(A, "k");
+    assert!(world.commits(A, &watched));
+}
+
+#[test]
+fn the_reply_to_watch_waits_for_earlier_writes() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let ticket = world.ask_batch(A, &["SET k 1", "WATCH k"]) + 1;
+    assert_eq!(world.outcome(ticket), None);
+    assert!(matches!(world.reply_to(ticket), Reply::Bulk(_)));
+}
+
+#[test]
+fn a_new_head_aborts_even_if_the_key_is_watched_there() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let old = world.watch(A, "k");
+    world.change_chain(&[B]);
+    assert!(!world.has_watches(A));
+    let new = world.watch(B, "k");
+    assert!(!world.commits(B, &old));
+    assert!(world.commits(B, &new));
+}
+
+#[test]
+fn a_watch_survives_the_loss_of_another_replica() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let watched = world.watch(A, "k");
+    world.change_chain(&[A]);
+    assert!(world.commits(A, &watched));
+}
+
+#[test]
+fn entries_are_released_by_unwatch_and_by_age() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    let watched = world.watch(A, "k");
+    world.submit(A, unwatch_request(watched.to_vec()), false);
+    assert!(!world.has_watches(A));
+    world.watch(A, "k");
+    world.advance(MAX_AGE.as_millis() as u64 - 1);
+    assert!(world.has_watches(A));
+    world.advance(1);
+    assert!(!world.has_watches(A));
+}
+
+#[test]
+fn an_overflow_aborts_the_oldest_watch() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    let oldest = world.watch(A, "k");
+    world.advance(1);
+    let newer = world.watch(A, "l");
+    let many: Vec<String> = (1..MAX_ENTRIES).map(|number| number.to_string()).collect();
+    world.watch(A, &many.join(" "));
+    assert!(!world.commits(A, &oldest));
+    assert!(world.commits(A, &newer));
+}

@@ -1,0 +1,189 @@
+//! `WATCH`: the head's table of keys that have not changed.
+//!
+//! `WATCH` gives a key an entry unless it has one, and replies with a [`WatchToken`]. The commit hook removes the entry of every key that
+//! changes. `EXEC` runs only if each of its watched keys has an entry that is no younger than its token. So whatever loses an entry aborts
+//! transactions and never admits one: a change of head, a restart, an overflow, old age, or a collision of hashes.
+//!
+//! - The table knows no clients. An entry counts its watchers so that it can go early, and ages out if one of them vanishes.
+//! - An entry lives within one unbroken tenure of the head, which sees every write of that time.
+//! - The reply to `WATCH` waits until all earlier writes are clean, so that the client's next read reflects them at any replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyval_engine::commands::transaction::{WatchRequest, WatchToken, Watched};
+use keyval_engine::commands::{Args, Txn};
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::client::Reply;
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Instant, RangeId};
+use twox_hash::XxHash3_64;
+
+use crate::chain::{Context, RangeReplica};
+
+/// The limit on the entries of one store, about 15 MB. The oldest is dropped for a new one.
+pub(super) const MAX_ENTRIES: usize = 100_000;
+
+/// An entry is dropped this long after the last `WATCH` of its key.
+pub(super) const MAX_AGE: Duration = Duration::from_secs(600);
+
+/// A range and the hash of a key.
+type KeyId = (RangeId, u64);
+
+fn key_id(range: RangeId, key: &[u8]) -> KeyId {
+    (range, XxHash3_64::oneshot(key))
+}
+
+/// The watched keys of the ranges that a store heads.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watches {
+    entries: BTreeMap<KeyId, Entry>,
+    by_age: BTreeSet<(Instant, KeyId)>,
+    next_serial: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    /// The key has not changed since the `WATCH` that got this token.
+    created: WatchToken,
+    renewed: Instant,
+    watchers: u32,
+    /// A flush does not change a key that is missing.
+    exists: bool,
+}
+
+impl Entry {
+    fn predates(&self, token: WatchToken) -> bool {
+        self.created.epoch <= token.epoch && self.created.serial <= token.serial
+    }
+}
+
+impl Watches {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// When the oldest entry ages out.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.by_age.first().map(|(renewed, _)| *renewed + MAX_AGE)
+    }
+
+    /// Drops the entries that are too old or too many.
+    pub fn trim(&mut self, now: Instant) {
+        while let Some(&(renewed, id)) = self.by_age.first()
+            && (renewed + MAX_AGE <= now || self.entries.len() > MAX_ENTRIES)
+        {
+            self.remove(id);
+        }
+    }
+
+    /// Drops the entries of the keys that a write changes. A change of an element comes with one of its key.
+    #[inline(never)]
+    pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
+        for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
+            match change.key() {
+                Some(key) => self.remove(key_id(range, key)),
+                None => self.remove_in(range, |entry| entry.exists),
+            }
+        }
+    }
+
+    /// Drops the entries of a range.
+    pub(super) fn forget(&mut self, range: RangeId) {
+        self.remove_in(range, |_| true);
+    }
+
+    fn add(&mut self, id: KeyId, token: WatchToken, exists: bool, now: Instant) {
+        let entry = self.entries.entry(id).or_insert(Entry { created: token, renewed: now, watchers: 0, exists });
+        self.by_age.remove(&(entry.renewed, id));
+        self.by_age.insert((now, id));
+        *entry = Entry {
+            renewed: now,
+            watchers: entry.watchers.saturating_add(1),
+            exists: entry.exists || exists,
+            ..*entry
+        };
+    }
+
+    fn release(&mut self, id: KeyId, token: WatchToken) {
+        let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.predates(token)) else { return };
+        entry.watchers -= 1;
+        if entry.watchers == 0 {
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: KeyId) {
+        if let Some(entry) = self.entries.remove(&id) {
+            self.by_age.remove(&(entry.renewed, id));
+        }
+    }
+
+    fn remove_in(&mut self, range: RangeId, is_doomed: impl Fn(&Entry) -> bool) {
+        let entries = self.entries.range((range, 0)..=(range, u64::MAX));
+        let doomed: Vec<KeyId> = entries.filter(|(_, entry)| is_doomed(entry)).map(|(id, _)| *id).collect();
+        doomed.into_iter().for_each(|id| self.remove(id));
+    }
+}
+
+impl RangeReplica {
+    /// The reply to a request, if the watched keys decide it: for `WATCH`, `UNWATCH`, and an `EXEC` that must not run. The table does not
+    /// change yet, because the request may still be blocked.
+    pub(super) fn watch_reply(&mut self, args: Args<'_>, ctx: &mut Context) -> Option<Reply> {
+        match WatchRequest::parse(args)? {
+            WatchRequest::Watch(keys) => {
+                self.stage_expiries(keys.iter().copied(), ctx);
+                Some(Reply::text(self.next_token(ctx).to_string()))
+            }
+            WatchRequest::Unwatch(_) => Some(Reply::ok()),
+            WatchRequest::Exec(watched) => {
+                self.stage_expiries(watched.iter().map(|(key, _)| key), ctx);
+                let is_unchanged = ctx.around.change_log().is_empty() && self.is_unchanged(watched, ctx);
+                (!is_unchanged).then_some(Reply::NullArray)
+            }
+        }
+    }
+
+    /// Updates the table after a request has been executed and committed.
+    pub(super) fn update_watches(&self, args: Args<'_>, ctx: &mut Context) {
+        let (token, now) = (self.next_token(ctx), ctx.instant());
+        let watches = &mut ctx.around.watches;
+        match WatchRequest::parse(args) {
+            Some(WatchRequest::Watch(keys)) => {
+                for key in keys {
+                    watches.add(key_id(self.range, key), token, self.keyspace.peek(key).is_some(), now);
+                }
+                watches.next_serial += 1;
+                watches.trim(now);
+            }
+            Some(WatchRequest::Unwatch(watched) | WatchRequest::Exec(watched)) => {
+                let tokens = watched.iter().filter_map(|(key, token)| Some((key, token?)));
+                tokens.for_each(|(key, token)| watches.release(key_id(self.range, key), token));
+            }
+            None => {}
+        }
+    }
+
+    fn next_token(&self, ctx: &Context) -> WatchToken {
+        WatchToken { epoch: self.epoch, serial: ctx.around.watches.next_serial }
+    }
+
+    /// A token of a later epoch than this one may be another head's.
+    fn is_unchanged(&self, watched: Watched<'_>, ctx: &Context) -> bool {
+        watched.iter().all(|(key, token)| {
+            let entry = ctx.around.watches.entries.get(&key_id(self.range, key));
+            entry.zip(token).is_some_and(|(entry, token)| entry.predates(token) && token.epoch <= self.epoch)
+        })
+    }
+
+    /// Puts the deletion of those keys and fields that have expired into the change log.
+    fn stage_expiries<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, ctx: &mut Context) {
+        let (now, options) = (ctx.now, ctx.around.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
+        txn.configure(options);
+        for key in keys {
+            txn.peek(key);
+        }
+    }
+}

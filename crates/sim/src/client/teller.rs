@@ -1,0 +1,136 @@
+//! A client that moves money between accounts atomically, and audits them.
+//!
+//! A missing account holds zero and a balance may be negative, so the total is always zero, also in a range that began empty again.
+
+use std::collections::VecDeque;
+
+use keyval_messages::client::Reply;
+use rand::Rng;
+use rand_chacha::ChaCha8Rng;
+
+/// Few, so that transfers conflict.
+const ACCOUNTS: usize = 3;
+
+/// How a teller makes a transfer atomic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// `DECRBY` and `INCRBY` inside `MULTI`.
+    Increments,
+    /// Reads both balances under `WATCH`, and sets them inside `MULTI`.
+    Watched,
+    /// The same without `WATCH`. That is wrong, and shows that the checker notices.
+    Unguarded,
+}
+
+impl Method {
+    /// The correct methods.
+    pub const CORRECT: &[Self] = &[Self::Increments, Self::Watched];
+}
+
+/// What a teller has finished.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finished {
+    /// A transfer was applied.
+    Transfer,
+    /// A watched key changed, or a command failed.
+    Nothing,
+    /// An atomic read returned these balances.
+    Audit(Vec<i64>),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    from: usize,
+    to: usize,
+    amount: i64,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    /// Reads the balances of a transfer, and has these so far.
+    Reading(Transfer, Vec<i64>),
+    Writing,
+    Auditing,
+}
+
+/// One transfer or audit, command by command.
+#[derive(Clone, Debug)]
+pub struct Task {
+    stage: Stage,
+    /// The first is the command that is running.
+    commands: VecDeque<String>,
+}
+
+impl Task {
+    /// An audit, or a transfer by one of the methods.
+    pub fn draw(methods: &[Method], random: &mut ChaCha8Rng) -> Self {
+        if random.gen_ratio(1, 3) {
+            return Self::audit();
+        }
+        let from = random.gen_range(0..ACCOUNTS);
+        let to = (from + random.gen_range(1..ACCOUNTS)) % ACCOUNTS;
+        let transfer = Transfer { from, to, amount: random.gen_range(1..1_000) };
+        Self::transfer(transfer, methods[random.gen_range(0..methods.len())])
+    }
+
+    fn audit() -> Self {
+        Self { stage: Stage::Auditing, commands: multi((0..ACCOUNTS).map(|number| format!("GET {}", account(number)))) }
+    }
+
+    fn transfer(transfer: Transfer, method: Method) -> Self {
+        let (from, to, amount) = (account(transfer.from), account(transfer.to), transfer.amount);
+        let reading =
+            |first| (Stage::Reading(transfer, Vec::new()), [first, format!("GET {from}"), format!("GET {to}")].into());
+        let (stage, commands) = match method {
+            Method::Increments => {
+                (Stage::Writing, multi([format!("DECRBY {from} {amount}"), format!("INCRBY {to} {amount}")]))
+            }
+            Method::Watched => reading(format!("WATCH {from} {to}")),
+            Method::Unguarded => reading("UNWATCH".into()),
+        };
+        Self { stage, commands }
+    }
+
+    /// The command to send, with spaces between its arguments.
+    pub fn command(&self) -> &str {
+        &self.commands[0]
+    }
+
+    /// Takes the reply to that command. None if there is another.
+    pub fn receive(&mut self, reply: &Reply) -> Option<Finished> {
+        self.commands.pop_front();
+        match (&mut self.stage, reply) {
+            (_, Reply::Error(_) | Reply::NullArray) => return Some(Finished::Nothing),
+            (Stage::Reading(transfer, balances), Reply::Bulk(_) | Reply::Null) => {
+                balances.push(balance(reply));
+                if let [from, to] = balances[..] {
+                    let set = |number, balance: i64| format!("SET {} {balance}", account(number));
+                    self.commands =
+                        multi([set(transfer.from, from - transfer.amount), set(transfer.to, to + transfer.amount)]);
+                    self.stage = Stage::Writing;
+                }
+            }
+            (Stage::Auditing, Reply::Array(values)) => {
+                return Some(Finished::Audit(values.iter().map(balance).collect()));
+            }
+            _ => {}
+        }
+        self.commands.is_empty().then_some(Finished::Transfer)
+    }
+}
+
+fn account(number: usize) -> String {
+    format!("{{bank}}{number}")
+}
+
+fn multi(commands: impl IntoIterator<Item = String>) -> VecDeque<String> {
+    std::iter::once("MULTI".into()).chain(commands).chain(["EXEC".into()]).collect()
+}
+
+fn balance(reply: &Reply) -> i64 {
+    match reply {
+        Reply::Null => 0,
+        Reply::Bulk(text) => keyval_engine::resp::integer(text).expect("an account holds a number"),
+        other => panic!("an account holds {other:?}"),
+    }
+}

@@ -1,0 +1,77 @@
+//! Performs the steps of the connection's [`Transaction`](crate::commands::transaction::Transaction).
+
+use bytes::Bytes;
+
+use super::Session;
+use crate::actors::client::router::Notify;
+use crate::actors::runtime::mailbox::deliver;
+use crate::commands::Spec;
+use crate::commands::transaction::{Continuation, Routing, Step};
+use crate::messages::client::{Reply, WordList};
+
+impl Session {
+    /// Runs a transaction command, or queues any other.
+    pub(super) fn on_transaction(&mut self, spec: &'static Spec, arguments: WordList) {
+        let key_map = self.connection.key_map(&self.node);
+        self.connection.note_use_of(key_map);
+        let routing = Routing {
+            database: self.connection.database(),
+            key_map,
+            dictionary: self.connection.published.as_ref().map(|published| &*published.dictionary),
+            redirects_from: (!self.connection.forwards()).then_some(self.node.me.id),
+        };
+        let protocol = self.connection.protocol();
+        match self.transaction.step(spec, arguments, &routing) {
+            Step::Reply(reply) => self.reply(reply),
+            Step::Forward(request) => self.batch.one(protocol, request),
+            Step::Await(request, continuation) => self.batch.intercept(protocol, request, continuation),
+            Step::Resume(reply, continuation) => {
+                let reply = self.resume(continuation, reply);
+                self.reply(reply);
+            }
+        }
+        self.after_transaction_step();
+    }
+
+    /// Replies with an error to a command that was not admitted. That aborts an open transaction.
+    pub(super) fn refuse(&mut self, arguments: &[Bytes], error: Reply) {
+        let reply = self.transaction.refuse(arguments, error);
+        self.reply(reply);
+        self.after_transaction_step();
+    }
+
+    /// Discards an open transaction and stops watching keys.
+    pub(super) fn reset_transaction(&mut self) {
+        self.transaction.reset();
+        self.after_transaction_step();
+    }
+
+    /// Finishes the command that waited for a head, if it is next and has its reply. Returns whether there was one.
+    pub(super) fn resume_transaction(&mut self) -> bool {
+        let Some((continuation, reply)) = self.batch.take_intercepted() else { return false };
+        let reply = self.resume(continuation, reply);
+        // A queued `HELLO` may have changed the protocol.
+        self.batch.finish_intercepted(self.connection.protocol(), reply);
+        self.after_transaction_step();
+        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        true
+    }
+
+    fn resume(&mut self, continuation: Continuation, reply: Reply) -> Reply {
+        let mut transaction = std::mem::take(&mut self.transaction);
+        let reply = transaction.resume(continuation, reply, |spec, arguments| self.run_locally(spec, arguments));
+        self.transaction = transaction;
+        reply
+    }
+
+    /// Updates what `CLIENT LIST` shows, and tells the heads of keys that are no longer watched.
+    fn after_transaction_step(&mut self) {
+        let state = &mut self.connection.state;
+        (state.queued_commands, state.watched_keys) = (self.transaction.queued(), self.transaction.watched());
+        let requests = self.transaction.take_releases();
+        if !requests.is_empty() {
+            // Bounded: each follows a `WATCH` that the router has answered.
+            deliver(&self.router, Notify { client: self.client.id, requests });
+        }
+    }
+}

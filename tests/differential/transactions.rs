@@ -1,0 +1,115 @@
+//! Transactions: the commands of every family inside `MULTI`, and random sequences of the transaction commands themselves.
+
+use crate::generator::Random;
+use crate::mesh::Mesh;
+use crate::resp::{Command, Value, command, display};
+use crate::runner::{self, Subject};
+use crate::valkey::Valkey;
+use crate::{Client, NODES, templates};
+
+/// Sends each pipeline to keyval as a transaction. Valkey gets the bare commands, which must have the same replies.
+struct Wrapping {
+    client: Client,
+    wrapped: usize,
+}
+
+impl Subject for Wrapping {
+    fn reset(&mut self, resp3: bool, variant: u64) -> String {
+        self.client.reset(resp3, variant) + ", inside MULTI"
+    }
+
+    fn accepts(&self, _: &Command) -> bool {
+        true
+    }
+
+    /// A transaction that is refused has no effect, so it is split until the refused command is alone.
+    fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
+        let transaction = [&[command("MULTI")], commands, &[command("EXEC")]].concat();
+        let reply = self.client.pipeline(&transaction).pop().expect("the reply to EXEC");
+        if !reply.is_error() {
+            assert_eq!(reply.items().len(), commands.len());
+            self.wrapped += commands.len();
+            return reply.items().to_vec();
+        }
+        assert!(reply.bytes().starts_with(b"EXECABORT") || reply.bytes().starts_with(b"CROSSSLOT"), "{reply:?}");
+        match commands.split_at(commands.len() / 2) {
+            ([], alone) => self.client.pipeline(alone),
+            (first, second) => [self.pipeline(first), self.pipeline(second)].concat(),
+        }
+    }
+}
+
+#[test]
+fn commands_inside_multi_reply_like_valkey() {
+    let Some(mut valkey) = Valkey::start() else { return };
+    let mesh = Mesh::start(NODES);
+    let mut subject = Wrapping { client: Client { connection: mesh.connect(0), mesh }, wrapped: 0 };
+    runner::run(&mut subject, &mut valkey, templates(), 8_000);
+    assert!(subject.wrapped > 0);
+    subject.client.mesh.verify();
+}
+
+/// Each with its weight. `$` stands for a key.
+const LINES: &[(usize, &str)] = &[
+    (14, "MULTI"),
+    (18, "EXEC"),
+    (2, "DISCARD"),
+    (6, "WATCH $"),
+    (3, "WATCH $ $"),
+    (2, "UNWATCH"),
+    (4, "SET $ 7"),
+    (2, "SET $ text NX"),
+    (6, "INCR $"),
+    (6, "GET $"),
+    (2, "MGET $ $"),
+    (3, "DEL $"),
+    (3, "RPUSH $ a b"),
+    (3, "LPOP $"),
+    (2, "PEXPIREAT $ 4200000000000"),
+    (1, "PEXPIREAT $ 1"),
+    (2, "PERSIST $"),
+    (1, "RENAME $ $"),
+    (1, "MSET $ 1 $"),
+    (2, "PING"),
+    (1, "PING too many"),
+    (1, "ECHO text"),
+    (1, "SELECT 0"),
+    (1, "SELECT x"),
+    (1, "CLIENT SETNAME first"),
+    (1, "CLIENT SETNAME second"),
+    (2, "CLIENT GETNAME"),
+    (1, "NOSUCH $"),
+    (1, "GET"),
+    (1, "EXEC now"),
+    (1, "DISCARD now"),
+    (1, "WATCH"),
+    (1, "RESET"),
+];
+
+fn random_command(random: &mut Random) -> Command {
+    let lines: Vec<&str> = LINES.iter().flat_map(|(weight, line)| std::iter::repeat_n(*line, *weight)).collect();
+    let line = lines[random.below(lines.len())];
+    let argument = |word: &str| if word == "$" { format!("{{t}}{}", random.below(3)).into() } else { word.into() };
+    line.split(' ').map(argument).collect()
+}
+
+#[test]
+fn sequences_of_multi_exec_and_watch_reply_like_valkey() {
+    let Some(mut valkey) = Valkey::start() else { return };
+    let (mesh, mut random) = (Mesh::start(NODES), Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64));
+    for round in 0..30 {
+        let (mut ours, mut history) = (mesh.connect(round % NODES), Vec::new());
+        valkey.connection.call("RESET");
+        valkey.connection.reset(round % 2 == 1);
+        ours.reset(round % 2 == 1);
+        for _ in 0..40 {
+            let batch: Vec<Command> = (0..=random.below(12)).map(|_| random_command(&mut random)).collect();
+            let replies = ours.pipeline(&batch).into_iter().zip(valkey.connection.pipeline(&batch));
+            for (command, (ours, theirs)) in batch.iter().zip(replies) {
+                history.push(display(command));
+                assert_eq!(ours, theirs, "round {round}: {:#?}", &history[history.len().saturating_sub(20)..]);
+            }
+        }
+    }
+    mesh.verify();
+}
