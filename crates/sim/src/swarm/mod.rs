@@ -267,7 +267,7 @@ fn reads_anywhere(seed: u64) -> bool {
 
 /// In one mesh in five the clients use one of the first pinned databases. It has a random stream of its own.
 fn database(seed: u64) -> Database {
-    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xDB);
+    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xDB16);
     Database::new(if random.gen_ratio(1, 5) { random.gen_range(1..=3) } else { 0 }).expect("one of the databases")
 }
 
