@@ -35,6 +35,15 @@ const NOT_OURS: Spec = Spec {
     work: Work::Connection(|_, _, words| not_ours(words)),
     ..CLUSTER
 };
+const REPLICAS: Spec = Spec {
+    arity: 3,
+    flags: Flags::STALE.and(Flags::ADMIN),
+    tips: MAP.tips,
+    summary: "Returns no replicas, because every node is shown as a primary.",
+    complexity: "O(N) in the number of nodes",
+    work: Work::Connection(|_, view, args| ran(find_node(view, &args[2]).map(|_| Reply::Array(Vec::new())))),
+    ..CLUSTER
+};
 
 /// This family's part of the table.
 pub(super) const COMMANDS: &[Spec] = &[Spec {
@@ -90,6 +99,42 @@ const SUBCOMMANDS: &[Spec] = &[
         ..CLUSTER
     },
     data_subcommand("cluster|countkeysinslot"),
+    data_subcommand("cluster|getkeysinslot"),
+    Spec {
+        name: "cluster|myshardid",
+        since: "7.2.0",
+        summary: "Returns the ID of this node, which is a shard of its own.",
+        complexity: "O(1)",
+        work: Work::Connection(|_, view, _| Reply::text(own_hex(view)).into()),
+        ..MAP
+    },
+    Spec { name: "cluster|replicas", since: "5.0.0", ..REPLICAS },
+    Spec { name: "cluster|slaves", deprecated: Some(("5.0.0", "`CLUSTER REPLICAS`")), ..REPLICAS },
+    Spec {
+        name: "cluster|count-failure-reports",
+        summary: "Returns 1 if a node is suspect, and otherwise 0.",
+        work: Work::Connection(|_, view, args| {
+            ran(find_node(view, &args[2]).map(|member| Reply::Integer((member.standing == Standing::Suspect).into())))
+        }),
+        ..REPLICAS
+    },
+    Spec {
+        name: "cluster|links",
+        arity: 2,
+        tips: MAP.tips,
+        since: "7.0.0",
+        summary: "Returns no links, because there is no cluster bus.",
+        work: Work::Connection(|_, _, _| Reply::Array(Vec::new()).into()),
+        ..CLUSTER
+    },
+    Spec {
+        name: "cluster|getslotmigrations",
+        arity: 2,
+        since: "9.0.0",
+        summary: "Returns no migrations, because clients never see one.",
+        work: Work::Connection(|_, _, _| Reply::Array(Vec::new()).into()),
+        ..NOT_OURS
+    },
     Spec { name: "cluster|meet", arity: -4, ..NOT_OURS },
     Spec { name: "cluster|addslots", arity: -3, ..NOT_OURS },
     Spec { name: "cluster|addslotsrange", arity: -4, since: "7.0.0", ..NOT_OURS },
@@ -173,6 +218,13 @@ fn runs_by_node(published: &Published) -> BTreeMap<NodeId, Vec<Run>> {
 
 fn published(view: &View) -> Result<&Published, Reply> {
     view.published.as_deref().ok_or_else(errors::joining)
+}
+
+/// The node with this id, as `CLUSTER NODES` spells it.
+fn find_node<'a>(view: &'a View, id: &[u8]) -> Result<&'a Member, Reply> {
+    let dictionary = &published(view)?.dictionary;
+    let found = dictionary.roster.values().find(|member| node_hex(dictionary.mesh, member.node.id).as_bytes() == id);
+    found.ok_or_else(|| Reply::error(format!("ERR Unknown node {}", String::from_utf8_lossy(&id[..id.len().min(128)]))))
 }
 
 fn own_hex(view: &View) -> String {

@@ -1,10 +1,10 @@
 //! Commands that concern the connection alone: who is it, what does it speak, is anyone there.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
+use super::client_control::{self, Action};
+use super::client_filter::ClientFilter;
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ClientInfo, ConnectionState, Door, REDIS_VERSION, View};
@@ -59,7 +59,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         arity: -1,
         flags: OPEN,
         summary: "Closes the connection.",
-        work: Work::Connection(|_, _, _| Ran { reply: Reply::ok(), close: true }),
+        work: Work::Connection(|_, _, _| Ran { close: true, ..Reply::ok().into() }),
         ..CONNECTION
     },
     Spec {
@@ -107,6 +107,18 @@ pub(super) const COMMANDS: &[Spec] = &[
         since: "3.0.0",
         summary: "Reverts READONLY.",
         work: Work::Connection(|state, _, _| reads(state, false)),
+        ..CONNECTION
+    },
+    Spec {
+        name: "role",
+        flags: CLIENT.and(Flags::FAST),
+        group: "server",
+        categories: &["admin", "dangerous"],
+        since: "2.8.12",
+        summary: "Reports the node as a primary without replicas.",
+        work: Work::Connection(|_, _, _| {
+            Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]).into()
+        }),
         ..CONNECTION
     },
     Spec {
@@ -178,9 +190,16 @@ const SUBCOMMANDS: &[Spec] = &[
         since: "2.4.0",
         summary: "Lists the client connections of this node.",
         complexity: "O(N) in the number of connections",
-        work: Work::Connection(|_, view, words| ran(list(view, words))),
+        work: Work::Connection(|state, view, words| ran(list(state, view, words))),
         ..CONNECTION
     },
+    client_control::KILL,
+    client_control::PAUSE,
+    client_control::UNPAUSE,
+    client_control::REPLY,
+    client_control::NO_EVICT,
+    client_control::NO_TOUCH,
+    client_control::CAPA,
     Spec {
         name: "client|help",
         arity: 2,
@@ -199,11 +218,13 @@ pub struct Ran {
     pub reply: Reply,
     /// Whether the connection ends when that is written.
     pub close: bool,
+    /// What the session does to other connections.
+    pub action: Option<Action>,
 }
 
 impl From<Reply> for Ran {
     fn from(reply: Reply) -> Self {
-        Self { reply, close: false }
+        Self { reply, close: false, action: None }
     }
 }
 
@@ -223,7 +244,7 @@ pub enum Need {
 /// What must be filled in in the view for this command; for most, nothing.
 pub fn need(spec: &Spec) -> Option<Need> {
     match spec.name {
-        "client|list" => Some(Need::Clients),
+        "client|list" | "client|kill" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
         "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
         "config|get" | "waitaof" => Some(Need::Settings),
@@ -409,34 +430,9 @@ fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     Reply::Verbatim(line(&ClientInfo { state: state.clone(), ..known }, view)).into()
 }
 
-fn list(view: &View, words: &[Bytes]) -> Result<Reply, Reply> {
-    let mut ids = None;
-    let mut kind = b"NORMAL".to_vec();
-    match &words[2..] {
-        [] => {}
-        [option, name] if option.eq_ignore_ascii_case(b"TYPE") => kind = client_kind(name)?,
-        [option, list @ ..] if option.eq_ignore_ascii_case(b"ID") && !list.is_empty() => {
-            let id = |word: &Bytes| match resp::integer(word).ok_or_else(errors::syntax)? {
-                ..1 => Err(Reply::error("ERR client-id should be greater than 0")),
-                id => Ok(id),
-            };
-            ids = Some(list.iter().map(id).collect::<Result<BTreeSet<i64>, _>>()?);
-        }
-        _ => return Err(errors::syntax()),
-    }
-    let is_asked = |client: &&ClientInfo| {
-        kind == b"NORMAL" && ids.as_ref().is_none_or(|ids| ids.contains(&(client.state.id as i64)))
-    };
-    Ok(Reply::Verbatim(view.clients.iter().filter(is_asked).map(|client| line(client, view)).collect()))
-}
-
-fn client_kind(name: &[u8]) -> Result<Vec<u8>, Reply> {
-    let kind = name.to_ascii_uppercase();
-    // The names are the protocol's; all our clients are of the first kind.
-    if [&b"NORMAL"[..], b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB"].contains(&&kind[..]) {
-        return Ok(kind);
-    }
-    Err(Reply::error(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(name))))
+fn list(state: &ConnectionState, view: &View, arguments: &[Bytes]) -> Result<Reply, Reply> {
+    let filter = ClientFilter::parse(&arguments[2..], false)?;
+    Ok(Reply::Verbatim(filter.select(view, state.id).map(|client| line(client, view)).collect()))
 }
 
 /// A client in one line. Fields whose matter we do not have tell what a client at rest would.
@@ -468,8 +464,9 @@ fn line(client: &ClientInfo, view: &View) -> String {
 }
 
 /// The `flags` field of `CLIENT LIST`.
-fn flags(state: &ConnectionState) -> String {
-    let all = [(state.queued_commands.is_some(), 'x'), (state.readonly, 'r')];
+pub(super) fn flags(state: &ConnectionState) -> String {
+    let all =
+        [(state.queued_commands.is_some(), 'x'), (state.readonly, 'r'), (state.no_evict, 'e'), (state.no_touch, 'T')];
     let letters: String = all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect();
     if letters.is_empty() { "N".into() } else { letters }
 }

@@ -8,6 +8,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod client_control;
+mod client_filter;
 pub mod cluster;
 mod configuration;
 pub mod connection;

@@ -105,6 +105,11 @@ impl Transaction {
         self.queue.as_ref().map(Queue::len)
     }
 
+    /// Whether a queued command may write.
+    pub fn writes(&self) -> bool {
+        self.queue.iter().flat_map(|queue| &queue.commands).any(|(spec, _)| spec.writes())
+    }
+
     /// The number of watched keys.
     pub fn watched(&self) -> usize {
         self.watches.len()

@@ -8,6 +8,8 @@ use keyval_machines::election::Published;
 use keyval_messages::ownership::{Addresses, Member, Role, Standing};
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
+use super::client_control::ReplyMode;
+
 /// The version of Redis that we say we are, because clients' libraries decide by it what they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
 /// Our own.
@@ -45,6 +47,14 @@ pub struct ConnectionState {
     pub queued_commands: Option<usize>,
     /// The number of keys that it watches.
     pub watched_keys: usize,
+    /// Set by `CLIENT REPLY`.
+    pub reply_mode: ReplyMode,
+    /// Set by `CLIENT NO-EVICT`.
+    pub no_evict: bool,
+    /// Set by `CLIENT NO-TOUCH`.
+    pub no_touch: bool,
+    /// Set by `CLIENT CAPA redirect`.
+    pub accepts_redirects: bool,
 }
 
 impl ConnectionState {

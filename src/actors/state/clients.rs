@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeBounds;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::client_memory::ClientMemory;
+use crate::actors::state::client_pause::ClientPause;
 use crate::commands::view::{ClientInfo, ConnectionState, Door};
 use crate::types::Instant;
 
@@ -29,6 +30,8 @@ pub struct Client {
     active_ms: AtomicU64,
     /// When the session times out, or zero for never.
     deadline: AtomicU64,
+    /// Set by `CLIENT KILL`, before the session has ended.
+    killed: AtomicBool,
     /// The connection state and last command, as of the last batch.
     latest: Mutex<(ConnectionState, &'static str)>,
 }
@@ -36,6 +39,7 @@ pub struct Client {
 #[derive(Debug, Default)]
 pub struct Clients {
     pub buffers: ClientMemory,
+    pub pause: ClientPause,
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
     count: AtomicUsize,
     last_id: AtomicU64,
@@ -67,6 +71,10 @@ impl Client {
         Some(Instant(self.deadline.load(Ordering::Relaxed))).filter(|deadline| deadline.0 > 0)
     }
 
+    pub fn is_killed(&self) -> bool {
+        self.killed.load(Ordering::Relaxed)
+    }
+
     fn info(&self) -> ClientInfo {
         let (state, command) = lock(&self.latest).clone();
         ClientInfo {
@@ -88,7 +96,8 @@ impl Clients {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let latest = Mutex::new((ConnectionState::new(id, false), ""));
         let (active_ms, deadline) = (AtomicU64::new(since_ms), AtomicU64::new(0));
-        let client = Arc::new(Client { id, from, local, door, since_ms, active_ms, deadline, latest });
+        let killed = AtomicBool::new(false);
+        let client = Arc::new(Client { id, from, local, door, since_ms, active_ms, deadline, killed, latest });
         lock(&self.all).insert(id, client.clone());
         self.count.fetch_add(1, Ordering::Relaxed);
         client
@@ -98,6 +107,13 @@ impl Clients {
         self.buffers.forget(id);
         if lock(&self.all).remove(&id).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Marks a client as killed, which hides it from the list.
+    pub fn mark_killed(&self, id: u64) {
+        if let Some(client) = lock(&self.all).get(&id) {
+            client.killed.store(true, Ordering::Relaxed);
         }
     }
 
@@ -170,6 +186,6 @@ impl Clients {
 
     /// The clients with these ids, oldest first.
     pub fn list(&self, ids: impl RangeBounds<u64>) -> Vec<ClientInfo> {
-        lock(&self.all).range(ids).map(|(_, client)| client.info()).collect()
+        lock(&self.all).range(ids).filter(|(_, client)| !client.is_killed()).map(|(_, client)| client.info()).collect()
     }
 }

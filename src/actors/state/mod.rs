@@ -6,6 +6,7 @@
 pub mod addresses;
 pub mod archive;
 pub mod client_memory;
+pub mod client_pause;
 pub mod clients;
 pub mod connections;
 pub mod health;

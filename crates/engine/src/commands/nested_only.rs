@@ -13,7 +13,7 @@ const MAX_MATCH_STEPS: usize = 16 * scan::MAX_MATCH_STEPS;
 const PAGE_KEYS: usize = 64;
 
 /// The keys from a position to the end of the keyspace that have not expired.
-fn live_entries(keyspace: &Keyspace, from: u64, wall_ms: u64) -> impl Iterator<Item = Entry<'_>> {
+pub(super) fn live_entries(keyspace: &Keyspace, from: u64, wall_ms: u64) -> impl Iterator<Item = Entry<'_>> {
     let first = keyspace.scan(from, PAGE_KEYS);
     let pages = std::iter::successors(Some(first), |page| page.next.map(|next| keyspace.scan(next, PAGE_KEYS)));
     pages.flat_map(|page| page.entries).filter(move |entry| !entry.is_over(wall_ms))

@@ -37,6 +37,8 @@ pub struct Batch {
     large_reply: LargeReply,
     /// The last command takes several steps, which no later one may overtake.
     is_sealed: bool,
+    /// The places of the commands whose replies are dropped, in order.
+    muted: VecDeque<u32>,
 }
 
 #[derive(Debug)]
@@ -167,6 +169,11 @@ impl Batch {
     /// The place that the next command will have.
     pub fn next_place(&self) -> u32 {
         (self.written + self.slots.len()) as u32
+    }
+
+    /// Drops the replies of the commands from this place on, when they come.
+    pub fn mute_from(&mut self, place: u32) {
+        self.muted.extend(place..self.next_place());
     }
 
     /// A command for one range.
@@ -323,6 +330,7 @@ impl Batch {
                 return true;
             }
             match &mut slot.state {
+                _ if is_known && self.muted.front() == Some(&(self.written as u32)) => _ = self.muted.pop_front(),
                 State::Ready(reply) => {
                     if let Reply::Error(text) = reply {
                         on_error(text);

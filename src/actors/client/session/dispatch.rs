@@ -199,6 +199,7 @@ impl Session {
         let view = self.connection.view(&self.node, spec);
         let ran = connection_commands::run(&mut self.connection.state, &view, spec, arguments);
         self.closing |= ran.close;
+        ran.action.into_iter().for_each(|action| self.perform(action));
         self.parser.set_limits(self.connection.limits());
         ran.reply
     }

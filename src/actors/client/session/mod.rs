@@ -7,6 +7,7 @@
 
 mod batch;
 mod bundles;
+mod control;
 mod direct;
 mod dispatch;
 mod draining;
@@ -42,7 +43,7 @@ use crate::actors::store::worker::{Use, Worker};
 use crate::commands::errors;
 use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::Reply;
+use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Parser};
 use batch::Batch;
 use bundles::Bundles;
@@ -126,6 +127,8 @@ pub struct Session {
     held: usize,
     connection: Connection,
     transaction: Transaction,
+    /// The command that `CLIENT PAUSE` holds.
+    held_command: Option<WordList>,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -183,6 +186,7 @@ impl Session {
             held: 0,
             connection,
             transaction: Transaction::default(),
+            held_command: None,
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -207,7 +211,7 @@ impl Session {
 
     /// Whether more commands may come in.
     fn accepts_commands(&self) -> bool {
-        !self.closing && self.is_answered() && self.output.len() < MAX_UNREAD_BYTES
+        !self.closing && self.is_answered() && self.held_command.is_none() && self.output.len() < MAX_UNREAD_BYTES
     }
 
     /// Whether input is buffered while no commands are accepted. Never for an unauthenticated client.
@@ -301,7 +305,7 @@ impl Session {
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
             // It waits for us.
-            () if !self.batch.is_done() => None,
+            () if !self.batch.is_done() || self.held_command.is_some() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () => settings.idle_timeout,
         }
@@ -313,10 +317,10 @@ impl Session {
 
     /// Reports this client's memory, if it has changed much.
     fn count_held(&mut self, context: &mut Context<Self>) {
-        let unanswered = if self.is_answered() { 0 } else { self.parsed };
+        let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
         let held = said + self.transaction.memory() + self.batch.held() + self.longest;
-        let held = held - held % STEP;
+        let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
         }
@@ -474,7 +478,7 @@ impl Handler<Evict> for Session {
     type Result = ();
 
     fn handle(&mut self, _: Evict, context: &mut Context<Self>) {
-        self.evict(context);
+        if self.client.is_killed() { context.stop() } else { self.evict(context) }
     }
 }
 

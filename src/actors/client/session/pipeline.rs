@@ -68,6 +68,7 @@ impl Session {
         self.output.len() + self.batch.held() < MAX_UNREAD_BYTES
             && self.batch.len() < MAX_BATCH_COMMANDS
             && !self.batch.is_sealed()
+            && self.held_command.is_none()
     }
 
     fn begin_turn(&self) -> Turn {
@@ -78,6 +79,9 @@ impl Session {
     /// Starts the commands at the front of `input` that need no parser. Returns their length in bytes.
     fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
         if input.is_empty() || self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
+            return 0;
+        }
+        if self.is_controlled(turn.now.instant) {
             return 0;
         }
         let mut consumed = self.execute_direct(input, turn);
@@ -133,7 +137,7 @@ impl Session {
             self.connection.refresh(&self.node);
         }
         match self.parser.next(&mut self.input) {
-            Ok(Some(arguments)) => self.dispatch(arguments, context),
+            Ok(Some(arguments)) => self.start(arguments, turn.now.instant, context),
             Ok(None) => return false,
             Err(error) => {
                 self.refuse(&[], error.reply());

@@ -143,6 +143,12 @@ impl Node {
         deliver(&for_client(self.gateways(), id).evict, Evict(id));
     }
 
+    /// Disconnects a client of any worker, for `CLIENT KILL`.
+    pub fn kill_client(&self, id: u64) {
+        self.clients.mark_killed(id);
+        self.evict_client(id);
+    }
+
     pub fn set_archive(&self, archive: ArchiveHandle) {
         assert!(self.archive.set(archive).is_ok(), "the archive writer starts once");
     }

@@ -1,0 +1,198 @@
+//! The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `REPLY` and the switches. They act on one node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::resp;
+use keyval_messages::client::Reply;
+
+use super::client_filter::ClientFilter;
+use super::connection::{Ran, ran};
+use super::errors;
+use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::view::{ConnectionState, View};
+
+/// What a command asks of the node's other connections.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Closes the connections with these ids.
+    Kill(Vec<u64>),
+    /// Holds commands for this long.
+    Pause(Duration, PauseMode),
+    /// Ends a pause.
+    Unpause,
+}
+
+/// Which commands a pause holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PauseMode {
+    /// Those that may write.
+    Write,
+    /// All but those that an operator needs.
+    All,
+}
+
+impl PauseMode {
+    /// Whether a command is held. `writes` says whether it may change a key.
+    pub fn holds(self, spec: &Spec, writes: bool) -> bool {
+        let is_exempt = matches!(spec.work, Work::Mesh) || matches!(spec.name, "client|unpause" | "auth" | "hello");
+        writes || self == Self::All && !is_exempt
+    }
+}
+
+/// Whether a connection gets replies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// It does.
+    #[default]
+    On,
+    /// It does not.
+    Off,
+    /// Not to the next command.
+    SkipNext,
+    /// Not to the running command.
+    Skipping,
+}
+
+impl ReplyMode {
+    /// Advances to the next command. Returns whether the one that has just started gets its reply.
+    #[inline]
+    pub fn advance(&mut self) -> bool {
+        let current = *self;
+        match current {
+            Self::SkipNext => *self = Self::Skipping,
+            Self::Skipping => *self = Self::On,
+            Self::On | Self::Off => {}
+        }
+        current == Self::On
+    }
+}
+
+const FLAGS: Flags = Flags::NOSCRIPT.and(Flags::LOADING).and(Flags::STALE);
+const CLIENT: Spec = Spec { arity: 3, group: "connection", categories: &["connection"], ..DEFAULTS };
+const ADMIN: Spec = Spec { flags: FLAGS.and(Flags::ADMIN), ..CLIENT };
+
+pub(super) const KILL: Spec = Spec {
+    name: "client|kill",
+    arity: -3,
+    since: "2.4.0",
+    summary: "Closes connections to this node.",
+    complexity: "O(N) in the number of connections",
+    work: Work::Connection(|state, view, args| kill(state, view, &args[2..]).unwrap_or_else(Ran::from)),
+    ..ADMIN
+};
+
+pub(super) const PAUSE: Spec = Spec {
+    name: "client|pause",
+    arity: -3,
+    since: "3.0.0",
+    summary: "Holds the commands, or only the writes, of this node's clients for some milliseconds.",
+    work: Work::Connection(|_, view, args| pause(view, &args[2..]).map_or_else(Ran::from, acknowledge)),
+    ..ADMIN
+};
+
+pub(super) const UNPAUSE: Spec = Spec {
+    name: "client|unpause",
+    arity: 2,
+    since: "6.2.0",
+    summary: "Ends a CLIENT PAUSE.",
+    work: Work::Connection(|_, _, _| acknowledge(Action::Unpause)),
+    ..ADMIN
+};
+
+pub(super) const REPLY: Spec = Spec {
+    name: "client|reply",
+    flags: FLAGS.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY),
+    since: "3.2.0",
+    summary: "Turns replies on or off, or skips the next one.",
+    work: Work::Connection(|state, _, args| ran(set_reply_mode(state, &args[2]))),
+    ..CLIENT
+};
+
+pub(super) const NO_EVICT: Spec = Spec {
+    name: "client|no-evict",
+    flags: ADMIN.flags.and(Flags::ALLOW_BUSY),
+    since: "7.0.0",
+    summary: "Exempts the connection from client.memory_limit.",
+    work: Work::Connection(|state, _, args| ran(switch(&mut state.no_evict, &args[2]))),
+    ..CLIENT
+};
+
+pub(super) const NO_TOUCH: Spec = Spec {
+    name: "client|no-touch",
+    flags: FLAGS.and(Flags::ALLOW_BUSY),
+    since: "7.2.0",
+    summary: "Sets the connection's T flag. Its commands still count as accesses for eviction.",
+    work: Work::Connection(|state, _, args| ran(switch(&mut state.no_touch, &args[2]))),
+    ..CLIENT
+};
+
+pub(super) const CAPA: Spec = Spec {
+    name: "client|capa",
+    arity: -3,
+    flags: FLAGS.and(Flags::ALLOW_BUSY),
+    since: "8.0.0",
+    summary: "Announces capabilities of the client. The client port never redirects.",
+    work: Work::Connection(|state, _, args| {
+        state.accepts_redirects |= args[2..].iter().any(|name| name.eq_ignore_ascii_case(b"redirect"));
+        Reply::ok().into()
+    }),
+    ..CLIENT
+};
+
+fn acknowledge(action: Action) -> Ran {
+    Ran { action: Some(action), ..Reply::ok().into() }
+}
+
+/// CLIENT KILL address | filter...
+fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+    let (mut ids, reply): (Vec<u64>, _) = if let [address] = options {
+        let client = view.clients.iter().find(|client| client.address == *address);
+        (vec![client.ok_or_else(|| Reply::error("ERR No such client"))?.state.id], Reply::ok())
+    } else {
+        let ids: Vec<u64> = ClientFilter::parse(options, true)?.select(view, state.id).map(|it| it.state.id).collect();
+        let count = Reply::Integer(ids.len() as i64);
+        (ids, count)
+    };
+    let close = ids.contains(&state.id);
+    ids.retain(|id| *id != state.id);
+    Ok(Ran { reply, close, action: Some(Action::Kill(ids)) })
+}
+
+/// CLIENT PAUSE milliseconds [WRITE | ALL]
+fn pause(view: &View, options: &[Bytes]) -> Result<Action, Reply> {
+    let mode = match &options[1..] {
+        [] => PauseMode::All,
+        [mode] if mode.eq_ignore_ascii_case(b"ALL") => PauseMode::All,
+        [mode] if mode.eq_ignore_ascii_case(b"WRITE") => PauseMode::Write,
+        [_] => return Err(Reply::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
+        _ => return Err(errors::syntax()),
+    };
+    match resp::integer(&options[0]) {
+        None => Err(Reply::error("ERR timeout is not an integer or out of range")),
+        Some(..0) => Err(Reply::error("ERR timeout is negative")),
+        Some(ms) if ms.checked_add_unsigned(view.now.wall_ms).is_none() => {
+            Err(Reply::error("ERR timeout is out of range"))
+        }
+        Some(ms) => Ok(Action::Pause(Duration::from_millis(ms.unsigned_abs()), mode)),
+    }
+}
+
+fn set_reply_mode(state: &mut ConnectionState, mode: &[u8]) -> Result<Reply, Reply> {
+    state.reply_mode = match &mode.to_ascii_uppercase()[..] {
+        b"ON" => ReplyMode::On,
+        b"SKIP" if state.reply_mode != ReplyMode::Off => ReplyMode::SkipNext,
+        b"OFF" | b"SKIP" => ReplyMode::Off,
+        _ => return Err(errors::syntax()),
+    };
+    Ok(Reply::ok())
+}
+
+fn switch(flag: &mut bool, value: &[u8]) -> Result<Reply, Reply> {
+    *flag = match &value.to_ascii_uppercase()[..] {
+        b"ON" => true,
+        b"OFF" => false,
+        _ => return Err(errors::syntax()),
+    };
+    Ok(Reply::ok())
+}

@@ -1,0 +1,71 @@
+//! The effects of `CLIENT KILL`, `CLIENT PAUSE` and `CLIENT REPLY` on a session.
+
+use std::time::Duration;
+
+use actix::{AsyncContext, Context, Handler, Message};
+
+use super::Session;
+use crate::actors::runtime::mailbox::deliver;
+use crate::commands::client_control::{Action, ReplyMode};
+use crate::commands::resolve;
+use crate::messages::client::WordList;
+use crate::types::Instant;
+
+/// How often a session with a held command checks whether the pause is over.
+const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Tries the held command again. It is a message, so that the session goes on reading afterwards.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct RetryHeld;
+
+impl Session {
+    /// Whether every command must go through [`Session::start`], and none may take a faster route.
+    #[inline]
+    pub(super) fn is_controlled(&self, now: Instant) -> bool {
+        self.connection.state.reply_mode != ReplyMode::On || self.node.clients.pause.mode(now).is_some()
+    }
+
+    /// Dispatches a command unless a pause holds it, and drops its reply if the client wants none.
+    pub(super) fn start(&mut self, arguments: WordList, now: Instant, context: &mut Context<Self>) {
+        if self.is_paused(&arguments, now) {
+            self.held_command = Some(arguments);
+            context.run_later(PAUSE_CHECK_INTERVAL, |_, context| deliver(&context.address(), RetryHeld));
+            return;
+        }
+        let (output_length, place) = (self.output.len(), self.batch.next_place());
+        self.dispatch(arguments, context);
+        if !self.connection.state.reply_mode.advance() {
+            self.output.truncate(output_length);
+            self.batch.mute_from(place);
+        }
+    }
+
+    fn is_paused(&self, arguments: &WordList, now: Instant) -> bool {
+        let Some(mode) = self.node.clients.pause.mode(now) else { return false };
+        resolve(arguments)
+            .is_ok_and(|spec| mode.holds(spec, spec.writes() || spec.name == "exec" && self.transaction.writes()))
+    }
+
+    pub(super) fn perform(&self, action: Action) {
+        match action {
+            Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
+            Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
+            Action::Unpause => self.node.clients.pause.end(),
+        }
+    }
+}
+
+impl Handler<RetryHeld> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: RetryHeld, context: &mut Context<Self>) {
+        let Some(arguments) = self.held_command.take().filter(|_| !self.closing) else { return };
+        self.connection.refresh(&self.node);
+        self.start(arguments, self.node.now().instant, context);
+        if self.held_command.is_none() {
+            self.submit(context);
+            self.settle(context);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The node's `CLIENT PAUSE`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::commands::client_control::PauseMode;
+use crate::types::Instant;
+
+/// The instants until which commands are held. Overlapping pauses add up to the longest and strictest.
+#[derive(Debug, Default)]
+pub struct ClientPause {
+    writes_until: AtomicU64,
+    /// Never later than `writes_until`.
+    all_until: AtomicU64,
+}
+
+impl ClientPause {
+    pub fn begin(&self, now: Instant, length: Duration, mode: PauseMode) {
+        let until = now.0.saturating_add(length.as_nanos().try_into().unwrap_or(u64::MAX));
+        self.writes_until.fetch_max(until, Ordering::Relaxed);
+        if mode == PauseMode::All {
+            self.all_until.fetch_max(until, Ordering::Relaxed);
+        }
+    }
+
+    pub fn end(&self) {
+        self.all_until.store(0, Ordering::Relaxed);
+        self.writes_until.store(0, Ordering::Relaxed);
+    }
+
+    /// The pause in effect, if any.
+    #[inline]
+    pub fn mode(&self, now: Instant) -> Option<PauseMode> {
+        let lasts = |until: &AtomicU64| now.0 < until.load(Ordering::Relaxed);
+        lasts(&self.writes_until).then(|| if lasts(&self.all_until) { PauseMode::All } else { PauseMode::Write })
+    }
+}
