@@ -96,6 +96,12 @@ fn plan_pinned(spec: &Spec, arguments: WordList, range: RangeId, reach: Reach<'_
 /// `MESH FOLLOW` names a slot, or any range as `range:N`. The selected database does not matter.
 fn plan_follow(spec: &Spec, arguments: WordList, layout: Layout) -> Result<Plan, Reply> {
     let Some(number) = arguments[2].strip_prefix(b"range:") else {
+        // A tool that goes by slots would take its copy for complete.
+        if layout.total > layout.sharded {
+            return Err(Reply::error(
+                "ERR this mesh has pinned databases, which only a newer keyval can back up or export",
+            ));
+        }
         return plan(spec, arguments, layout.sharded, Reach::Mesh);
     };
     let exists = |number: &i64| (0..layout.total as i64).contains(number);
@@ -146,8 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn follow_names_a_slot_or_an_existing_range() {
-        assert_eq!(targets("MESH FOLLOW 16383", 1, Reach::Mesh), Ok(vec![15]));
+    fn follow_must_name_an_existing_range_once_there_are_pinned_ones() {
+        assert!(targets("MESH FOLLOW 16383", 0, Reach::Mesh).is_err());
+        assert_eq!(targets("MESH FOLLOW range:15", 1, Reach::Mesh), Ok(vec![15]));
         assert_eq!(targets("MESH FOLLOW range:17", 0, Reach::Mesh), Ok(vec![17]));
         assert!(targets("MESH FOLLOW range:18", 0, Reach::Mesh).is_err());
     }
