@@ -128,17 +128,21 @@ struct Round<'a> {
 type Step<'a> = (Command, &'a Template);
 
 impl<'a> Round<'a> {
-    /// The families take turns, and then share a round.
+    /// The families take turns, alone or with two others. Then all share a round.
+    fn choose_families(&mut self, number: usize) -> Vec<&'a Family> {
+        let families = &self.families[1..];
+        let Some(first) = families.get(number % self.families.len()) else { return families.iter().collect() };
+        let others = (0..2 * self.random.below(2)).map(|_| &families[self.random.below(families.len())]);
+        others.chain([first]).collect()
+    }
+
     fn run(&mut self, number: usize) -> Outcome {
-        let families = match number % self.families.len() {
-            0 => &self.families[1..],
-            index => &self.families[index..=index],
-        };
+        let families = self.choose_families(number);
         for _ in 0..=self.random.below(6) {
             let mut batch = Vec::new();
             for _ in 0..COMMANDS_BETWEEN_CHECKS {
                 let is_common = self.random.below(40) == 0;
-                let family = if is_common { &self.families[0] } else { &families[self.random.below(families.len())] };
+                let family = if is_common { &self.families[0] } else { families[self.random.below(families.len())] };
                 let step = generate(family, &mut self.random);
                 self.add(step, &mut batch)?;
             }
