@@ -67,7 +67,8 @@
 //! # Mutation and time
 //!
 //! One command in eight has an argument dropped, added, swapped or garbled. No outcome may depend on timing, so templates
-//! use the durations of `common.txt`, which are long and do not repeat, and mutation never makes a short one.
+//! use the durations of `common.txt`, which are long and do not repeat, and mutation never makes a short one. Nor does it make
+//! a huge bitmap.
 
 use crate::resp::{Command, parse};
 use crate::template::{Family, Pattern, Template};
@@ -136,7 +137,8 @@ pub fn generate<'a>(family: &'a Family, random: &mut Random) -> (Command, &'a Te
         let mutant = mutate(command.clone(), random);
         // Valkey's HGETEX and HSETEX mistake a key named FIELDS for the keyword.
         let key_is_keyword = mutant.get(1).is_some_and(|key| key == b"FIELDS");
-        if !key_is_keyword && durations(&mutant).all(|duration| durations(&command).any(|old| old == duration)) {
+        let keeps_durations = durations(&mutant).all(|duration| durations(&command).any(|old| old == duration));
+        if keeps_durations && !key_is_keyword && !may_set_distant_bit(&mutant) {
             command = mutant;
         }
     }
@@ -221,6 +223,12 @@ fn mutate(mut command: Command, random: &mut Random) -> Command {
         _ => command[index] = garbage,
     }
     command
+}
+
+/// Whether a command may have a valid bit offset that makes a string of many megabytes.
+fn may_set_distant_bit(command: &Command) -> bool {
+    let is_distant = |argument: &Vec<u8>| parse::<u32>(argument).is_some_and(|offset| offset > 1 << 20);
+    matches!(&command[0].to_ascii_uppercase()[..], b"SETBIT" | b"BITFIELD") && command.iter().any(is_distant)
 }
 
 /// The valid, positive durations among the arguments.
