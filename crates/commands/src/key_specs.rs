@@ -40,8 +40,8 @@ fn describe_movable(spec: &Spec, movable: MovableKeys) -> Vec<Reply> {
             vec![key_spec(flags, keyword("STREAMS", if spec.writes() { 4 } else { 1 }), range(-1, 1, 2))]
         }
         // The first stands for the keys that `BY` and `GET` derive from the elements.
-        MovableKeys::SortStore if spec.writes() => vec![unknown(spec.key_flags), unknown(flags)],
-        MovableKeys::SortStore => vec![unknown(spec.key_flags)],
+        MovableKeys::SortStore => vec![unknown(spec.key_flags), unknown(flags)],
+        MovableKeys::SortPatterns => vec![unknown(spec.key_flags)],
         MovableKeys::GeoStore { from } => {
             ["STORE", "STOREDIST"].map(|option| key_spec(flags, keyword(option, from as i32), range(0, 1, 0))).into()
         }
@@ -112,7 +112,8 @@ fn with_keys(command: &[Bytes]) -> Result<&'static Spec, Reply> {
     });
     let spec = spec.ok_or_else(|| Reply::error("ERR Invalid command specified"))?;
     let is_missing = |movable: MovableKeys| {
-        !matches!(movable, MovableKeys::SortStore | MovableKeys::GeoStore { .. }) && movable.places(command).len() == 0
+        !matches!(movable, MovableKeys::SortPatterns | MovableKeys::SortStore | MovableKeys::GeoStore { .. })
+            && movable.places(command).len() == 0
     };
     if spec.keys == KeyPlaces::NONE && movable_keys(spec).is_none() {
         Err(Reply::error("ERR The command has no key arguments"))

@@ -19,7 +19,9 @@ pub enum MovableKeys {
     CountedPairs,
     /// The first half of the arguments after `STREAMS`.
     Streams,
-    /// The argument after the last `STORE` option of `SORT`.
+    /// The keys that the patterns of `SORT_RO` form from the elements. They are not arguments, and share the first key's slot.
+    SortPatterns,
+    /// The same for `SORT`, and the argument after its last `STORE` option.
     SortStore,
     /// The argument after the last `STORE` or `STOREDIST` option.
     GeoStore {
@@ -37,6 +39,7 @@ impl MovableKeys {
             Self::Counted { at } => counted(args, at, step),
             Self::CountedPairs => counted(args, 1, step),
             Self::Streams => streams(args),
+            Self::SortPatterns => None,
             Self::SortStore => destination(args, 2, &["STORE"], &[("LIMIT", 2), ("BY", 1), ("GET", 1)]),
             Self::GeoStore { from } => destination(args, from, &["STORE", "STOREDIST"], &[]),
         };

@@ -283,7 +283,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::READONLY,
         since: "7.0.0",
         summary: "Sorts a list, set or sorted set, like SORT without STORE.",
-        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, false)).with_keys(MovableKeys::SortStore),
+        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, false)).with_keys(MovableKeys::SortPatterns),
         ..SORT
     },
 ];

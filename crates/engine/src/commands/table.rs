@@ -110,7 +110,7 @@ impl DataCommand {
     /// Whether the command may also read keys of its slot that are not among its arguments.
     #[inline]
     pub fn reads_unnamed_keys(&self) -> bool {
-        matches!(self.work.movable_keys, Some(MovableKeys::SortStore))
+        matches!(self.work.movable_keys, Some(MovableKeys::SortPatterns | MovableKeys::SortStore))
     }
 
     /// Whether the command is routed by the keys among its arguments.
