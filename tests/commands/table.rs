@@ -1,5 +1,7 @@
 //! The command table, as `COMMAND` shows it. Clients route by it.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use keyval::commands::{Spec, TABLE};
 use keyval::messages::client::Reply;
@@ -7,6 +9,20 @@ use keyval::messages::client::Reply;
 use crate::speaker::{Speaker, shown};
 use crate::valkey::Valkey;
 use crate::world::World;
+
+/// The groups of `COMMAND DOCS` that hold the data commands.
+const DATA_GROUPS: &[&str] =
+    &["string", "hash", "list", "set", "sorted-set", "stream", "bitmap", "hyperloglog", "geo", "generic"];
+
+/// Valkey's data commands that keyval lacks.
+const UNSUPPORTED: &[&[&str]] = &[
+    // Blocking commands
+    &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"],
+    // Moving keys to another server or database
+    &["migrate", "move"],
+    // Debugging of Valkey itself
+    &["pfdebug", "pfselftest"],
+];
 
 /// Every command and subcommand.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
@@ -47,6 +63,30 @@ fn command_info_agrees_with_valkey() {
         }
     }
     assert!(differences.is_empty(), "\n{differences}");
+}
+
+/// The commands and subcommands in a RESP3 reply to `COMMAND DOCS` that belong to the data groups.
+fn data_commands(docs: &Reply) -> BTreeSet<String> {
+    let Reply::Map(commands) = docs else { panic!("{docs:?} is not a map") };
+    let mut names = BTreeSet::new();
+    for command in commands {
+        let (Reply::Bulk(name), Reply::Map(fields)) = command else { panic!("{command:?}") };
+        let field = |wanted| fields.iter().find(|(name, _)| *name == Reply::text(wanted)).map(|(_, value)| value);
+        if DATA_GROUPS.iter().any(|group| field("group") == Some(&Reply::text(*group))) {
+            names.insert(String::from_utf8_lossy(name).into());
+        }
+        names.extend(field("subcommands").map(data_commands).unwrap_or_default());
+    }
+    names
+}
+
+#[test]
+fn only_the_listed_data_commands_of_valkey_are_missing() {
+    let Some(mut valkey) = Valkey::start() else { return };
+    call(&mut valkey, "HELLO 3");
+    let mut missing = data_commands(&call(&mut valkey, "COMMAND DOCS"));
+    missing.retain(|name| all().all(|spec| spec.name != name));
+    assert_eq!(missing, UNSUPPORTED.concat().into_iter().map(String::from).collect());
 }
 
 #[test]
