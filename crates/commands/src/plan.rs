@@ -117,8 +117,9 @@ fn one(spec: &Spec, words: WordList, range: RangeId) -> Plan {
 
 fn shared_slot(spec: &Spec, words: &[Bytes]) -> Result<Slot, Reply> {
     let mut slots = keys(spec, words).map(|key| Slot::of_key(key));
-    // A command that names no key is malformed, and its handler knows how.
-    let first = slots.next().ok_or_else(|| execute(&mut Keyspace::new(), Now::default(), words).reply)?;
+    // A command that names no key is malformed, and its handler knows how. At time zero no timeout would overflow.
+    let now = Now { wall_ms: 1, ..Now::default() };
+    let first = slots.next().ok_or_else(|| execute(&mut Keyspace::new(), now, words).reply)?;
     if slots.all(|slot| slot == first) { Ok(first) } else { Err(errors::cross_slot()) }
 }
 
