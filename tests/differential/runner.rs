@@ -217,7 +217,10 @@ impl<'a> Round<'a> {
     /// Whether Valkey finds a key without the common hash tag in a command, or finds the command malformed.
     fn may_cross_slots(&mut self, mutant: &Command) -> bool {
         let keys = self.ask_valkey(&[command("COMMAND GETKEYS"), mutant.clone()].concat());
-        keys.is_error() || keys.leaves().iter().any(|key| !key.starts_with(b"{t}"))
+        // Of several destinations of GEORADIUS, Valkey reports the first and writes the last.
+        let destinations = mutant.windows(2).filter(|pair| pair[0].to_ascii_uppercase().starts_with(b"STORE"));
+        keys.is_error()
+            || keys.leaves().iter().chain(destinations.map(|pair| &pair[1])).any(|key| !key.starts_with(b"{t}"))
     }
 
     fn run_alone(&mut self, command: Command, template: &Template) -> Outcome {
