@@ -1,6 +1,7 @@
 //! Decodes lengths, strings and every data type except streams.
 
 use bytes::Bytes;
+use twox_hash::XxHash3_64;
 
 use super::compact::{self, Unpack};
 use super::source::{Budget, Item, Source, signed};
@@ -273,8 +274,9 @@ pub(super) fn unsigned(number: i64) -> Result<u64, DecodeError> {
     u64::try_from(number).map_err(|_| DecodeError::Corrupt)
 }
 
-fn are_distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
-    let mut items: Vec<T> = items.into_iter().collect();
-    items.sort_unstable();
-    items.is_sorted_by(|one, next| one < next)
+/// Sorts by hash first, which spares most comparisons two cache misses.
+fn are_distinct<'a>(strings: impl IntoIterator<Item = &'a Bytes>) -> bool {
+    let mut hashed: Vec<_> = strings.into_iter().map(|string| (XxHash3_64::oneshot(string), string)).collect();
+    hashed.sort_unstable();
+    hashed.is_sorted_by(|one, next| one < next)
 }
