@@ -73,7 +73,7 @@ fn a_step_of_a_scan_looks_at_few_keys_beside_those_that_it_tells() {
 #[test]
 fn ranges_are_not_told_all_that_a_client_says_of_a_scan() {
     let (requests, _) = many(&format!("SCAN 0{} MATCH a* TYPE list", " COUNT 7".repeat(1_000)));
-    assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE none")));
+    assert!(requests.iter().all(|request| request.words[..] == words("SCAN 0 COUNT 7 MATCH a* TYPE list")));
 }
 
 /// Ranges of which the first holds these keys, whatever their slots.

@@ -45,7 +45,7 @@ impl<'a> Scan<'a> {
                 },
                 b"MATCH" if value.len() > glob::LONGEST => return Err(glob::too_long()),
                 b"MATCH" => scan.pattern = Some(value),
-                b"TYPE" => scan.type_name = Some(type_name(value)),
+                b"TYPE" => scan.type_name = Some(type_name(value)?),
                 _ => return Err(CommandError::Syntax),
             }
         }
@@ -68,10 +68,14 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// The name of a type, or `none` if the argument is no type, so that it matches no key.
-fn type_name(argument: &[u8]) -> &'static str {
+/// The name of a type in lower case. `none` matches no key: nodes of release 0.1.0 forward it for every type but `string`.
+fn type_name(argument: &[u8]) -> Result<&'static str, CommandError> {
     let names = [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream].map(Kind::name);
-    names.into_iter().find(|name| argument.eq_ignore_ascii_case(name.as_bytes())).unwrap_or("none")
+    let name = names.into_iter().chain(["none"]).find(|name| argument.eq_ignore_ascii_case(name.as_bytes()));
+    name.ok_or_else(|| {
+        let quoted = String::from_utf8_lossy(&argument[..argument.len().min(128)]);
+        CommandError::other(format!("ERR unknown type name '{quoted}'"))
+    })
 }
 
 /// Parses the cursor of `SCAN` or one of its relatives. Like Valkey, it accepts leading spaces, `+1`, `01` and `-0`.
