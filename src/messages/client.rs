@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 use smallvec::SmallVec;
 
+use crate::chain::COPIED;
 use keyval_types::{Epoch, RangeId};
 
 /// One command for one range: the words as the client sent them, name first. Keyless commands that concern a range
@@ -144,7 +145,7 @@ impl Reply {
     /// About how many bytes of memory would be free without it: a long value that it shares with its key is not among them.
     pub fn footprint(&self) -> usize {
         let own = match self {
-            Self::Bulk(bytes) if bytes.is_unique() => bytes.len(),
+            Self::Bulk(bytes) if bytes.len() <= COPIED || bytes.is_unique() => bytes.len(),
             Self::Simple(text) | Self::Error(text) => text.len(),
             Self::Verbatim(text) | Self::Decimal(text) => text.len(),
             Self::Array(all) | Self::Set(all) => all.iter().map(Self::footprint).sum(),

@@ -48,6 +48,7 @@ mod s3;
 mod shared;
 mod shift;
 mod siege;
+mod typed_commands;
 mod upgrade;
 mod whole_mesh;
 

@@ -83,6 +83,10 @@ fn assert_held_back_by(mesh: &Mesh, at: usize, names: &[&str]) {
         assert_eq!(level["committed"], FeatureLevel::BASE.0);
         level["held_back_by"].as_array().into_iter().flatten().map(|node| &node["name"]).eq(names)
     });
+    let Ok(Reply::Error(refusal)) = mesh.ask(at, &["HSET", "hash", "field", "value"]) else {
+        panic!("HSET is not refused")
+    };
+    assert!(refusal.contains("needs feature level") && refusal.ends_with(&names.join(", ")), "{refusal}");
 }
 
 fn assert_exits_with(mesh: &mut Mesh, node: usize, message: &str) {

@@ -22,6 +22,7 @@ use crate::machines::store::Outcomes;
 use crate::messages::client::{Outcome, RelayMessage, Reply};
 use crate::messages::peer::PeerMessage;
 use crate::types::NodeId;
+use crate::wire::frame::DATA_LIMIT;
 
 /// The sender of a batch, on any thread.
 #[derive(Clone, Debug)]
@@ -174,7 +175,7 @@ impl ReplyInbox {
 }
 
 fn reply_bytes(outcome: &Outcome) -> usize {
-    if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 }
+    if let Outcome::Replied(reply) = outcome { reply.weight().max(reply.footprint()) } else { 0 }
 }
 
 /// Turns the outcomes of direct writes into replies. These writes are numbered, so a failure means "uncertain".
@@ -214,9 +215,13 @@ impl Requester {
 
 /// Sends outcomes to a peer, split over several messages if they are too long for one.
 fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
+    let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 };
+    let may_fit = outcomes.iter().map(weight).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
-    // Not taken otherwise: the connection is gone, and the asker calls the outcome unknown.
-    let Err(SendError::TooLong) = connections::push(back, &message) else { return };
+    // After any other error the connection is gone, and the requester reports the outcome as unknown.
+    if may_fit && connections::push(back, &message) != Err(SendError::TooLong) {
+        return;
+    }
     let PeerMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
     let half = outcomes.len() / 2;
     if half == 0 {

@@ -66,6 +66,12 @@ impl ChangeLog {
         self.staged.is_empty()
     }
 
+    /// The number of changes.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.staged.len()
+    }
+
     /// The changes, in order.
     #[inline]
     pub fn changes(&self) -> impl Iterator<Item = ChangeRef<'_>> + Clone {

@@ -50,6 +50,7 @@ mod strings;
 mod table;
 mod txn;
 mod usage;
+mod write_limit;
 
 #[cfg(test)]
 mod hash_and_set_tests;
@@ -68,3 +69,4 @@ pub use reply::ReplyWriter;
 pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route};
 pub use table::{COMMANDS, DataCommand, DataWork, Handler, SUBCOMMANDS, resolve};
 pub use txn::{Editor, Options, Txn};
+pub use write_limit::check_write_size;

@@ -108,6 +108,11 @@ impl<'a> ReplyWriter<'a> {
         self.value.take()
     }
 
+    /// The [weight](Reply::weight) of the reply, if it was built as a value.
+    pub(super) fn value_weight(&self) -> usize {
+        self.value.as_ref().map_or(0, Reply::weight)
+    }
+
     /// `+OK`.
     #[inline]
     pub fn ok(&mut self) {

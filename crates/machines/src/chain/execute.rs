@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, ChangeLog, Flags, ReplyWriter, Txn, arg_list, errors};
+use keyval_engine::commands::{Args, Call, ChangeLog, Flags, ReplyWriter, Txn, arg_list, check_write_size, errors};
 use keyval_engine::keyspace::Hint;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Write;
@@ -184,7 +184,7 @@ impl RangeReplica {
         if let Some((key, hint)) = call.first_key().zip(hint) {
             txn.use_hint(key, hint);
         }
-        if let Err(error) = call.run(&mut txn, reply) {
+        if let Err(error) = call.run(&mut txn, reply).and_then(|()| check_write_size(log, reply)) {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
         }

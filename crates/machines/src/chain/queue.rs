@@ -80,11 +80,12 @@ impl PendingRequest {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
-    /// Whether it has to be asked again: it must not overtake one that has to, or enough was read in this step. Replies share long
-    /// values with their keys, but only at this node, and only until these are written.
+    /// Whether it has to be sent again: it must not overtake one that has to, or enough was read in this step. A local read shares
+    /// long values with their keys, so only the aggregates that it builds count against it.
     pub fn is_too_much(&self, around: &Around) -> bool {
         let copies = self.from != around.me || self.request.write;
         copies && around.read_bytes > around.limits.read_a_step
+            || around.aggregate_bytes > around.limits.read_a_step
             || around.refused.contains(&(self.session(), self.request.range))
     }
 
@@ -96,7 +97,7 @@ impl PendingRequest {
 
     /// The answer of a command that was carried out.
     pub fn answer(self, reply: Reply, ctx: &mut Context) {
-        ctx.around.read_bytes += reply.weight();
+        ctx.around.count_reply(&reply);
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
     }
 
@@ -127,6 +128,14 @@ impl Answer {
 }
 
 impl Around {
+    #[inline]
+    fn count_reply(&mut self, reply: &Reply) {
+        self.read_bytes += reply.weight();
+        if matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_)) {
+            self.aggregate_bytes += reply.footprint();
+        }
+    }
+
     /// How long the client of a numbered write waits: as commands are held, and two failure timeouts more.
     pub fn patience(&self) -> Duration {
         self.park + 2 * self.timing.failure_timeout
@@ -207,7 +216,7 @@ impl Queue {
 
     /// Keeps an answer until it may be given. Sequences come in rising order.
     pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
-        ctx.around.read_bytes += reply.weight();
+        ctx.around.count_reply(&reply);
         let answer = Answer { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, fate };
         let until = answer.until(ctx.around);
         self.answers_until = Some(self.answers_until.map_or(until, |known| known.min(until)));

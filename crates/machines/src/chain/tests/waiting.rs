@@ -531,3 +531,13 @@ fn a_sort_waits_for_a_dirty_key_that_only_its_pattern_names() {
     world.deliver();
     assert_eq!(world.outcome(sort), Some(&Outcome::Replied(Reply::Array(vec![Reply::text("dirty")]))));
 }
+
+#[test]
+fn a_step_builds_a_bounded_amount_of_aggregate_replies_even_for_its_own_node() {
+    let mut world = World::with_limits(1, 1, Limits { read_a_step: 200, ..unhurried() }).chained(&[A]);
+    world.ask(A, "RPUSH k a b c d e f g h");
+    let ticket = world.tickets;
+    world.tell(A, Input::Batch { ticket, from: A, requests: ["LRANGE k 0 -1"; 2].map(request).into() });
+    assert!(matches!(world.outcome(ticket), Some(Outcome::Replied(Reply::Array(_)))));
+    assert_eq!(world.outcome(ticket + 1), Some(&Outcome::NotApplied(NotApplied::Busy)));
+}
