@@ -12,15 +12,22 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use super::value::Key;
+use super::{digest, extract};
 use crate::io::files;
 use crate::keyspace::Keyspace;
-use crate::messages::chain::Contents;
+use crate::messages::chain::{Change, Contents};
 use crate::messages::follow::{Followed, Place};
 use crate::types::{MeshId, RangeId, Stamp};
 use crate::wire::codec;
 
-/// The form of both files.
+/// The format of the data file's framing, and of a backup that holds only strings.
 const FORM: u32 = 1;
+/// The format in the manifest of a backup that has records of collections.
+const FORM_WITH_COLLECTIONS: u32 = 2;
+/// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
+/// and their number in `format`.
+const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
 /// The file of records.
 pub const DATA: &str = "ranges.data";
 /// What closes a backup.
@@ -48,6 +55,14 @@ pub enum FolderError {
         path: PathBuf,
         /// What is wrong.
         what: String,
+    },
+    /// A later release wrote it.
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORM_WITH_COLLECTIONS}; use a newer keyval", path.display())]
+    TooNew {
+        /// The manifest.
+        path: PathBuf,
+        /// Its format.
+        form: u64,
     },
     /// It was interrupted.
     #[error("BackupUnfinished: {} has no manifest; run `keyval ctl backup` with the same target to resume the backup", .0.display())]
@@ -101,7 +116,7 @@ pub struct Sum {
     pub keys: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
-    /// As `keyval ctl verify` says it of a mesh.
+    /// Of the logical content. Without collections, it equals the digest of `keyval ctl verify`.
     #[serde(with = "hexadecimal")]
     pub digest: u64,
 }
@@ -120,11 +135,11 @@ mod hexadecimal {
 }
 
 impl Sum {
-    /// These keys, too.
-    pub fn add(&mut self, keyspace: &Keyspace) {
-        self.keys += keyspace.len() as u64;
-        self.bytes += keyspace.data_bytes() as u64;
-        self.digest = self.digest.wrapping_add(keyspace.digest());
+    /// Counts one more key.
+    pub fn add(&mut self, key: &Key) {
+        self.keys += 1;
+        self.bytes += key.bytes() as u64;
+        self.digest = self.digest.wrapping_add(digest::of(key));
     }
 }
 
@@ -151,6 +166,8 @@ struct Kept {
     place: Option<Place>,
     /// Where its records begin, from the one on with which the copy began, and how long they are.
     records: Vec<(u64, u32)>,
+    /// Whether any record, even a superseded one, changes a collection.
+    has_collections: bool,
 }
 
 impl Manifest {
@@ -159,13 +176,28 @@ impl Manifest {
     /// # Errors
     /// When it is none.
     pub fn read(text: &[u8], path: &Path) -> Result<Self, FolderError> {
-        serde_json::from_slice(text)
-            .map_err(|error| FolderError::Damaged { path: path.to_owned(), what: error.to_string() })
+        let damaged =
+            |error: serde_json::Error| FolderError::Damaged { path: path.to_owned(), what: error.to_string() };
+        let mut fields: serde_json::Map<_, _> = serde_json::from_slice(text).map_err(damaged)?;
+        if let Some(format) = fields.remove("format") {
+            fields.insert("form".into(), format);
+        }
+        match fields.get("form").and_then(serde_json::Value::as_u64) {
+            Some(form) if form > FORM_WITH_COLLECTIONS.into() => {
+                Err(FolderError::TooNew { path: path.to_owned(), form })
+            }
+            _ => serde_json::from_value(fields.into()).map_err(damaged),
+        }
     }
 
     /// As it is written.
     pub fn written(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("plain data always has an encoding")
+        if self.origin.form == FORM {
+            return serde_json::to_vec(self).expect("plain data always has an encoding");
+        }
+        let mut fields = serde_json::json!(self);
+        fields["format"] = std::mem::replace(&mut fields["form"], NOTICE_FOR_OLD_READERS.into());
+        fields.to_string().into_bytes()
     }
 
     /// How long the file of records is.
@@ -241,11 +273,14 @@ impl Data {
     /// When it is not.
     pub fn read_whole(file: File, path: PathBuf, manifest: &Manifest) -> Result<Self, FolderError> {
         let ranges = vec![Kept::default(); manifest.ranges_held.len()];
-        let mut data = Self { path, file, origin: manifest.origin, length: 0, ranges };
+        let mut data = Self { path, file, origin: Origin { form: FORM, ..manifest.origin }, length: 0, ranges };
         match data.read_through() {
             Err(Break::Disk(error)) => Err(data.failed(error)),
             Err(Break::Damage(what)) => Err(data.damaged(what)),
-            Ok(found) if found != Some(manifest.origin) || data.length != manifest.length => {
+            Ok(found)
+                if found != Some(data.origin)
+                    || (data.form(), data.length) != (manifest.origin.form, manifest.length) =>
+            {
                 Err(data.damaged("the file does not match the manifest".into()))
             }
             Ok(_) => Ok(data),
@@ -276,6 +311,11 @@ impl Data {
             self.length += (HEAD + payload.len()) as u64;
         }
         Ok(origin)
+    }
+
+    /// The oldest format that covers all records.
+    fn form(&self) -> u32 {
+        if self.ranges.iter().any(|kept| kept.has_collections) { FORM_WITH_COLLECTIONS } else { FORM }
     }
 
     /// How many ranges there are.
@@ -359,11 +399,12 @@ impl Data {
         let (mut sum, mut ranges_held) = (Sum::default(), Vec::new());
         for range in (0..self.ranges.len()).map(|range| RangeId(range as u16)) {
             let keyspace = self.read(range)?;
-            sum.add(&keyspace);
+            extract::keys(&keyspace).for_each(|key| sum.add(&key));
             let applied = self.place(range).map(|place| place.applied).unwrap_or_default();
             ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
         }
-        let manifest = Manifest { origin: self.origin, cut_ms, length: self.length, sum, ranges_held };
+        let origin = Origin { form: self.form(), ..self.origin };
+        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held };
         self.file.sync_all().map_err(|error| self.failed(error))?;
         let path = folder.join(MANIFEST);
         files::replace(&path, &manifest.written(), files::PRIVATE)
@@ -386,6 +427,9 @@ impl Kept {
             self.records.clear();
         }
         self.records.push(record);
+        self.has_collections |= told.changes.iter().any(|change| {
+            matches!(change, Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_))
+        });
         self.place = Some(told.place.clone());
     }
 }
@@ -430,98 +474,4 @@ pub fn private() -> OpenOptions {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::messages::chain::{Change, Value};
-    use crate::types::{Epoch, Sequence};
-
-    const MESH: MeshId = MeshId(7);
-
-    #[test]
-    fn the_manifest_keeps_its_released_bytes() {
-        let released = concat!(
-            r#"{"form":1,"mesh":"00000000000000000000000000000007","ranges":1,"cut_ms":1000,"length":90,"keys":2,"#,
-            r#""bytes":30,"digest":"00000000000000ff","ranges_held":[{"applied":{"epoch":6,"sequence":16},"#,
-            r#""contents":{"keys":2,"digest":255}}]}"#,
-        );
-        let applied = Stamp { epoch: Epoch(6), sequence: Sequence(16) };
-        let manifest = Manifest {
-            origin: Origin { form: 1, mesh: MESH, ranges: 1 },
-            cut_ms: 1000,
-            length: 90,
-            sum: Sum { keys: 2, bytes: 30, digest: 255 },
-            ranges_held: vec![Cut { applied, contents: Contents { keys: 2, digest: 255 } }],
-        };
-        assert_eq!(String::from_utf8(manifest.written()).unwrap(), released);
-        assert_eq!(Manifest::read(released.as_bytes(), Path::new(MANIFEST)).unwrap(), manifest);
-        assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
-    }
-
-    fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
-        let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
-        let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };
-        let place = Place { applied, after: None, in_elements: false };
-        Followed { anew, changes: vec![Change::Put(Bytes::from_static(key.as_bytes()), value)], place, behind: 0 }
-    }
-
-    fn begun(folder: &Path) -> Data {
-        let mut data = Data::begin(folder, MESH, 2).unwrap();
-        data.add(RangeId(0), &told(1, true, "a")).unwrap();
-        data.add(RangeId(1), &told(1, true, "old")).unwrap();
-        data.add(RangeId(0), &told(2, false, "b")).unwrap();
-        data.add(RangeId(1), &told(9, true, "new")).unwrap();
-        data
-    }
-
-    #[test]
-    fn what_was_added_is_read_and_what_began_anew_is_forgotten() {
-        let folder = tempfile::tempdir().unwrap();
-        let manifest = begun(folder.path()).finish(folder.path(), 5).unwrap();
-        assert_eq!((manifest.sum.keys, manifest.sum.bytes), (3, 8));
-        let (data, read) = Data::open(folder.path()).unwrap();
-        assert_eq!(read, manifest);
-        let keyspace = data.read_cut(RangeId(1), &read).unwrap();
-        assert!(keyspace.peek(b"new").is_some() && keyspace.peek(b"old").is_none());
-        assert!(matches!(Data::begin(folder.path(), MESH, 2), Err(FolderError::Exists(_))));
-    }
-
-    #[test]
-    fn an_interrupted_one_goes_on_behind_its_last_whole_record() {
-        let folder = tempfile::tempdir().unwrap();
-        drop(begun(folder.path()));
-        assert!(matches!(Data::open(folder.path()), Err(FolderError::Unfinished(_))));
-        assert!(matches!(Data::begin(folder.path(), MeshId(8), 2), Err(FolderError::OtherMesh(_))));
-        let path = folder.path().join(DATA);
-        let length = fs::metadata(&path).unwrap().len();
-        File::options().write(true).open(&path).unwrap().set_len(length - 1).unwrap();
-        let data = Data::begin(folder.path(), MESH, 2).unwrap();
-        assert_eq!(data.place(RangeId(0)), Some(&told(2, false, "b").place));
-        assert_eq!(data.place(RangeId(1)), Some(&told(1, true, "old").place), "the last record was torn");
-        assert!(matches!(Data::begin(folder.path(), MESH, 2), Err(FolderError::InUse(_))));
-    }
-
-    #[test]
-    fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
-        let folder = tempfile::tempdir().unwrap();
-        let manifest = begun(folder.path()).finish(folder.path(), 5).unwrap();
-        let path = folder.path().join(DATA);
-        let good = fs::read(&path).unwrap();
-        for place in 0..good.len() {
-            let mut bad = good.clone();
-            bad[place] ^= 4;
-            fs::write(&path, &bad).unwrap();
-            assert!(Data::open(folder.path()).is_err(), "byte {place} was changed");
-            fs::write(&path, &good[..place]).unwrap();
-            assert!(Data::open(folder.path()).is_err(), "{place} bytes are left");
-        }
-        fs::write(&path, &good).unwrap();
-        let mut other = manifest;
-        other.ranges_held[0].contents.digest += 1;
-        let text = serde_json::to_vec(&other).unwrap();
-        files::replace(&folder.path().join(MANIFEST), &text, files::PRIVATE).unwrap();
-        let (data, read) = Data::open(folder.path()).unwrap();
-        assert!(matches!(data.read_cut(RangeId(0), &read), Err(FolderError::Damaged { .. })));
-    }
-}
+mod tests;

@@ -6,24 +6,20 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
-use bytes::Bytes;
 use serde::Serialize;
 
+use super::assembly::Assembler;
 use super::door::Door;
+use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
 use crate::cli::output::{complain, say_to};
-use crate::messages::chain::Value;
-use crate::resp::Limits;
 
 /// 1971-01-01. An earlier expiry time is in the wrong unit, and its key would be skipped as expired.
 pub(super) const EARLIEST_EXPIRY_MS: u64 = 365 * 86_400_000;
 
-/// The longest key or value that a node accepts.
-const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;
-
-/// The number of a line or CBOR item, counted from 1, and its key or what is wrong with it.
-pub(super) type Record = (u64, Result<(Bytes, Value), String>);
+/// The number of a line or CBOR item, counted from 1, and its contents or what is wrong with it.
+pub(super) type Record = (u64, Result<Part, String>);
 
 /// The file to import.
 pub struct ImportFile<'a> {
@@ -60,9 +56,9 @@ pub fn import(
     let mut writer = Writer::new(&mut door);
     let unit = if file.cbor { "item" } else { "line" };
     let outcome = write_all(records, &mut writer, unit);
-    let (keys, expired) = (writer.written, writer.over);
+    let (keys, expired) = (writer.written, writer.expired);
     if let Err((line, why)) = outcome {
-        let why = format!("{}: {unit} {line}{why}", file.name());
+        let why = format!("{}: {why}", file.name());
         return Err(ImportStopped { why, line, keys, expired }.into());
     }
     match json {
@@ -93,47 +89,34 @@ impl ImportFile<'_> {
     }
 }
 
-/// On failure, returns the first record that may not have been written, and the text that follows its number in the message.
+/// On failure, returns the first record that may not have been written, and the message.
 fn write_all(records: impl Iterator<Item = Record>, writer: &mut Writer<'_>, unit: &str) -> Result<(), (u64, String)> {
-    let unwritten = |first: u64| move |failure: Failure| (first, format!(" or a later {unit}: {failure}"));
-    let mut batch_start = 1;
+    let unwritten =
+        |first: u64| move |failure: Failure| (first, format!("{unit} {first} or a later {unit}: {failure}"));
+    let mut assembler = Assembler::default();
+    let (mut batch_start, mut key_start, mut last) = (1, None, 0);
+    let mut checked = Ok(());
     for (number, record) in records {
+        last = number;
+        let start = *key_start.get_or_insert(number);
         if writer.is_flushed() {
-            batch_start = number;
+            batch_start = start;
         }
-        match record.and_then(|(key, value)| check(&key, &value).map(|()| (key, value))) {
-            Ok((key, value)) => writer.put(key, value).map_err(unwritten(batch_start))?,
+        match record.and_then(|part| assembler.add(part)) {
+            Ok(None) => {}
+            Ok(Some(key)) => {
+                key_start = None;
+                writer.put(key).map_err(unwritten(batch_start))?;
+            }
             Err(why) => {
-                writer.flush().map_err(unwritten(batch_start))?;
-                return Err((number, format!(": {why}")));
+                checked = Err(why);
+                break;
             }
         }
     }
-    writer.flush().map_err(unwritten(batch_start))
-}
-
-/// Refuses what the mesh would refuse without naming the line, and expiry times that cannot be meant.
-fn check(key: &[u8], value: &Value) -> Result<(), String> {
-    if key.len().max(value.data.len()) > MAX_VALUE_BYTES {
-        return Err(format!("a key or value must be at most {}MiB", MAX_VALUE_BYTES >> 20));
-    }
-    match value.expires_ms {
-        Some(0) => Err("expires_ms 0 is a time in 1970; for no expiry, use null or -1".into()),
-        Some(time @ ..EARLIEST_EXPIRY_MS) => {
-            let looks_like = if time < 1_000_000_000 { "a TTL" } else { "seconds" };
-            Err(format!(
-                "expires_ms {time} is a time in 1970, and looks like {looks_like}; expected Unix time in milliseconds"
-            ))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The expiry that a number in a file stands for. As in the reply of PTTL, -1 is none.
-pub(super) fn expiry(number: i64) -> Result<Option<u64>, String> {
-    match number {
-        -1 => Ok(None),
-        ..-1 => Err(format!("expires_ms {number} is negative; for no expiry, use null or -1")),
-        _ => Ok(Some(number.unsigned_abs())),
-    }
+    writer.flush().map_err(unwritten(batch_start))?;
+    checked.and_then(|()| assembler.finish()).map_err(|why| match key_start.filter(|start| *start < last) {
+        Some(start) => (start, format!("{unit} {last}: {why}; the key that starts in {unit} {start} was not imported")),
+        None => (last, format!("{unit} {last}: {why}")),
+    })
 }

@@ -1,13 +1,15 @@
-//! Keys as CBOR, for other programs: one item behind the other (RFC 8742), each `[key, value, expires_ms]`, of which the first two are byte
-//! strings, and the last is null for a key that does not end.
+//! Keys as a CBOR sequence (RFC 8742), for other programs.
+//!
+//! A string is `[key, value, expires_ms]`. A part of a collection is `[key, elements, expires_ms, type, part, parts]`, which release
+//! 0.1.0 refuses for its length.
 
 use std::io::Read;
 
 use bytes::Bytes;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
-use super::import;
-use crate::messages::chain::Value;
+use super::scalars::{self, Blob};
+use super::value::{EncodedValue, Key, Part, Value};
 use crate::wire::codec;
 
 /// Read at a time, or as much again as there is of an item that is not whole.
@@ -16,9 +18,40 @@ const PORTION: usize = 1 << 20;
 /// CBOR's major type for arrays, in the top three bits of an item.
 const ARRAY: u8 = 4;
 
-/// A key as an item.
-pub fn item(key: &Bytes, value: &Value) -> Vec<u8> {
-    codec::encode(&(key, &value.data, value.expires_ms))
+/// The first byte of an array of six items.
+const COLLECTION: u8 = ARRAY << 5 | 6;
+
+/// Encodes a part as an item.
+pub fn item(Part { key, number, count }: &Part) -> Vec<u8> {
+    match &key.value {
+        Value::String(string) => codec::encode(&(&key.name, string, key.expires_ms)),
+        value => codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count)),
+    }
+}
+
+/// The bytes of a collection's item.
+struct CollectionItem<'a>(&'a [u8]);
+
+impl EncodedValue for CollectionItem<'_> {
+    fn decode<T: DeserializeOwned>(&self) -> Result<T, String> {
+        let (_, value, ..): (IgnoredAny, T, IgnoredAny, IgnoredAny, IgnoredAny, IgnoredAny) = decode(self.0)?;
+        Ok(value)
+    }
+}
+
+fn decode<T: DeserializeOwned>(item: &[u8]) -> Result<T, String> {
+    codec::decode(item).map_err(|error| error.to_string())
+}
+
+fn parse_item(item: &[u8]) -> Result<Part, String> {
+    let expiry = |time: Option<i64>| time.map_or(Ok(None), scalars::expiry);
+    if item[0] != COLLECTION {
+        let (name, string, time): (Bytes, Blob, _) = decode(item)?;
+        return Ok(Part::whole(Key { name, value: Value::String(string), expires_ms: expiry(time)? }));
+    }
+    let (name, _, time, type_name, number, count): (Bytes, IgnoredAny, _, String, u64, u64) = decode(item)?;
+    let key = Key { name, value: Value::decode(&type_name, &CollectionItem(item))?, expires_ms: expiry(time)? };
+    Ok(Part { key, number, count })
 }
 
 /// The keys of such items.
@@ -45,22 +78,21 @@ impl<R: Read> Items<R> {
         Ok(())
     }
 
-    fn read(&mut self) -> Result<Option<(Bytes, Value)>, String> {
+    fn read(&mut self) -> Result<Option<Part>, String> {
         loop {
             let left = &self.text[self.read..];
             if left.is_empty() && self.is_at_end {
                 return Ok(None);
             }
-            let why = match codec::decode_first::<(Bytes, Bytes, Option<i64>)>(left) {
-                Ok(((key, data, expires_ms), length)) if length <= self.max_item => {
-                    self.read += length;
-                    let expires_ms = expires_ms.map(import::expiry).transpose()?.flatten();
-                    return Ok(Some((key, Value { data, expires_ms })));
-                }
-                Err(_) if left.first().is_some_and(|first| first >> 5 != ARRAY) => {
+            let why = match codec::decode_first::<IgnoredAny>(left) {
+                _ if left.first().is_some_and(|first| first >> 5 != ARRAY) => {
                     "expected a CBOR array; for JSON Lines, leave out --cbor".to_owned()
                 }
-                Err(error) if self.is_at_end || codec::decode_first::<IgnoredAny>(left).is_ok() => error.to_string(),
+                Ok((_, length)) if length <= self.max_item => {
+                    self.read += length;
+                    return parse_item(&left[..length]).map(Some);
+                }
+                Err(error) if self.is_at_end => error.to_string(),
                 // The item may be incomplete so far.
                 Err(_) if left.len() <= self.max_item => {
                     self.read_more()?;
@@ -76,7 +108,7 @@ impl<R: Read> Items<R> {
 }
 
 impl<R: Read> Iterator for Items<R> {
-    type Item = Result<(Bytes, Value), String>;
+    type Item = Result<Part, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read().transpose()
@@ -101,17 +133,19 @@ mod tests {
 
     #[test]
     fn every_key_comes_back_also_one_that_is_longer_than_what_is_read_at_a_time() {
-        let value = |length: usize, expires_ms| Value { data: vec![7; length].into(), expires_ms };
-        let keys: Vec<(Bytes, Value)> = vec![
-            ("".into(), value(0, None)),
-            ("a".into(), value(PORTION * 3, Some(1_893_456_000_000))),
-            (Bytes::from_static(b"\xff\x00"), value(PORTION - 20, None)),
-            ("b".into(), value(1, Some(0))),
+        let string = |name: &'static [u8], length: usize, expires_ms| {
+            Part::whole(Key { name: name.into(), value: Value::String(Blob(vec![7; length].into())), expires_ms })
+        };
+        let keys = vec![
+            string(b"", 0, None),
+            string(b"a", PORTION * 3, Some(1_893_456_000_000)),
+            string(b"\xff\x00", PORTION - 20, None),
+            string(b"b", 1, Some(0)),
         ];
-        let text: Vec<u8> = keys.iter().flat_map(|(key, value)| item(key, value)).collect();
+        let text: Vec<u8> = keys.iter().flat_map(item).collect();
         assert_eq!(Items::new(&text[..], usize::MAX).collect::<Result<Vec<_>, _>>(), Ok(keys));
         let cut: Vec<_> = Items::new(&text[..text.len() - 1], usize::MAX).collect();
         assert!(cut.len() == 4 && cut[3].is_err(), "the last one is cut short");
-        assert_eq!(item(&"a".into(), &value(1, None)), [0x83, 0x41, b'a', 0x41, 7, 0xf6]);
+        assert_eq!(item(&string(b"a", 1, None)), [0x83, 0x41, b'a', 0x41, 7, 0xf6]);
     }
 }

@@ -1,37 +1,31 @@
 //! Keys as JSON Lines: `{"key":"color","value":"blue","expires_ms":1893456000000}`.
 //!
-//! Bytes that are not UTF-8 are written as `{"hex":"00ff"}` in place of the string.
+//! A collection has a `type`, and its `value` is an array of elements. Release 0.1.0 refuses such a line for its unknown field.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 
-use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::import::{self, Record};
-use crate::cli::output::{escape_controls, hexadecimal};
-use crate::messages::chain::Value;
+use super::import::Record;
+use super::scalars::{Blob, message, parse_bytes, parse_expiry};
+use super::value::{EncodedValue, Key, Part, Value};
+use crate::cli::output::escape_controls;
 
 #[derive(Serialize)]
 struct OutputLine<'a> {
-    key: Data<'a>,
-    value: Data<'a>,
+    key: Blob,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    type_name: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    part: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parts: Option<u64>,
+    value: &'a Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Data<'a> {
-    Text(&'a str),
-    Binary(Hex),
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Hex {
-    hex: String,
 }
 
 /// The fields stay unparsed at first, so that a number keeps its digits and an error can name its field.
@@ -44,17 +38,30 @@ struct InputLine<'a> {
     value: &'a RawValue,
     #[serde(borrow, default)]
     expires_ms: Option<&'a RawValue>,
+    #[serde(rename = "type", default)]
+    type_name: Option<String>,
+    #[serde(default)]
+    part: Option<u64>,
+    #[serde(default)]
+    parts: Option<u64>,
 }
 
-impl<'a> Data<'a> {
-    fn of(bytes: &'a [u8]) -> Self {
-        str::from_utf8(bytes).map_or_else(|_| Self::Binary(Hex { hex: hexadecimal(bytes) }), Self::Text)
+impl EncodedValue for &RawValue {
+    fn decode<T: DeserializeOwned>(&self) -> Result<T, String> {
+        serde_json::from_str(self.get()).map_err(|error| format!("field `value`: {}", message(&error)))
     }
 }
 
-/// Formats a key as a line, without the line break. The line is safe to print on a terminal.
-pub fn line(key: &[u8], value: &Value) -> String {
-    let line = OutputLine { key: Data::of(key), value: Data::of(&value.data), expires_ms: value.expires_ms };
+/// Formats a part as a line, without the line break. The line is safe to print on a terminal.
+pub fn line(Part { key, number, count }: &Part) -> String {
+    let line = OutputLine {
+        key: Blob(key.name.clone()),
+        type_name: (!matches!(key.value, Value::String(_))).then(|| key.value.type_name()),
+        part: (*count > 1).then_some(*number),
+        parts: (*count > 1).then_some(*count),
+        value: &key.value,
+        expires_ms: key.expires_ms,
+    };
     let json = serde_json::to_string(&line).expect("plain data always has an encoding");
     match escape_controls(&json) {
         Cow::Borrowed(_) => json,
@@ -63,51 +70,20 @@ pub fn line(key: &[u8], value: &Value) -> String {
 }
 
 /// Parses one line that is not blank.
-fn parse_line(line: &str) -> Result<(Bytes, Value), String> {
-    let InputLine { key, value, expires_ms } =
+fn parse_line(line: &str) -> Result<Part, String> {
+    let InputLine { key, value, expires_ms, type_name, part, parts } =
         serde_json::from_str(line).map_err(|error| format!("{} (column {})", message(&error), error.column()))?;
     let expires_ms = expires_ms.map(parse_expiry).transpose()?.flatten();
-    Ok((parse_bytes("key", key)?, Value { data: parse_bytes("value", value)?, expires_ms }))
-}
-
-/// A number or a boolean stands for its text, exactly as written.
-fn parse_bytes(field: &str, json: &RawValue) -> Result<Bytes, String> {
-    const EXPECTED: &str = r#"expected a string, a number or {"hex":"..."}; to store JSON, put it in a string"#;
-    let json = json.get();
-    let bytes = match json.as_bytes()[0] {
-        b'"' => serde_json::from_str::<String>(json).map(Bytes::from).map_err(|error| message(&error)),
-        b'{' => match serde_json::from_str::<Hex>(json) {
-            Ok(Hex { hex }) => parse_hex(&hex).ok_or_else(|| "hex must be pairs of hexadecimal digits".into()),
-            Err(error) => Err(format!("{}; {EXPECTED}", message(&error).trim_end_matches(", expected `hex`"))),
-        },
-        b'[' | b'n' => Err(EXPECTED.into()),
-        _ => Ok(Bytes::copy_from_slice(json.as_bytes())),
-    };
-    bytes.map_err(|why| format!("field `{field}`: {why}"))
-}
-
-fn parse_hex(hex: &str) -> Option<Bytes> {
-    let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
-    let byte = |pair: &[u8]| match pair {
-        [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
-        _ => None,
-    };
-    hex.as_bytes().chunks(2).map(byte).collect()
-}
-
-/// Also accepts a quoted number and a float, which is how some JSON writers emit 64-bit integers.
-fn parse_expiry(json: &RawValue) -> Result<Option<u64>, String> {
-    let text = json.get().trim_matches('"');
-    let float = || text.parse::<f64>().ok().filter(|time| time.abs() < i64::MAX as f64).map(|time| time as i64);
-    let time = text.parse().ok().or_else(float);
-    import::expiry(time.ok_or("field `expires_ms`: expected Unix time in milliseconds, null or -1")?)
-}
-
-/// The parser's message without its position, which counts lines from the start of the parsed text. It can quote input of any
-/// length, so it is shortened.
-fn message(error: &serde_json::Error) -> String {
-    let text = error.to_string();
-    text.rsplit_once(" at line ").map_or(&*text, |(message, _)| message).chars().take(200).collect()
+    let name = parse_bytes(key).map_err(|why| format!("field `key`: {why}"))?;
+    if type_name.is_none() && value.get().starts_with('[') {
+        return Err("field `value`: an array needs a `type`, such as list; to store JSON, put it in a string".into());
+    }
+    let key = Key { name, value: Value::decode(type_name.as_deref().unwrap_or("string"), &value)?, expires_ms };
+    match (part, parts) {
+        (None, None) => Ok(Part::whole(key)),
+        (Some(number), Some(count)) => Ok(Part { key, number, count }),
+        _ => Err("the fields `part` and `parts` must be given together".into()),
+    }
 }
 
 /// The keys of a file. Lines end with LF or CRLF, and blank lines are skipped. Do not read on after an error.
@@ -123,7 +99,7 @@ impl<R: BufRead> Lines<R> {
         Self { input, max_line, number: 0 }
     }
 
-    fn next_key(&mut self) -> Result<Option<(Bytes, Value)>, String> {
+    fn next_part(&mut self) -> Result<Option<Part>, String> {
         loop {
             self.number += 1;
             let Some(line) = self.next_line().map_err(|error| error.to_string())? else { return Ok(None) };
@@ -169,8 +145,8 @@ impl<R: BufRead> Iterator for Lines<R> {
     type Item = Record;
 
     fn next(&mut self) -> Option<Record> {
-        let key = self.next_key().transpose()?;
-        Some((self.number, key))
+        let part = self.next_part().transpose()?;
+        Some((self.number, part))
     }
 }
 
@@ -181,7 +157,7 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
             Err("this looks like a JSON array; expected one object per line, as `jq -c '.[]'` writes")
         }
         [] | [b'{' | b'[' | 0xef, ..] => Ok(()),
-        [0x83..=0x84, ..] => Err("this looks like CBOR; use --cbor"),
+        [0x83..=0x86, ..] => Err("this looks like CBOR; use --cbor"),
         _ => Err(r#"expected one JSON object per line, like {"key":"color","value":"blue"}"#),
     }
 }
@@ -190,7 +166,13 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
 mod tests {
     use std::io::{BufReader, Read};
 
+    use bytes::Bytes;
+
     use super::*;
+
+    fn string(name: &[u8], data: &[u8], expires_ms: Option<u64>) -> Part {
+        Part::whole(Key { name: Bytes::copy_from_slice(name), value: Value::String(Blob::copy_of(data)), expires_ms })
+    }
 
     fn first_error(input: impl Read) -> (u64, String) {
         Lines::new(BufReader::new(input), 100_000).find_map(|(number, key)| Some((number, key.err()?))).unwrap()
@@ -204,19 +186,19 @@ mod tests {
             (b"\xff\x00", b"\x80", Some(1)),
             ("\u{1b}[2J\u{9b}2J".as_bytes(), b"\x7f", Some(i64::MAX as u64)),
         ] {
-            let value = Value { data: Bytes::from_static(data), expires_ms };
-            let text = line(key, &value);
+            let part = string(key, data, expires_ms);
+            let text = line(&part);
             assert!(!text.contains(char::is_control), "{text:?}");
-            assert_eq!(parse_line(&text), Ok((Bytes::from_static(key), value)), "{text}");
+            assert_eq!(parse_line(&text), Ok(part), "{text}");
         }
-        assert_eq!(line(b"a", &Value { data: "1".into(), expires_ms: None }), r#"{"key":"a","value":"1"}"#);
+        assert_eq!(line(&string(b"a", b"1", None)), r#"{"key":"a","value":"1"}"#);
     }
 
     #[test]
     fn numbers_and_booleans_are_stored_as_written() {
         for text in ["42", "-0", "1.50", "1e3", "123456789012345678901234567890", "true"] {
-            let (key, value) = parse_line(&format!(r#"{{"key": {text} ,"value": {text} }}"#)).unwrap();
-            assert_eq!((key, value.data), (text.into(), text.into()));
+            let part = parse_line(&format!(r#"{{"key": {text} ,"value": {text} }}"#));
+            assert_eq!(part, Ok(string(text.as_bytes(), text.as_bytes(), None)));
         }
     }
 
@@ -224,8 +206,8 @@ mod tests {
     fn expiry_times_are_read_as_other_programs_write_them() {
         let time = Some(1_893_456_000_000);
         for (text, expected) in [("-1", None), ("null", None), ("1893456000000.0", time), ("\"1893456000000\"", time)] {
-            let (_, value) = parse_line(&format!(r#"{{"key":"a","value":"b","expires_ms":{text}}}"#)).unwrap();
-            assert_eq!(value.expires_ms, expected, "{text}");
+            let part = parse_line(&format!(r#"{{"key":"a","value":"b","expires_ms":{text}}}"#)).unwrap();
+            assert_eq!(part.key.expires_ms, expected, "{text}");
         }
     }
 

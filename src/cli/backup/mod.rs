@@ -1,21 +1,31 @@
-//! `keyval ctl backup`, `keyval restore`, `keyval ctl export` and `import`: what a mesh holds, outside of it.
+//! `keyval ctl backup`, `keyval restore`, `keyval ctl export` and `keyval ctl import`. All four are clients of the mesh.
 //!
-//! A backup is made from outside as well: by questions that any node answers like a read (`MESH FOLLOW`, `MESH STAMPS`), and one
-//! pause of clients' writes for a moment. The mesh keeps nothing for it. `copying` makes the copy and the cut through it, `folder` is
-//! how it lies on a disk, `objects` how it comes into an object store, `writing` brings keys into a mesh, `lines` and `items` are keys for people
-//! and for programs, `outlet` writes them to a file, `door` asks, again if need be.
+//! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
+//! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export writes them
+//! (`outlet`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
 
+mod assembly;
 mod aws;
 mod copying;
 mod database;
+mod digest;
 mod door;
+mod extract;
 mod folder;
+mod heads;
 mod import;
 mod items;
 mod lines;
 mod objects;
 mod outlet;
+mod rebuild;
+mod scalars;
 mod source;
+mod staging;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod value;
 mod writing;
 
 use std::io::{self, IsTerminal, Write};
@@ -50,9 +60,6 @@ use keyval_client::{ClientError, Endpoint};
 /// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
 const FRESH: Duration = Duration::from_secs(3600);
 
-/// Bytes of keys that are taken out of a copy at a time.
-const PORTION: usize = 1 << 20;
-
 /// Why it was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -78,6 +85,14 @@ pub enum Failure {
     /// More is written than can be copied.
     #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
     TooBusy,
+    /// Every attempt to stage a collection failed.
+    #[error("could not write the key {key} in several attempts: {why}")]
+    Staging {
+        /// Its name, quoted.
+        key: String,
+        /// What ended the last attempt.
+        why: String,
+    },
     /// Where a file or a line is wrong.
     #[error("{0}")]
     Input(String),
@@ -230,18 +245,20 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let line = Line::new(data.ranges(), "restoring");
     let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
     for range in 0..data.ranges() {
-        let mut keyspace = data.read(RangeId(range as u16))?;
-        // Those whose time has come are not written, and so not in the sum.
-        let wall_ms = wall_ms();
-        let over = keyspace.expired(wall_ms, usize::MAX);
-        writer.over += over.len() as u64;
-        over.into_iter().for_each(|key| keyspace.apply(&crate::messages::chain::Change::Delete(key)));
-        sum.add(&keyspace);
-        each(&keyspace, |key, value| writer.put(key, value))?;
+        let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
+        for key in extract::keys(&keyspace) {
+            // What has expired is not written, and so is not in the sum.
+            let Some(key) = key.without_expired(wall_ms) else {
+                writer.expired += 1;
+                continue;
+            };
+            sum.add(&key);
+            writer.put(key)?;
+        }
         line.copied(range + 1, sum.bytes);
     }
     writer.flush()?;
-    Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.over) })
+    Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.expired) })
 }
 
 /// `keyval ctl backup`.
@@ -362,21 +379,5 @@ fn fetch(door: &mut Door, range: RangeId, ranges: usize) -> Result<Keyspace, Fai
             return Ok(keyspace);
         }
         place = Some(told.place);
-    }
-}
-
-/// Hands out every key of a copy.
-fn each(
-    keyspace: &Keyspace,
-    mut take: impl FnMut(bytes::Bytes, crate::messages::chain::Value) -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    let mut after = None;
-    loop {
-        let portion = keyspace.chunk(after.as_ref(), PORTION);
-        after = portion.entries.last().map(|(key, _)| key.clone());
-        portion.entries.into_iter().try_for_each(|(key, value)| take(key, value))?;
-        if portion.last {
-            return Ok(());
-        }
     }
 }

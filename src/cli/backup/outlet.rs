@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
-use super::{Failure, each, items, lines};
+use super::value::{Key, Value};
+use super::{Failure, extract, items, lines};
 use crate::keyspace::Keyspace;
 
 /// A file that keys are written to.
@@ -35,17 +36,15 @@ impl<'a> Outlet<'a> {
     /// # Errors
     /// When the file cannot be written.
     pub fn put(&mut self, keyspace: &Keyspace) -> Result<(), Failure> {
-        self.sum.add(keyspace);
-        let Self { file, cbor, out, .. } = self;
-        each(keyspace, |key, mut value| {
-            // A key that `SET ... PXAT 1` has expired may not be removed yet, and an import refuses such a time.
-            value.expires_ms = value.expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
-            let written = match cbor {
-                true => out.write_all(&items::item(&key, &value)),
-                false => writeln!(out, "{}", lines::line(&key, &value)),
+        let keys = extract::keys(keyspace).inspect(|key| self.sum.add(key));
+        for part in keys.map(with_importable_expiry).flat_map(Key::into_parts) {
+            let written = match self.cbor {
+                true => self.out.write_all(&items::item(&part)),
+                false => writeln!(self.out, "{}", lines::line(&part)),
             };
-            written.map_err(|error| unwritten(file, &error))
-        })
+            written.map_err(|error| unwritten(self.file, &error))?;
+        }
+        Ok(())
     }
 
     /// Nothing more comes. Gives what was written.
@@ -56,6 +55,16 @@ impl<'a> Outlet<'a> {
         self.out.flush().map_err(|error| unwritten(self.file, &error))?;
         Ok(self.sum)
     }
+}
+
+/// A key that `SET ... PXAT 1` has expired may not be removed yet, and an import refuses such a time.
+fn with_importable_expiry(mut key: Key) -> Key {
+    let raise = |expires_ms: &mut Option<u64>| *expires_ms = expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
+    raise(&mut key.expires_ms);
+    if let Value::Hash(fields) = &mut key.value {
+        fields.iter_mut().for_each(|field| raise(&mut field.expires_ms));
+    }
+    key
 }
 
 fn unwritten(file: &Path, error: &io::Error) -> Failure {

@@ -1,171 +1,146 @@
-//! Keys written into a mesh as fast as it takes them, each straight to the node that heads its range.
+//! Writes keys into a mesh as fast as it takes them.
 //!
-//! All doors are sent their part before any is waited for. What was not carried out, or may not have been, is sent again:
-//! that a key shall hold something can be said twice.
+//! Keys are queued and written together, in rounds of one batch for each key. A string is one SET, which can be sent again when its
+//! outcome is unknown. A collection goes through `staging`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
+use std::collections::BTreeSet;
 
 use super::Failure;
-use super::door::{Door, is_passing};
+use super::door::Door;
+use super::heads::{Heads, Outcome};
+use super::rebuild::Command;
+use super::staging::{Staging, Step};
+use super::value::{Key, Value};
 use crate::io::clock::wall_ms;
-use crate::messages::chain::Value;
-use crate::messages::client::Reply;
 use crate::types::Slot;
-use keyval_client::{Client, ClientError, command};
-use keyval_client::{SlotMap, cluster_addresses};
+use keyval_client::command;
 
-/// Keys are sent when there are so many, or so many bytes of them.
-const KEYS: usize = 2_000;
-const BYTES: usize = 4 << 20;
+/// The queue is flushed when it reaches any of these.
+const MAX_QUEUED_KEYS: usize = 2_000;
+const MAX_QUEUED_ELEMENTS: usize = 20_000;
+const MAX_QUEUED_BYTES: usize = 4 << 20;
 
-/// A key and what it shall hold.
-type Entry = (Bytes, Value);
-
-/// What writes keys.
 pub struct Writer<'a> {
-    door: &'a mut Door,
-    route: SlotMap,
-    clients: BTreeMap<String, Client>,
-    waiting: Vec<Entry>,
-    bytes: usize,
+    heads: Heads<'a>,
+    queue: Vec<Key>,
+    queued_elements: usize,
+    queued_bytes: usize,
     /// Keys that were written.
     pub written: u64,
-    /// Keys that were not, because their time has come.
-    pub over: u64,
+    /// Keys that were skipped because they, or all their fields, had expired.
+    pub expired: u64,
 }
 
 impl<'a> Writer<'a> {
-    /// A writer that learns by this door who heads what, and uses it for all keys where others cannot be reached from here.
     pub fn new(door: &'a mut Door) -> Self {
-        let (at, manners) = (door.at().to_owned(), door.manners().clone());
-        let route = match cluster_addresses(&at, &manners) {
-            Ok(doors) => SlotMap::new(doors, manners),
-            Err(_) => SlotMap::plain(at, manners),
-        };
-        route.refresh(0, None);
-        Self { door, route, clients: BTreeMap::new(), waiting: Vec::new(), bytes: 0, written: 0, over: 0 }
+        Self { heads: Heads::new(door), queue: Vec::new(), queued_elements: 0, queued_bytes: 0, written: 0, expired: 0 }
     }
 
-    /// The key shall hold this; when enough came together.
+    /// Replaces a key, at the latest in the next [`Self::flush`].
     ///
     /// # Errors
-    /// When the mesh does not take it.
-    pub fn put(&mut self, key: Bytes, value: Value) -> Result<(), Failure> {
-        self.bytes += key.len() + value.data.len();
-        self.waiting.push((key, value));
-        if self.waiting.len() >= KEYS || self.bytes >= BYTES { self.flush() } else { Ok(()) }
+    /// When the mesh refuses a write, or is unavailable for long.
+    pub fn put(&mut self, key: Key) -> Result<(), Failure> {
+        self.queued_elements += key.value.len();
+        self.queued_bytes += key.bytes();
+        self.queue.push(key);
+        let is_full = self.queue.len() >= MAX_QUEUED_KEYS
+            || self.queued_elements >= MAX_QUEUED_ELEMENTS
+            || self.queued_bytes >= MAX_QUEUED_BYTES;
+        if is_full { self.flush() } else { Ok(()) }
     }
 
     /// Whether no key is waiting to be sent.
     pub fn is_flushed(&self) -> bool {
-        self.waiting.is_empty()
+        self.queue.is_empty()
     }
 
-    /// All that was put is in the mesh.
+    /// Returns when all queued keys are in the mesh.
     ///
     /// # Errors
-    /// When the mesh does not take it.
+    /// As [`Self::put`].
     pub fn flush(&mut self) -> Result<(), Failure> {
-        let now = wall_ms();
-        let mut left = latest(std::mem::take(&mut self.waiting));
-        self.bytes = 0;
-        let all = left.len();
-        left.retain(|(_, value)| value.expires_ms.is_none_or(|end| end > now));
-        self.over += (all - left.len()) as u64;
-        while !left.is_empty() {
-            let (before, edition) = (left.len(), self.route.door(0).0);
-            let mut cause = None;
-            left = self.send(left, &mut cause)?;
-            if left.len() < before {
-                self.door.goes_on();
-            }
-            if let Some(cause) = cause {
-                self.route.refresh(edition, None);
-                self.door.wait(cause)?;
+        let queue = last_of_each_key(std::mem::take(&mut self.queue));
+        (self.queued_elements, self.queued_bytes) = (0, 0);
+        let (now, count) = (wall_ms(), queue.len());
+        let keys: Vec<Key> = queue.into_iter().filter_map(|key| key.without_expired(now)).collect();
+        self.expired += (count - keys.len()) as u64;
+
+        let mut writes: Vec<_> = keys.iter().map(|key| (Slot::of_key(&key.name), Write::new(key))).collect();
+        // The other writes go on after a failure, so that none leaves its temporary key behind.
+        let mut failure = None;
+        while !writes.is_empty() {
+            if let Err(unavailable) = self.send_round(&mut writes, &mut failure) {
+                return Err(failure.unwrap_or(unavailable));
             }
         }
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
 
-    /// Sends these, and gives back what has to be sent again, with the cause unless somebody else was named.
-    fn send(&mut self, entries: Vec<Entry>, cause: &mut Option<ClientError>) -> Result<Vec<Entry>, Failure> {
-        let mut parts: BTreeMap<String, Vec<Entry>> = BTreeMap::new();
-        for entry in entries {
-            let door = self.route.door(Slot::of_key(&entry.0).0).1;
-            parts.entry(door.unwrap_or_else(|| self.door.at().to_owned())).or_default().push(entry);
-        }
-        for (door, part) in &parts {
-            if let Err(error) = self.say(door, part) {
-                self.clients.remove(door);
-                *cause = Some(error);
-            }
-        }
-        let mut left = Vec::new();
-        // Replies are read even after a refusal, so that `written` counts every acknowledged key.
-        let mut outcome = Ok(());
-        for (door, part) in parts {
-            outcome = outcome.and(self.hear(&door, part, &mut left, cause));
-        }
-        outcome.map(|()| left)
-    }
-
-    fn say(&mut self, door: &str, part: &[Entry]) -> Result<(), ClientError> {
-        if !self.clients.contains_key(door) {
-            self.clients.insert(door.to_owned(), self.door.manners().connect(door)?);
-        }
-        let client = self.clients.get_mut(door).expect("connected");
-        client.send(&part.iter().flat_map(set).collect::<Vec<u8>>())
-    }
-
-    fn hear(
+    /// Sends the next batch of each write, and removes the writes that have ended.
+    fn send_round(
         &mut self,
-        door: &str,
-        part: Vec<Entry>,
-        left: &mut Vec<Entry>,
-        cause: &mut Option<ClientError>,
+        writes: &mut Vec<(Slot, Write<'_>)>,
+        failure: &mut Option<Failure>,
     ) -> Result<(), Failure> {
-        let mut refusal = None;
-        for entry in part {
-            let Some(client) = self.clients.get_mut(door) else {
-                left.push(entry);
-                continue;
-            };
-            match client.receive() {
-                Ok(Reply::Error(why)) if is_passing(&why) => {
-                    match why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' ')) {
-                        Some((_, to)) => self.route.moved(Slot::of_key(&entry.0).0, to),
-                        None => *cause = Some(ClientError::Refused(why.into_owned())),
-                    }
-                    left.push(entry);
-                }
-                Ok(Reply::Error(why)) => refusal = refusal.or(Some(why)),
-                Ok(_) => self.written += 1,
-                Err(error) => {
-                    self.clients.remove(door);
-                    *cause = Some(error);
-                    left.push(entry);
-                }
+        let commands =
+            writes.iter().flat_map(|(slot, write)| write.batch().iter().map(|command| (*slot, &command[..])));
+        let mut outcomes = self.heads.exchange(&commands.collect::<Vec<_>>()).into_iter();
+        let mut delay = None;
+        writes.retain_mut(|(_, write)| {
+            let step = write.advance(outcomes.by_ref().take(write.batch().len()).collect());
+            let goes_on = matches!(step, Step::Continue | Step::Wait(_));
+            match step {
+                Step::Continue => {}
+                Step::Wait(cause) => delay = Some(cause),
+                Step::Written => self.written += 1,
+                Step::Expired => self.expired += 1,
+                Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
             }
+            goes_on
+        });
+        delay.map_or(Ok(()), |cause| self.heads.wait(cause))
+    }
+}
+
+/// The write of one key.
+pub enum Write<'a> {
+    String(Command),
+    Collection(Box<Staging<'a>>),
+}
+
+impl<'a> Write<'a> {
+    pub fn new(key: &'a Key) -> Self {
+        let Value::String(string) = &key.value else { return Self::Collection(Box::new(Staging::new(key))) };
+        Self::String(match key.expires_ms {
+            Some(time) => command(&[b"SET", &key.name[..], string, b"PXAT", time.to_string().as_bytes()]),
+            None => command(&[b"SET", &key.name[..], string]),
+        })
+    }
+
+    pub fn batch(&self) -> &[Command] {
+        match self {
+            Self::String(set) => std::slice::from_ref(set),
+            Self::Collection(staging) => staging.batch(),
         }
-        refusal.map_or(Ok(()), |why| Err(ClientError::Refused(why.into_owned()).into()))
+    }
+
+    pub fn advance(&mut self, mut outcomes: Vec<Outcome>) -> Step {
+        match self {
+            Self::String(_) => match outcomes.pop().expect("SET has an outcome") {
+                Outcome::Done(_) => Step::Written,
+                Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => Step::Wait(cause),
+                Outcome::Refused(cause) => Step::Failed(cause.into()),
+            },
+            Self::Collection(staging) => staging.advance(outcomes),
+        }
     }
 }
 
-/// What was said last of each key: of two that are sent again the wrong one might be carried out last.
-fn latest(entries: Vec<Entry>) -> Vec<Entry> {
+/// Writes can end in any order, so only the last one for each key is sent.
+fn last_of_each_key(queue: Vec<Key>) -> Vec<Key> {
     let mut seen = BTreeSet::new();
-    let mut latest: Vec<Entry> = entries.into_iter().rev().filter(|(key, _)| seen.insert(key.clone())).collect();
-    latest.reverse();
-    latest
-}
-
-fn set((key, value): &Entry) -> Vec<u8> {
-    let end = value.expires_ms.map(|end| end.to_string());
-    let mut words: Vec<&[u8]> = vec![b"SET", key, &value.data];
-    if let Some(end) = &end {
-        words.extend([&b"PXAT"[..], end.as_bytes()]);
-    }
-    command(&words)
+    let mut last: Vec<Key> = queue.into_iter().rev().filter(|key| seen.insert(key.name.clone())).collect();
+    last.reverse();
+    last
 }

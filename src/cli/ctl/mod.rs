@@ -192,7 +192,7 @@ enum Verb {
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
-        /// Write a CBOR sequence instead. Each item is [key, value, expiry in Unix milliseconds or null].
+        /// Write a CBOR sequence instead. A string is [key, value, expiry in Unix milliseconds or null]; a collection adds type, part and parts.
         #[arg(long)]
         cbor: bool,
     },

@@ -1,0 +1,109 @@
+//! Connections to the heads of a mesh's ranges, for writing many keys without a forwarding hop.
+
+use std::collections::BTreeMap;
+
+use super::Failure;
+use super::door::{Door, is_passing};
+use crate::messages::client::Reply;
+use crate::types::Slot;
+use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
+
+/// What became of a command.
+#[derive(Debug)]
+pub enum Outcome {
+    Done(Reply),
+    /// It was not applied, and may succeed later.
+    NotApplied(ClientError),
+    /// It may have been applied, or may still be.
+    Uncertain(ClientError),
+    /// It was refused for good.
+    Refused(ClientError),
+}
+
+pub struct Heads<'a> {
+    door: &'a mut Door,
+    slots: SlotMap,
+    clients: BTreeMap<String, Client>,
+}
+
+impl<'a> Heads<'a> {
+    /// If some node's cluster port cannot be reached from here, all commands go through `door`.
+    pub fn new(door: &'a mut Door) -> Self {
+        let (at, options) = (door.at().to_owned(), door.manners().clone());
+        let slots = match cluster_addresses(&at, &options) {
+            Ok(addresses) => SlotMap::new(addresses, options),
+            Err(_) => SlotMap::plain(at, options),
+        };
+        slots.refresh(0, None);
+        Self { door, slots, clients: BTreeMap::new() }
+    }
+
+    /// Pipelines encoded commands, each to the head of its slot. All nodes get their commands before any reply is read.
+    /// The outcomes are in the order of the commands.
+    pub fn exchange(&mut self, commands: &[(Slot, &[u8])]) -> Vec<Outcome> {
+        let addresses: Vec<String> = commands.iter().map(|(slot, _)| self.address(*slot)).collect();
+        let mut pipelines: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+        for (address, (_, command)) in addresses.iter().zip(commands) {
+            pipelines.entry(address).or_default().extend_from_slice(command);
+        }
+        let mut unsent = BTreeMap::new();
+        for (address, pipeline) in pipelines {
+            if let Err(outcome) = self.send(address, &pipeline) {
+                self.clients.remove(address);
+                unsent.insert(address, outcome);
+            }
+        }
+        let outcome = |(address, (slot, _)): (&String, &(Slot, &[u8]))| {
+            unsent.remove(address.as_str()).unwrap_or_else(|| self.receive(address, *slot))
+        };
+        let outcomes: Vec<Outcome> = addresses.iter().zip(commands).map(outcome).collect();
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_))) {
+            self.door.goes_on();
+        }
+        outcomes
+    }
+
+    /// Refreshes the slot map and pauses before a retry. Fails with `cause` after a minute without progress.
+    pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
+        self.slots.refresh(self.slots.door(0).0, None);
+        self.door.wait(cause)
+    }
+
+    fn address(&self, slot: Slot) -> String {
+        self.slots.door(slot.0).1.unwrap_or_else(|| self.door.at().to_owned())
+    }
+
+    fn send(&mut self, address: &str, pipeline: &[u8]) -> Result<(), Outcome> {
+        if !self.clients.contains_key(address) {
+            let client = self.door.manners().connect(address).map_err(Outcome::NotApplied)?;
+            self.clients.insert(address.to_owned(), client);
+        }
+        self.clients.get_mut(address).expect("connected").send(pipeline).map_err(Outcome::Uncertain)
+    }
+
+    fn receive(&mut self, address: &str, slot: Slot) -> Outcome {
+        let Some(client) = self.clients.get_mut(address) else {
+            let error = std::io::ErrorKind::NotConnected.into();
+            return Outcome::Uncertain(ClientError::Io { at: address.to_owned(), error });
+        };
+        match client.receive() {
+            Ok(Reply::Error(why)) => self.classify(why.into_owned(), slot),
+            Ok(reply) => Outcome::Done(reply),
+            Err(error) => {
+                self.clients.remove(address);
+                Outcome::Uncertain(error)
+            }
+        }
+    }
+
+    fn classify(&self, why: String, slot: Slot) -> Outcome {
+        if let Some((_, to)) = why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' ')) {
+            self.slots.moved(slot.0, to);
+        }
+        match (why.starts_with("UNCERTAIN "), is_passing(&why)) {
+            (true, _) => Outcome::Uncertain(ClientError::Refused(why)),
+            (false, true) => Outcome::NotApplied(ClientError::Refused(why)),
+            (false, false) => Outcome::Refused(ClientError::Refused(why)),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The commands that rebuild a collection in an absent key. Each is bounded by the batch limits of `value`, or has one element.
+
+use std::collections::BTreeMap;
+use std::iter::once;
+
+use bytes::Bytes;
+
+use super::scalars::Blob;
+use super::stream::{self, Group, Id, Pending, State, StreamItem};
+use super::value::{Field, MAX_BATCH_ELEMENTS, Member, Value, batches};
+use keyval_client::command;
+
+/// A command in RESP.
+pub type Command = Vec<u8>;
+
+pub type Commands<'a> = Box<dyn Iterator<Item = Command> + 'a>;
+
+/// They must be applied once each, in order.
+pub fn commands(key: Bytes, value: &Value) -> Commands<'_> {
+    match value {
+        Value::String(_) => unreachable!("a string is written with one SET"),
+        Value::Hash(fields) => Box::new(batches(fields).flat_map(move |fields| set_fields(&key, fields))),
+        Value::List(elements) => Box::new(batches(elements).map(move |batch| with(&[b"RPUSH", &key], batch))),
+        Value::Set(members) => Box::new(batches(members).map(move |batch| with(&[b"SADD", &key], batch))),
+        Value::SortedSet(members) => Box::new(batches(members).map(move |batch| add_scored(&key, batch))),
+        Value::Stream(items) => build_stream(key, items),
+    }
+}
+
+fn with<'a>(start: &[&'a [u8]], arguments: impl IntoIterator<Item = &'a Blob>) -> Command {
+    let arguments = arguments.into_iter().map(|argument| &argument[..]);
+    command(&start.iter().copied().chain(arguments).collect::<Vec<_>>())
+}
+
+/// Appends arguments that are separated by spaces.
+fn with_text(start: &[&[u8]], text: &str) -> Command {
+    command(&start.iter().copied().chain(text.split(' ').map(str::as_bytes)).collect::<Vec<_>>())
+}
+
+fn add_scored(key: &[u8], members: &[Member]) -> Command {
+    let pair = |member: &Member| [Blob(format!("{:e}", member.score.0).into()), member.member.clone()];
+    with(&[b"ZADD", key], &members.iter().flat_map(pair).collect::<Vec<_>>())
+}
+
+/// One command for each distinct expiry.
+fn set_fields(key: &[u8], fields: &[Field]) -> Vec<Command> {
+    let mut by_expiry: BTreeMap<Option<u64>, Vec<&Blob>> = BTreeMap::new();
+    for field in fields {
+        by_expiry.entry(field.expires_ms).or_default().extend([&field.field, &field.value]);
+    }
+    let set = |(expires_ms, pairs): (Option<u64>, Vec<&Blob>)| match expires_ms {
+        None => with(&[b"HSET", key], pairs),
+        Some(time) => {
+            let (time, count) = (time.to_string(), (pairs.len() / 2).to_string());
+            with(&[b"HSETEX", key, b"PXAT", time.as_bytes(), b"FIELDS", count.as_bytes()], pairs)
+        }
+    };
+    by_expiry.into_iter().map(set).collect()
+}
+
+/// XCLAIM makes only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
+fn build_stream(key: Bytes, items: &[StreamItem]) -> Commands<'_> {
+    let mut entries: BTreeMap<Id, &[Blob]> =
+        stream::entries(items).map(|entry| (entry.id, &entry.fields[..])).collect();
+    let rest = &items[entries.len()..];
+    for item in rest {
+        if let StreamItem::Pending(pending) = item {
+            entries.entry(pending.id).or_default();
+        }
+    }
+    let start = if entries.is_empty() { create_empty(&key) } else { Vec::new() };
+    let end = remove_placeholders(&key, &entries, stream::state(items));
+    let (for_entries, for_groups) = (key.clone(), key.clone());
+    let entries = entries.into_iter().map(move |(id, fields)| add_entry(&for_entries, id, fields));
+    // A group's position comes last, because the stream's state limits its `entries_read`.
+    let positions = rest.iter().filter_map(move |item| match item {
+        StreamItem::Group(group) => set_entries_read(&key, group),
+        _ => None,
+    });
+    Box::new(start.into_iter().chain(entries).chain(create_groups(for_groups, rest)).chain(end).chain(positions))
+}
+
+fn create_empty(key: &[u8]) -> Vec<Command> {
+    vec![with_text(&[b"XGROUP", b"CREATE", key], "empty 0 MKSTREAM"), with_text(&[b"XGROUP", b"DESTROY", key], "empty")]
+}
+
+fn add_entry(key: &[u8], id: Id, fields: &[Blob]) -> Command {
+    match fields {
+        [] => with_text(&[b"XADD", key], &format!("{id} placeholder 1")),
+        _ => with(&[b"XADD", key, id.to_string().as_bytes()], fields),
+    }
+}
+
+fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Command> {
+    let (mut group, mut consumer): (&[u8], &[u8]) = (b"", b"");
+    items.iter().filter_map(move |item| match item {
+        StreamItem::Entry(_) | StreamItem::State(_) => None,
+        StreamItem::Group(Group { name, last_delivered_id, .. }) => {
+            group = name;
+            Some(with_text(&[b"XGROUP", b"CREATE", &key, group], &last_delivered_id.to_string()))
+        }
+        StreamItem::Consumer(one) => {
+            consumer = &one.name;
+            Some(command(&[b"XGROUP", &b"CREATECONSUMER"[..], &key, group, consumer]))
+        }
+        StreamItem::Pending(Pending { id, delivered_ms, deliveries }) => {
+            let options = format!("0 {id} TIME {delivered_ms} RETRYCOUNT {deliveries} FORCE JUSTID");
+            Some(with_text(&[b"XCLAIM", &key, group, consumer], &options))
+        }
+    })
+}
+
+/// Also sets the state. Leading placeholders are trimmed, because XDEL raises `max_deleted_id` and XSETID cannot reset it to 0-0.
+fn remove_placeholders(key: &[u8], entries: &BTreeMap<Id, &[Blob]>, state: State) -> Vec<Command> {
+    let leading = entries.values().take_while(|fields| fields.is_empty()).count();
+    let lengths = (entries.len() - leading..entries.len()).step_by(MAX_BATCH_ELEMENTS).rev();
+    let trims = lengths.map(|length| with_text(&[b"XTRIM", key], &format!("MAXLEN {length}")));
+
+    let later = entries.iter().skip(leading).filter(|(_, fields)| fields.is_empty());
+    let later: Vec<Id> = later.map(|(id, _)| *id).collect();
+    let names = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<_>>().join(" ");
+    let deletions = later.chunks(MAX_BATCH_ELEMENTS).map(|ids| with_text(&[b"XDEL", key], &names(ids)));
+
+    // XSETID refuses an id below the current `max_deleted_id`, so that may have to be lowered first.
+    let State { last_id, entries_added, max_deleted_id } = state;
+    let ids = later.last().copied().filter(|id| *id > last_id).into_iter().chain(once(last_id));
+    let set_id = |id| format!("{id} ENTRIESADDED {entries_added} MAXDELETEDID {max_deleted_id}");
+    trims.chain(deletions).chain(ids.map(|id| with_text(&[b"XSETID", key], &set_id(id)))).collect()
+}
+
+fn set_entries_read(key: &[u8], group: &Group) -> Option<Command> {
+    let position = format!("{} ENTRIESREAD {}", group.last_delivered_id, group.entries_read?);
+    Some(with_text(&[b"XGROUP", b"SETID", key, &group.name], &position))
+}
