@@ -11,6 +11,7 @@ mod backup;
 mod bad_days;
 mod chaos;
 mod client;
+mod collections;
 mod cut_link;
 mod database;
 mod disks;

@@ -10,6 +10,7 @@
 #[macro_use]
 mod golden;
 
+mod collections;
 mod handshake;
 mod peer;
 mod raft;

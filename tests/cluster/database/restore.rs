@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::*;
 use crate::backup::{keyval, verify};
+use crate::collections::sample::{assert_both_forms, write_both_forms};
 use crate::mesh::binary;
 
 /// Runs a mesh that writes these keys and is then lost. Returns its id and its digest.
@@ -74,4 +75,23 @@ fn a_damaged_range_is_reported_and_the_others_are_restored() {
     assert!(parts.iter().all(|part| error.contains(part)), "{error}");
     keys.remove("b");
     assert_holds_exactly(&mesh, &keys);
+}
+
+#[test]
+fn every_type_survives_a_restart_and_then_the_loss_of_its_mesh() {
+    let Some(server) = Server::start() else { return };
+    let mut mesh = single_node(&server.url(), "behind");
+    write_both_forms(&mesh);
+    let digest = verify(&mesh)["digest"].take();
+    until_archived(&mesh, 0);
+    crash_and_restart(&mut mesh);
+    assert_both_forms(&mesh);
+    assert_eq!(verify(&mesh)["digest"], digest);
+    drop(mesh);
+
+    let mesh = single_node("", "off");
+    let restored = keyval(&["restore", &server.url(), "--json", "--at", &mesh.nodes[0].client]);
+    assert_both_forms(&mesh);
+    let exported = keyval(&["ctl", "export", "/dev/null", "--json", "--at", &mesh.nodes[0].client]);
+    assert_eq!(exported["digest"].as_str().expect("a digest"), restored["digest"]);
 }

@@ -1,0 +1,35 @@
+//! Collections in real meshes: large ones, their cost in the archive and in memory, their transfer, and Redis's own tools.
+
+mod costs;
+mod large;
+pub mod sample;
+mod tools;
+mod transfer;
+
+use std::time::Duration;
+
+use crate::client::Client;
+use crate::mesh::{Mesh, Plan, until};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn plan(copies: u8) -> Plan {
+    Plan::of(1, copies).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16")
+}
+
+/// Starts the nodes one by one, so that each can be restarted.
+fn start(plan: Plan, nodes: usize) -> Mesh {
+    let mut mesh = Mesh::without_nodes(plan);
+    for count in 1..=nodes {
+        mesh.add(0);
+        until("the node has joined", Duration::from_secs(60), || mesh.roster_size(0) == Some(count));
+    }
+    mesh.until_well(0, nodes, TIMEOUT);
+    mesh.until_spread(0, TIMEOUT);
+    mesh
+}
+
+/// A connection that waits long enough for the largest reply.
+fn connect(mesh: &Mesh, node: usize) -> Client {
+    Client::connect(&mesh.nodes[node].client, TIMEOUT).expect("the node is running")
+}

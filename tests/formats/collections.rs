@@ -1,0 +1,70 @@
+//! The records in which each type is stored. Replication, both archives and backups carry them as they are.
+
+use bytes::Bytes;
+use keyval::keyspace::Keyspace;
+use keyval::messages::changes::{put_change, read_all};
+use keyval::messages::client::Reply;
+use keyval::types::Now;
+use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn};
+
+use crate::golden::Golden;
+
+const NEVER_PACKED: &str = "hash-with-expiry";
+
+/// For each type: the commands that write it, and one that reads all of it.
+const TYPES: [(&str, &[&str], &str); 7] = [
+    ("hash", &["HSET k a 1 b 22"], "HMGET k a b"),
+    (NEVER_PACKED, &["HSET k a 1 b 22", "HPEXPIREAT k 4102444800000 FIELDS 1 b"], "HPEXPIRETIME k FIELDS 2 a b"),
+    ("list", &["RPUSH k b dd", "LPUSH k a", "LINSERT k BEFORE dd c", "PEXPIREAT k 4102444800000"], "LRANGE k 0 -1"),
+    ("set", &["SADD k a 22 c", "SREM k c"], "SMEMBERS k"),
+    ("zset", &["ZADD k -1.5 a 2 bb inf c"], "ZRANGE k 0 -1 WITHSCORES"),
+    (
+        "stream",
+        &["XADD k 1-2 a 1", "XADD k 3-4 b 22", "XGROUP CREATE k g 0", "XREADGROUP GROUP g c STREAMS k >", "XDEL k 1-2"],
+        "XINFO STREAM k FULL",
+    ),
+    ("string", &["SETRANGE k 1792 ab", "SETRANGE k 1 c"], "GET k"),
+];
+
+/// Runs a command, and appends its changes to `bytes` as an archive would.
+fn run(keyspace: &mut Keyspace, packed_bytes: usize, command: &str, bytes: &mut Vec<u8>) -> Reply {
+    let arguments: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+    let (mut log, mut reply) = (ChangeLog::default(), ReplyWriter::building());
+    let mut txn = Txn::new(keyspace, &mut log, Now { wall_ms: 1_700_000_000_000, ..Now::default() });
+    txn.configure(Options { packed_bytes, ..Options::default() });
+    Call::new(Args(&arguments)).expect("a data command").run(&mut txn, &mut reply).expect("it succeeds");
+    let changes = log.to_changes();
+    log.roll_back(keyspace);
+    for change in &changes {
+        keyspace.apply(change);
+        put_change(bytes, change.into());
+    }
+    reply.take_value().expect("a reply")
+}
+
+#[test]
+fn collections_keep_their_records_and_digests() {
+    let mut golden = Golden::open("collections.txt");
+    for (form, packed_bytes) in [("packed", 960), ("large", 0)] {
+        for (type_name, writes, read) in
+            TYPES.into_iter().filter(|(name, ..)| (*name, form) != (NEVER_PACKED, "packed"))
+        {
+            let (name, mut keyspace, mut bytes) = (format!("{type_name}/{form}"), Keyspace::new(), Vec::new());
+            for command in writes {
+                run(&mut keyspace, packed_bytes, command, &mut bytes);
+            }
+            let collection = keyspace.collection(keyspace.peek(b"k").expect("the key")).expect("a collection");
+            assert_eq!(collection.is_packed(), form == "packed", "{name}");
+
+            let mut loaded = Keyspace::new();
+            read_all(Bytes::from(golden.bytes(&name, &bytes)))
+                .expect("changes")
+                .iter()
+                .for_each(|one| loaded.apply(one));
+            golden.bytes(&format!("{name}/digest"), &loaded.digest().to_be_bytes());
+            let read = |keyspace: &mut Keyspace| run(keyspace, packed_bytes, read, &mut Vec::new());
+            assert_eq!(read(&mut loaded), read(&mut keyspace), "{name}");
+        }
+    }
+    golden.finish();
+}
