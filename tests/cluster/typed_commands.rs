@@ -1,6 +1,6 @@
 //! Commands on collections take every route through a node, also when they are very large.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
@@ -106,6 +106,23 @@ fn a_replica_serves_typed_reads_with_read_any() {
         until(read, Duration::from_secs(20), || flat(&call(&mut reader, &read.replace('@', &tag))) == expected);
     }
     assert!(flat(&call(&mut reader, &format!("ZPOPMIN {tag}"))).starts_with("MOVED "));
+}
+
+#[test]
+fn short_commands_that_run_for_long_do_not_time_out() {
+    let mesh = settled(Plan::of(2, 1));
+    let (key, mut client) = (tag_where(&mesh, |replicas| replicas[0] == 1), connect(&mesh.nodes[0].client));
+    call(&mut client, &format!("SET {key} {}", "x".repeat(4_000)));
+    // The head runs a pipeline in one step. It grows until that step outlasts the 2.5 s of a forwarded command.
+    for commands in (0..=8).map(|power| 1 << power) {
+        let start = Instant::now();
+        client.raw(format!("LCS {key} {key} LEN\r\n").repeat(commands).as_bytes()).expect("sent");
+        (0..commands).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Integer(4_000)));
+        if start.elapsed() > Duration::from_secs(4) {
+            return;
+        }
+    }
+    panic!("no step was long enough to test");
 }
 
 /// Sends one `SADD` with the most members allowed. They are numbered from `first` and padded to `width`.

@@ -13,6 +13,7 @@ use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
 use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::state::long_steps::StepWatch;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::machines::heartbeat::{self, Effect, Input};
@@ -26,6 +27,7 @@ pub struct Heartbeat {
     driver: Driver<heartbeat::Heartbeat>,
     /// When each worker last replied to a health check.
     last_reply: Vec<Instant>,
+    step_watches: Vec<StepWatch>,
     /// What the machine last received: the number of problems, and whether a failed archive is among them.
     reported: (usize, bool),
     archive_outage: ArchiveOutage,
@@ -36,6 +38,7 @@ impl Heartbeat {
         let machine = heartbeat::Heartbeat::new(node.me.id, node.me.incarnation, seed);
         let last_reply = vec![node.now().instant; node.workers];
         Self {
+            step_watches: vec![StepWatch::default(); node.workers],
             node,
             driver: Driver::new(machine),
             last_reply,
@@ -89,7 +92,17 @@ impl Heartbeat {
         let streamed = self.node.stats.iter().map(|stats| stats.bytes_streamed.load(Ordering::Relaxed)).sum();
         self.step(Input::Streamed(streamed), context);
         let interval = (timing.failure_timeout / 2).max(Duration::from_millis(100));
+        self.report_long_steps(now, interval);
         context.run_later(interval, Self::check_health);
+    }
+
+    /// Keeps the commands that wait for a worker from timing out while it is in a long step.
+    fn report_long_steps(&mut self, now: Instant, interval: Duration) {
+        for (watch, counter) in self.step_watches.iter_mut().zip(&self.node.steps) {
+            if watch.is_in_long_step(counter, now) {
+                self.node.transfers.record_long_step(now, interval);
+            }
+        }
     }
 }
 

@@ -61,6 +61,12 @@ impl TransferTracker {
         }
     }
 
+    /// A worker is in a long step. The next report follows within `interval` if the step goes on.
+    pub fn record_long_step(&self, now: Instant, interval: Duration) {
+        self.extend(now, self.me, MIN_ALLOWANCE + interval);
+        self.progress.notify_one();
+    }
+
     /// Counts a node as busy for `span` from now.
     pub fn extend(&self, now: Instant, node: NodeId, span: Duration) {
         let until = now + span.min(MAX_ALLOWANCE);

@@ -11,6 +11,7 @@ pub mod connections;
 pub mod health;
 pub mod info;
 pub mod large_transfers;
+pub mod long_steps;
 pub mod lost_peers;
 pub mod messages;
 pub mod node;

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,6 +19,7 @@ use crate::actors::runtime::machine_actor::step_all;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
+use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
@@ -66,6 +68,35 @@ pub struct Worker {
 /// The shared machine, as the store actor steps it.
 pub struct Shared(pub Rc<Worker>);
 
+/// A borrow of the store machine, which counts as one step while it lasts.
+pub struct StoreGuard<'a> {
+    store: RefMut<'a, Store>,
+    steps: &'a StepCounter,
+}
+
+impl Deref for StoreGuard<'_> {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        &self.store
+    }
+}
+
+impl DerefMut for StoreGuard<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+}
+
+impl Drop for StoreGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.steps.toggle();
+    }
+}
+
 /// What a buffer is borrowed for.
 #[derive(Clone, Copy, Debug)]
 pub enum Use {
@@ -111,8 +142,11 @@ impl Worker {
     }
 
     /// Borrows the store machine. The borrow must end before anything else runs.
-    pub fn store(&self) -> RefMut<'_, Store> {
-        self.store.borrow_mut()
+    #[inline]
+    pub fn store(&self) -> StoreGuard<'_> {
+        let (store, steps) = (self.store.borrow_mut(), &self.node.steps[self.number]);
+        steps.toggle();
+        StoreGuard { store, steps }
     }
 
     /// Steps the machine and performs the effects. Wakes the store actor if its timer must fire earlier.

@@ -23,6 +23,7 @@ use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::health::Health;
 use crate::actors::state::large_transfers::TransferTracker;
+use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown};
 use crate::actors::state::stats::WorkerStats;
@@ -50,6 +51,8 @@ pub struct Node {
     pub connections: ConnectionTable,
     pub lost_peers: LostPeers,
     pub transfers: TransferTracker,
+    /// One per worker.
+    pub steps: Vec<StepCounter>,
     pub clients: Clients,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
@@ -75,6 +78,7 @@ impl Node {
             identity: Arc::new(identity(&settings, &me)),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
+            steps: (0..workers).map(|_| StepCounter::default()).collect(),
             settings,
             environment,
             me,
