@@ -1,3 +1,5 @@
+//! Tests of the stream data structure.
+
 use std::collections::BTreeMap;
 
 use keyval_types::Now;

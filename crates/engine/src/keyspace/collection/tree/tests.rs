@@ -1,3 +1,5 @@
+//! Tests of the counted B-tree.
+
 use std::collections::BTreeMap;
 
 use twox_hash::XxHash3_64;
