@@ -479,7 +479,10 @@ fn few_commands_need_more_than_is_at_hand() {
         .filter(|spec| need(spec).is_some())
         .map(|spec| spec.name)
         .collect();
-    assert_eq!(needing, vec!["client|info", "client|list", "config|get", "info", "cluster|info", "memory|stats"]);
+    assert_eq!(
+        needing,
+        vec!["client|info", "client|list", "config|get", "info", "cluster|info", "memory|stats", "waitaof"]
+    );
 }
 
 proptest! {
