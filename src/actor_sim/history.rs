@@ -124,6 +124,7 @@ impl History {
             Some(Learnt::Operation(operation)) => self.observe(&Fact::Operation(&operation)),
             Some(Learnt::Counted(counted)) => self.observe(&Fact::Counted(&counted)),
             Some(Learnt::Called(call)) => self.observe(&Fact::Called(&call)),
+            Some(Learnt::CollectionCall(call)) => self.observe(&Fact::CollectionCall(&call)),
             None => {}
         }
     }

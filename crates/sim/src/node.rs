@@ -488,9 +488,10 @@ impl Node {
     pub fn queues(&self) -> Vec<(&'static str, usize, usize)> {
         let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
         let held = self.stores.iter().map(Store::waiting).sum();
-        let largest = self.stores.iter().flat_map(|store| store.ranges().filter_map(|range| store.keyspace(range)));
-        let largest = largest.map(Keyspace::bytes).max().unwrap_or(0);
-        let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, memory, .. } = self.setup.limits;
+        let largest = |bytes: fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
+        let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
+        let full = self.setup.limits.memory.saturating_add(ONE_WRITE);
+        let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let most = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + ONE_WRITE;
         vec![
             ("batches asked of stores", self.asked.len(), FRAMES),
@@ -504,8 +505,15 @@ impl Node {
             ("bytes of all it stores", self.stores.iter().map(Store::memory).sum(), MEMORY),
             // Members have the same of it, so none can hold more than its head took; of all ranges together a node may, for it
             // takes over what others held.
-            ("bytes of keys and values of a range", largest, memory.saturating_add(ONE_WRITE)),
+            ("bytes of keys and values of a range", largest(without_elements), full),
+            // One COPY can double the elements, and a full node still accepts HEXPIRE, which adds the field to an index.
+            ("bytes of a range with its elements", largest(Keyspace::bytes), full.saturating_mul(2)),
         ]
+    }
+
+    /// The data of each range of which this node has a replica.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (RangeId, &Keyspace)> {
+        self.stores.iter().flat_map(|store| store.ranges().filter_map(|range| Some((range, store.keyspace(range)?))))
     }
 
     fn worker(&self, range: RangeId) -> usize {

@@ -229,7 +229,9 @@ mod tests {
         let found = [
             (Bug::VoteUnsynced, "stable_words"),
             (Bug::EarlyAck, "acknowledged"),
-            (Bug::ExpiryEverywhere, "equal_copies"),
+            (Bug::ExpiryEverywhere, "archives"),
+            (Bug::ElementsNotCopied, "equal_copies"),
+            (Bug::StaleIndex, "indexes"),
             (Bug::GapApplied, "beliefs"),
         ];
         for (bug, rule) in found {

@@ -6,10 +6,13 @@
 mod acknowledged;
 mod anew;
 mod answers;
+mod archives;
 mod bounded;
+mod collections;
 mod complete;
 mod counters;
 mod equal_copies;
+mod indexes;
 mod losses;
 mod never_back;
 mod objects;
@@ -18,6 +21,7 @@ mod readers;
 mod registers;
 mod same_dictionary;
 mod same_log;
+mod search;
 mod shares;
 mod stable_words;
 mod window;
@@ -29,10 +33,13 @@ use std::sync::Arc;
 pub use acknowledged::Acknowledged;
 pub use anew::Anew;
 pub use answers::{LawfulAnswers, OneAnswerer};
+pub use archives::Archives;
 pub use bounded::Bounded;
+pub use collections::{CollectionCall, Collections, KEY_A, KEY_B};
 pub use complete::Complete;
 pub use counters::{Clash, Counted, Counters, judge as judge_counter};
 pub use equal_copies::{EqualCopies, unequal};
+pub use indexes::Indexes;
 pub use losses::Losses;
 pub use never_back::NeverBack;
 pub use objects::{Asked, Call, Came, Objects};
@@ -46,6 +53,7 @@ pub use stable_words::StableWords;
 pub use window::Window;
 
 use super::clock::Time;
+use keyval_engine::keyspace::Keyspace;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::store::Progress;
@@ -158,6 +166,19 @@ pub enum Fact<'a> {
     Counted(&'a Counted),
     /// A client has done something to an object.
     Called(&'a Call),
+    /// A client's command on a pair of collections is over.
+    CollectionCall(&'a CollectionCall),
+    /// The data of one replica, shown periodically and when the mesh is quiet.
+    Replica {
+        /// The node that has the replica.
+        node: NodeId,
+        /// The range.
+        range: RangeId,
+        /// The data in memory.
+        keyspace: &'a Keyspace,
+        /// The data in the node's archive, if the replica serves and both end with the same write.
+        archived: Option<&'a Keyspace>,
+    },
     /// All nodes at one instant.
     Sample(&'a [View]),
     /// The same, after a time in which nothing was done to the mesh.
@@ -267,11 +288,14 @@ impl Default for Checkers {
                 Box::<Anew>::default(),
                 Box::<Window>::default(),
                 Box::<EqualCopies>::default(),
+                Box::<Indexes>::default(),
+                Box::<Archives>::default(),
                 Box::<Counters>::default(),
                 Box::<Bounded>::default(),
                 Box::<Shares>::default(),
                 Box::<Registers>::default(),
                 Box::<Objects>::default(),
+                Box::<Collections>::default(),
             ],
             violation: None,
         }

@@ -1,16 +1,8 @@
 //! Every key of which clients do more than set and read is one object: some single order of all that was done to it, an order
 //! that time agrees with, explains each answer.
 //!
-//! The search of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) in the form that Lowe gave it (Testing for
-//! Linearizability, 2017): operations take effect as late as they can, just before somebody has an answer, and what was
-//! looked at once (which of the open operations are done, and what the key then holds) is not looked at again. So an answer
-//! leaves a few possible situations behind, all that came before is forgotten, and a history is judged in linear time as long as
-//! few operations are open at once. It is exact. What was asked for and never answered stays open for ever, and may take effect
-//! at any time after it was asked for, or never; a situation that needs fewer of those than another and is otherwise the
-//! same stands for both. What was refused never took effect.
-//!
-//! More than [`MOST`] situations are not looked at: the history is then *unfinished*, which is counted. Clients keep below
-//! that: they give a key up for a new one before long, and as soon as a few outcomes are unknown.
+//! The `search` module finds that order. A history that is too wide to search is *unfinished*, which is counted. Clients avoid
+//! that: they move to a new key before long, and as soon as a few outcomes are unknown.
 //!
 //! Generations are seen as in `registers`: each is a history of its own. The first begins with nothing, for the key is new. A
 //! later one begins with nothing, or with what some former holder had. That may be more than any order explains: a head that
@@ -24,6 +16,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::search::{Failure, Modelled, Span, search};
 use super::{Checker, Fact};
 use crate::clock::Time;
 use keyval_messages::client::Reply;
@@ -31,12 +24,6 @@ use keyval_types::Generation;
 
 #[cfg(test)]
 mod tests;
-
-/// So many situations are looked at in one history at most.
-const MOST: usize = 100_000;
-
-/// So many operations are open at once at most: one bit each.
-const OPEN: usize = 64;
 
 /// So many operations before a wrong answer are told with it.
 const TOLD: usize = 12;
@@ -195,148 +182,34 @@ pub fn judge(history: &[Call]) -> Result<(), Fault> {
 
 /// What a key holds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Held {
+pub(super) enum Held {
     Nothing,
     /// Some value of a former generation.
     Left,
     Value(Bytes),
 }
 
-/// A possible situation: what is held, and which of the open operations are done.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Situation {
-    held: Held,
-    /// Of those that have an answer.
-    done: u64,
-    /// Of those whose outcome is unknown.
-    done_unknown: u64,
-}
-
-/// What happens in a history: an operation is asked, or has its answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Event {
-    Asked,
-    Answered,
-}
-
 fn judge_from(history: &[Call], generation: Generation, begins: Vec<Held>) -> Result<(), Fault> {
-    let mut events = Vec::new();
-    for (index, call) in history.iter().enumerate() {
-        let (first, last) = (call.start.1, call.end.1);
-        match call.came {
-            Came::Answer(_) if first == generation && last == generation => {
-                events.push((call.start.0, Event::Asked, index, true));
-                events.push((call.end.0, Event::Answered, index, true));
-            }
-            Came::Answer(_) if first <= generation && generation <= last => {
-                events.push((call.start.0, Event::Asked, index, false));
-            }
-            Came::Unknown if first <= generation => events.push((call.start.0, Event::Asked, index, false)),
-            _ => {}
-        }
-    }
-    // Of two things at one instant the asking comes first: they may be in either order.
-    events.sort_unstable();
-    let begins = begins.into_iter().map(|held| Situation { held, done: 0, done_unknown: 0 });
-    let mut search = Search { history, open: [None; OPEN], situations: begins.collect(), looked_at: 0 };
-    for (_, event, index, answered) in events {
-        match event {
-            Event::Asked if answered || history[index].asked != Asked::Get => search.ask(index, answered)?,
-            Event::Asked => {}
-            Event::Answered => search.answer(index)?,
-        }
-    }
-    Ok(())
+    let spans = history.iter().map(|call| {
+        Span::within(generation, &call.came, call.start, call.end)
+            .filter(|span| span.end.is_some() || call.asked != Asked::Get)
+    });
+    search(history, spans, begins).map_err(|failure| match failure {
+        Failure::Unexplained(index) => Fault::Wrong(Box::new(history[index].clone())),
+        Failure::TooWide => Fault::Unfinished,
+    })
 }
 
-/// The search, at one instant.
-struct Search<'a> {
-    history: &'a [Call],
-    /// What was asked and has no answer yet, or never will, and which of both.
-    open: [Option<(usize, bool)>; OPEN],
-    situations: Vec<Situation>,
-    looked_at: usize,
-}
+impl Modelled for Call {
+    type State = Held;
 
-impl Search<'_> {
-    fn ask(&mut self, index: usize, answered: bool) -> Result<(), Fault> {
-        let free = self.open.iter_mut().find(|place| place.is_none()).ok_or(Fault::Unfinished)?;
-        *free = Some((index, answered));
-        Ok(())
+    fn explain(&self, held: &Held) -> Option<Held> {
+        let Came::Answer(answer) = &self.came else { return None };
+        explain(held, &self.asked, answer)
     }
 
-    /// Whatever is possible now: this operation is done in it, and those that had to be done before.
-    fn answer(&mut self, index: usize) -> Result<(), Fault> {
-        let place = self.open.iter().position(|open| *open == Some((index, true))).expect("it was asked before");
-        let bit = 1 << place;
-        let mut seen = Seen::default();
-        let mut after = Seen::default();
-        // In the order of how much was done, so that what needs less is there first.
-        let mut now = std::mem::take(&mut self.situations);
-        while !now.is_empty() {
-            let mut next = Vec::new();
-            for situation in now {
-                if situation.done & bit != 0 {
-                    after.add(Situation { done: situation.done & !bit, ..situation });
-                } else if seen.add(situation.clone()) {
-                    self.looked_at += 1;
-                    self.go_on(&situation, &mut next);
-                }
-            }
-            if self.looked_at > MOST {
-                return Err(Fault::Unfinished);
-            }
-            now = next;
-        }
-        self.open[place] = None;
-        self.situations = after.take();
-        if self.situations.is_empty() { Err(Fault::Wrong(Box::new(self.history[index].clone()))) } else { Ok(()) }
-    }
-
-    /// All situations that are one operation further.
-    fn go_on(&self, from: &Situation, next: &mut Vec<Situation>) {
-        for (place, (index, answered)) in
-            self.open.iter().enumerate().filter_map(|(place, open)| open.map(|open| (place, open)))
-        {
-            let bit = 1 << place;
-            let call = &self.history[index];
-            if answered && from.done & bit == 0 {
-                let Came::Answer(answer) = &call.came else { continue };
-                let held = explain(&from.held, &call.asked, answer);
-                next.extend(held.map(|held| Situation { held, done: from.done | bit, ..*from }));
-            } else if !answered && from.done_unknown & bit == 0 {
-                // Without an effect it need not be done.
-                let held = Some(carry_out(&from.held, &call.asked).0).filter(|held| *held != from.held);
-                next.extend(held.map(|held| Situation { held, done_unknown: from.done_unknown | bit, ..*from }));
-            }
-        }
-    }
-}
-
-/// What was looked at. Of situations that differ in nothing but how much of unknown outcome they need, those that need least.
-#[derive(Default)]
-struct Seen(BTreeMap<(u64, Held), Vec<u64>>);
-
-impl Seen {
-    /// Whether it was news.
-    fn add(&mut self, situation: Situation) -> bool {
-        let Situation { held, done, done_unknown } = situation;
-        let least = self.0.entry((done, held)).or_default();
-        let news = least.iter().all(|known| known & !done_unknown != 0);
-        if news {
-            least.retain(|known| done_unknown & !known != 0);
-            least.push(done_unknown);
-        }
-        news
-    }
-
-    fn take(self) -> Vec<Situation> {
-        let all = self.0.into_iter().flat_map(|((done, held), least)| {
-            least.into_iter().map(move |done_unknown| Situation { held: held.clone(), done, done_unknown })
-        });
-        let mut all: Vec<Situation> = all.collect();
-        all.sort_by_key(|situation| situation.done.count_ones() + situation.done_unknown.count_ones());
-        all
+    fn apply(&self, held: &Held) -> Held {
+        carry_out(held, &self.asked).0
     }
 }
 

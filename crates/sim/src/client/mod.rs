@@ -3,8 +3,10 @@
 //! A client asks for one thing at a time, or for a few at once, waits for the answers as long as it has patience, thinks for a
 //! moment, and goes on at another node now and then. What it asked and learnt becomes an operation of the history that is
 //! checked (`checker`). Some count instead, do all that can be done to a string (`objects`), or do what only the equality of
-//! the copies shows: keys that end, grow, are deleted and come again.
+//! the copies shows: keys that end, grow, are deleted and come again. Others work on every data type (`collections`).
 
+mod collections;
+pub(crate) mod commands;
 mod objects;
 mod values;
 
@@ -16,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 
 pub use objects::Eras;
 
-use super::checker::{Asked, Call, Came, Counted, Kind, Operation};
+use super::checker::{Asked, Call, Came, CollectionCall, Counted, Kind, Operation};
 use super::clock::Time;
 use super::network::{Host, between};
 use super::world::Told;
@@ -36,6 +38,8 @@ pub struct Habits {
     pub others: u32,
     /// Of 100 that are left so many are of objects, the others of registers.
     pub objects: u32,
+    /// The percentage of operations on collections. It is drawn before `others` and `objects`.
+    pub collections: u32,
     /// Of 100 values so many are long.
     pub long: u32,
     /// Of 100 times that it asks so often it asks for several things at once.
@@ -58,6 +62,7 @@ impl Habits {
         writes: 50,
         others: 0,
         objects: 0,
+        collections: 0,
         long: 0,
         batches: 0,
         straight: 0,
@@ -123,6 +128,8 @@ enum What {
     Counter(u32),
     /// Something is done to an object.
     Object((u32, u32), Asked),
+    /// A command on a pair of collections.
+    Collection(collections::Request),
     /// Whatever it is, its answer tells nothing.
     Other,
 }
@@ -144,6 +151,8 @@ pub enum Learnt {
     Counted(Counted),
     /// Of an object.
     Called(Call),
+    /// Of a pair of collections.
+    CollectionCall(CollectionCall),
 }
 
 impl Client {
@@ -183,7 +192,10 @@ impl Client {
         (0..count)
             .map(|_| {
                 let (what, words) = self.choose(eras, random);
-                let range = RangeId::of_key(&words[1], ranges);
+                let range = match &what {
+                    What::Collection(request) => RangeId::of_key(&request.key, ranges),
+                    _ => RangeId::of_key(&words[1], ranges),
+                };
                 self.busy.push(Some(Busy { what, range, start: (now, generation(range)) }));
                 words
             })
@@ -195,6 +207,9 @@ impl Client {
             Some(Target::Register(key)) => return self.register(key, true, random),
             Some(Target::Object(object)) => return self.object(object, true, eras, random),
             Some(Target::Former) => {
+                if let Some(request) = eras.collections.delete_oldest(&self.habits) {
+                    return Self::collection(request);
+                }
                 if let Some(key) = eras.leave() {
                     return self.object_at(key, Asked::Delete);
                 }
@@ -203,6 +218,11 @@ impl Client {
         }
         let key = random.gen_range(0..self.habits.keys);
         let draw = random.gen_range(0..100);
+        if chance(self.habits.collections, random) {
+            self.count += 1;
+            let (writes, unique) = (draw < self.habits.writes, self.name << 32 | self.count);
+            return Self::collection(eras.collections.choose(&self.habits, writes, unique, random));
+        }
         // Clients without other habits draw as they always did.
         if chance(self.habits.others, random) {
             return match draw < 50 {
@@ -244,6 +264,11 @@ impl Client {
     fn object_at(&self, key: (u32, u32), asked: Asked) -> (What, Vec<Bytes>) {
         let words = asked.words(&self.habits.name(key.0, &objects::name(key)));
         (What::Object(key, asked), words)
+    }
+
+    fn collection(request: collections::Request) -> (What, Vec<Bytes>) {
+        let arguments = request.arguments();
+        (What::Collection(request), arguments)
     }
 
     /// Registers, counters and other keys have names of their own.
@@ -292,6 +317,11 @@ impl Client {
                 eras.hear(&call);
                 Some(Learnt::Called(call))
             }
+            What::Collection(request) => {
+                let call = request.finish(came, start, end)?;
+                eras.collections.record(&call);
+                Some(Learnt::CollectionCall(call))
+            }
             What::Other => None,
         }
     }
@@ -316,7 +346,7 @@ pub(super) fn chance(of_100: u32, random: &mut ChaCha8Rng) -> bool {
 fn came_of(told: &Told) -> Came {
     match told {
         Told::Reply(Reply::Error(error)) if is_refusal(error) => Came::Refused,
-        Told::Reply(Reply::Error(error)) if !error.starts_with("ERR") => Came::Unknown,
+        Told::Reply(Reply::Error(error)) if !is_command_error(error) => Came::Unknown,
         Told::Reply(reply) => Came::Answer(reply.clone()),
         _ => Came::Unknown,
     }
@@ -342,6 +372,12 @@ fn lacks_room(told: &Told) -> bool {
 /// The words that say "surely not applied". Everything else but an error of the command itself means that nobody knows.
 fn is_refusal(error: &str) -> bool {
     ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
+        || error.contains("feature level")
+}
+
+/// Whether an error is the reply of a command that ran.
+fn is_command_error(error: &str) -> bool {
+    ["ERR", "WRONGTYPE", "NOGROUP", "BUSYGROUP"].iter().any(|code| error.starts_with(code))
 }
 
 /// Some command on a key of which no history is kept. Few such keys, so that the commands meet.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
+use super::collections::Pairs;
 use super::values;
 use crate::checker::{Asked, Call, Came};
 use keyval_messages::client::Reply;
@@ -28,6 +29,7 @@ pub struct Eras {
     now: BTreeMap<u32, Era>,
     /// The keys of former eras, oldest first: nobody asks for them any more.
     former: VecDeque<(u32, u32)>,
+    pub(super) collections: Pairs,
 }
 
 #[derive(Debug, Default)]

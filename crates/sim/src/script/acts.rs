@@ -105,7 +105,12 @@ pub(super) fn start_mesh(
         Some("yes") if archiving != Archiving::Off => true,
         Some(other) => return Err(format!("shared={other}: expected yes, together with archive=").into()),
     };
-    let limits = bounded(Limits { archiving, shared, ..limits }, arguments)?;
+    let packed_bytes = arguments.number("packed", limits.packed_bytes)?;
+    let keys_a_step = arguments.number("sweep", limits.keys_a_step)?;
+    if keys_a_step == 0 || packed_bytes > limits.packed_bytes {
+        return Err(format!("sweep= takes 1 or more, and packed= at most {}", limits.packed_bytes).into());
+    }
+    let limits = bounded(Limits { archiving, shared, packed_bytes, keys_a_step, ..limits }, arguments)?;
     let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}:16234")).collect();
     for index in 0..nodes {
         let role = if index >= nodes - witnesses { Role::Witness } else { Role::Drone };
@@ -475,9 +480,10 @@ fn clients(world: &mut World, arguments: &mut Arguments) -> Result<(), Box<dyn E
         .map_err(|_| "expected the number of clients")?;
     let keys = arguments.number("keys", Habits::default().keys)?;
     let others = arguments.number("others", 0)?;
+    let collections = arguments.number("collections", 0)?;
     let places = world.places.len();
     for index in 0..count {
-        world.add_client(Habits { keys, others, ..Habits::default() }, Host(index % places));
+        world.add_client(Habits { keys, others, collections, ..Habits::default() }, Host(index % places));
     }
     Ok(())
 }

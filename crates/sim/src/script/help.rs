@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 /// [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
-        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
+        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
         "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
@@ -55,8 +55,8 @@ pub const COMMANDS: &[(&str, &str)] = &[
         "sends a client command to a node; with the tag `[later]` it does not wait, and `answers` shows the reply",
     ),
     (
-        "clients 4 [keys=24] [others=25], rest",
-        "starts background clients whose histories are checked; `others=` is the percentage of operations not on registers; `rest` waits until they have finished",
+        "clients 4 [keys=24] [others=25] [collections=50], rest",
+        "starts background clients whose histories are checked; `others=` is the percentage of operations not on registers, and `collections=` of those on hashes, lists and the other types; `rest` waits until they have finished",
     ),
     ("fill n1 [keys=100] [from=0]", "writes keys of 100 bytes sequentially and counts the replies"),
     ("hello n1 n2", "shows the node's reply to HELLO"),
@@ -82,6 +82,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
         "every range can be served; all running nodes of the roster have the same version and term; shares are even; no range is loading",
     ),
     ("equal", "all serving replicas of a range have the same data, and none of it is dirty"),
+    ("swept", "no serving replica has elements of deleted collections"),
     ("level 2", "the mesh has committed this feature level"),
     ("changing", "a change of voters is in progress"),
     (
@@ -116,6 +117,10 @@ pub const SHOWS: &[(&str, &str)] = &[
     ("show level", "the feature level that each node knows, or why the node has exited"),
     ("show votes", "the term and vote on each disk"),
     ("show chain KEY, show holders KEY", "a key's chain; what each node has of its range"),
+    (
+        "show elements KEY",
+        "how many elements of large collections each node has in a key's range, and how many are orphans",
+    ),
     ("show events [KIND] [at=n1] [about=TEXT]", "the events that nodes recorded since the last `remember`"),
     ("show state", "all of it, on one line"),
 ];
@@ -155,7 +160,7 @@ mod tests {
         partition n1 n2\nheal\nhold n1 n2\nrelease n1 n2\nreset n1 n2\nweather\ndisk n1 ok\nclock n1\ntimeout n4\n\
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
-        show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow transfers\nshow chain color\n\
+        show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\
         show events\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
         weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
 

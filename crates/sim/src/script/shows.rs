@@ -105,6 +105,16 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
                 writeln!(output, "{}: {state}, {} keys, {answers}", world.places[host.0].name, seen.len)?;
             }
         }
+        "elements" => {
+            let (range, _) = chain_of(world, arguments)?;
+            for place in &world.places {
+                let Some(keyspace) = place.node.as_ref().and_then(|node| node.store_of(range).keyspace(range)) else {
+                    continue;
+                };
+                let (elements, orphans) = (keyspace.element_count(), keyspace.orphan_count());
+                writeln!(output, "{}: {elements} elements, {orphans} orphans", place.name)?;
+            }
+        }
         "transfers" => {
             let stores = world.places.iter().filter_map(|place| place.node.as_ref()).flat_map(|node| node.stores());
             let (mut keys, mut writes) = (0, 0);

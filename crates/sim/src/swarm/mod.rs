@@ -21,6 +21,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::checker::Violation;
+use super::client::Habits;
 use super::network::{Host, Weather};
 use super::trace::{Happening, Keep};
 use super::world::{Spec, World};
@@ -114,7 +115,7 @@ pub fn most_nodes() -> usize {
 /// Plays one seed. A machine that panics breaks a rule too, where panics can be caught at all.
 pub fn play(seed: u64, options: &Options) -> Outcome {
     let (mut world, mut nemesis) = begin(seed, options);
-    let run = AssertUnwindSafe(|| run(&mut world, &mut nemesis, options));
+    let run = AssertUnwindSafe(|| run(seed, &mut world, &mut nemesis, options));
     if let Err(panic) = catch_unwind(run) {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_string()));
@@ -176,7 +177,7 @@ fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
             workers: *pick(&mut random, &[1, 1, 2]),
             join,
             found: together && index == 0,
-            limits,
+            limits: with_collections(seed, index, limits),
             ..Spec::default()
         });
     }
@@ -186,11 +187,11 @@ fn begin(seed: u64, options: &Options) -> (World, Nemesis) {
     (world, nemesis)
 }
 
-fn run(world: &mut World, nemesis: &mut Nemesis, options: &Options) {
+fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     for host in world.hosts().collect::<Vec<_>>() {
         world.start(host);
     }
-    let habits = nemesis.draw_habits();
+    let habits = Habits { collections: collections(seed), ..nemesis.draw_habits() };
     for index in 0..options.clients {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
@@ -255,6 +256,26 @@ fn shares(seed: u64) -> bool {
 fn memory(seed: u64) -> usize {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xF17);
     if random.gen_ratio(1, 4) { *pick(&mut random, &[4 << 10, 6 << 10, 10 << 10]) } else { usize::MAX }
+}
+
+/// The percentage of operations on collections, which is zero for a quarter of the seeds.
+fn collections(seed: u64) -> u32 {
+    *pick(&mut ChaCha8Rng::seed_from_u64(seed ^ 0xC011), &[0, 30, 50, 80])
+}
+
+/// Gives each node its own packing threshold and sweep rate. Most are so small that nearly every collection is large, and that
+/// sweeping one takes many writes.
+fn with_collections(seed: u64, node: usize, limits: Limits) -> Limits {
+    if collections(seed) == 0 {
+        return limits;
+    }
+    let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0x9AC);
+    random.set_stream(node as u64);
+    Limits {
+        packed_bytes: *pick(&mut random, &[0, 0, 16, 64, limits.packed_bytes]),
+        keys_a_step: *pick(&mut random, &[1, 1, 4, limits.keys_a_step]),
+        ..limits
+    }
 }
 
 /// In one mesh in three any member that serves is read. Drawn by itself, too.

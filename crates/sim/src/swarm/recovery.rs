@@ -88,18 +88,36 @@ pub(super) fn rest(world: &mut World, nemesis: &mut Nemesis) {
 /// Who has just joined a chain calls what it has clean a lease late, where members are read (G26).
 fn judge_rest(world: &mut World, nemesis: &mut Nemesis) {
     let until = world.now() + world.settings.timing.failure_timeout * 4;
-    while become_even(world, nemesis) && unequal(&world.whole_views()).is_some() && world.now() < until {
+    let is_unsettled = |world: &World| unequal(&world.whole_views()).or_else(|| unswept(world)).is_some();
+    while become_even(world, nemesis) && is_unsettled(world) && world.now() < until {
         world.advance(LOOK);
     }
     world.look_quietly();
+    check_swept(world);
+}
+
+fn check_swept(world: &mut World) {
+    if let Some(orphans) = unswept(world) {
+        let now = world.now();
+        world.checkers.violate(now, "swept_in_time", orphans);
+    }
+}
+
+/// Describes orphans that should have been swept. Sweeping takes writes, so a mesh that cannot write keeps its orphans.
+fn unswept(world: &World) -> Option<String> {
+    world.orphans().filter(|_| can_write(world))
+}
+
+/// Whether there are as many drones as must have each write.
+fn can_write(world: &World) -> bool {
+    world.newest_dictionary().map_or(0, drones) >= usize::from(world.settings.min_copies)
 }
 
 /// Where nodes may be full every range takes writes again as soon as somebody has deleted enough. The histories of clients have ended
 /// before. Where fewer drones are left than have to have a write nobody can write, room or not.
 pub(super) fn make_room(world: &mut World) {
-    let drones = world.newest_dictionary().map_or(0, drones);
     let is_bounded = world.places.iter().any(|place| place.spec.limits.memory != usize::MAX);
-    if !is_bounded || drones < usize::from(world.settings.min_copies) {
+    if !is_bounded || !can_write(world) {
         return;
     }
     let ranges = usize::from(world.settings.ranges);
@@ -316,6 +334,24 @@ mod tests {
         make_room(&mut world);
         let violation = world.checkers.violation().expect("nothing can be written");
         assert_eq!(violation.checker, "room_in_time", "{violation}");
+    }
+
+    #[test]
+    fn orphans_that_remain_are_found() {
+        let (mut world, mut nemesis) = world(2);
+        world.rest_clients();
+        let members: Vec<String> = (0..3_000).map(|number| number.to_string()).collect();
+        let add: Vec<&str> = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str)).collect();
+        let delete_large_set = |world: &mut World| {
+            ask(world, &add);
+            assert_eq!(ask(world, &["DEL", "set"]), Some(Told::Reply(Reply::Integer(1))));
+        };
+        delete_large_set(&mut world);
+        judge_rest(&mut world, &mut nemesis);
+        assert_eq!(world.checkers.violation(), None);
+        delete_large_set(&mut world);
+        check_swept(&mut world);
+        assert_eq!(world.checkers.violation().map(|violation| violation.checker), Some("swept_in_time"));
     }
 
     #[test]

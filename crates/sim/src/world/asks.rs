@@ -333,6 +333,7 @@ impl World {
             Some(Learnt::Operation(operation)) => self.checkers.observe(now.0, &Fact::Operation(operation)),
             Some(Learnt::Counted(counted)) => self.checkers.observe(now.0, &Fact::Counted(counted)),
             Some(Learnt::Called(call)) => self.checkers.observe(now.0, &Fact::Called(call)),
+            Some(Learnt::CollectionCall(call)) => self.checkers.observe(now.0, &Fact::CollectionCall(call)),
             None => {}
         }
         if let Some(host) = self.moved(told) {

@@ -289,6 +289,9 @@ impl World {
             count => self.views(count.is_multiple_of(COUNTED_SAMPLES)),
         };
         self.checkers.observe(self.queue.now(), &Fact::Sample(&views));
+        if self.samples.is_multiple_of(WHOLE_SAMPLES) {
+            self.show_replicas();
+        }
         if self.samples.is_multiple_of(COUNTED_SAMPLES) {
             (0..self.places.len()).for_each(|place| self.show_archive(Host(place)));
         }

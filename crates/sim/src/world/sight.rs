@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::World;
+use super::{Place, World};
 use crate::checker::{Copied, Fact, View};
 use crate::network::{FRAMES, Host};
 use crate::node::Node;
+use keyval_engine::keyspace::Keyspace;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::store::Progress;
 use keyval_types::{NodeId, Now, RangeId, Term};
@@ -158,11 +159,47 @@ impl World {
         }
     }
 
+    /// Shows the checkers the data of every replica.
+    pub(super) fn show_replicas(&mut self) {
+        for place in &self.places {
+            let Some(process) = &place.node else { continue };
+            for (range, keyspace) in process.keyspaces() {
+                let (node, archived) = (process.me().0, archived_equivalent(place, process, range));
+                self.checkers.observe(self.queue.now(), &Fact::Replica { node, range, keyspace, archived });
+            }
+        }
+    }
+
+    /// Describes a serving replica that has elements of deleted collections, if there is one.
+    pub(crate) fn orphans(&self) -> Option<String> {
+        self.places.iter().find_map(|place| {
+            let node = place.node.as_ref()?;
+            let (range, keyspace) =
+                node.keyspaces().find(|(range, keyspace)| keyspace.orphan_count() > 0 && serves(node, *range))?;
+            Some(format!("{} has {} orphaned elements in range {range}", place.name, keyspace.orphan_count()))
+        })
+    }
+
     /// Shows the world to the checkers as one in which nothing has happened for a while.
     pub fn look_quietly(&mut self) {
         let views = self.whole_views();
         self.checkers.observe(self.queue.now(), &Fact::Quiet(&views));
+        self.show_replicas();
     }
+}
+
+/// Whether a node serves a range according to its store.
+fn serves(node: &Node, range: RangeId) -> bool {
+    let chain = node.store_of(range).chain(range);
+    chain.is_some_and(|chain| chain.serving().any(|holder| (holder.node, holder.incarnation) == node.me()))
+}
+
+/// The archived copy of a range that the node serves, if it is complete and ends with the same write as the replica.
+fn archived_equivalent<'a>(place: &'a Place, node: &Node, range: RangeId) -> Option<&'a Keyspace> {
+    let (archived, keyspace) = place.archive.copy(range)?;
+    let progress = node.store_of(range).progress(range)?;
+    let is_same_write = (archived.generation, archived.applied) == (progress.generation, progress.applied);
+    (archived.whole && is_same_write && serves(node, range)).then_some(keyspace)
 }
 
 /// How many of these should vote: an odd number, or both of two, and never so many witnesses that a majority could be theirs
