@@ -12,6 +12,7 @@ mod bad_days;
 mod chaos;
 mod client;
 mod client_control;
+mod collections;
 mod cut_link;
 mod database;
 mod disks;
@@ -51,6 +52,7 @@ mod shared;
 mod shift;
 mod siege;
 mod transactions;
+mod typed_commands;
 mod upgrade;
 mod whole_mesh;
 

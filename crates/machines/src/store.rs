@@ -83,7 +83,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        self.around.read_bytes = 0;
+        (self.around.read_bytes, self.around.aggregate_bytes) = (0, 0);
         self.around.refused.clear();
         match input {
             Input::Timer => self.around.watches.trim(now.instant),
@@ -179,6 +179,7 @@ impl Store {
                 expiry: Expiry::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
+                aggregate_bytes: 0,
                 refused: BTreeSet::new(),
                 memory: Memory::of_worker(config.worker, config.workers),
                 sharded_ranges: usize::MAX,

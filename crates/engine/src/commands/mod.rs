@@ -53,6 +53,7 @@ mod table;
 pub mod transaction;
 mod txn;
 mod usage;
+mod write_limit;
 
 #[cfg(test)]
 mod hash_and_set_tests;
@@ -73,3 +74,4 @@ pub use reply::ReplyWriter;
 pub use spec::{CommandSpec, Flags, Join, KeyPlaces, Route};
 pub use table::{COMMANDS, DataCommand, DataWork, Handler, SUBCOMMANDS, resolve};
 pub use txn::{CallRules, Editor, KeyScope, Options, Refusal, Txn};
+pub use write_limit::check_write_size;
