@@ -105,10 +105,12 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let archive = Embedded::reopen(&directory).map_err(|error| error.to_string())?;
     let mut output = std::io::stdout().lock();
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
-    let mut missing = 0;
+    let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
     for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
         match reader::build_keyspace(Instant::default(), |each| archive.read(range, each)) {
-            Ok((copy, keyspace)) if copy.whole => outlet.put(&keyspace).map_err(|error| error.to_string())?,
+            Ok((copy, keyspace)) if copy.whole => {
+                outlet.put(super::backup::database_of(range, sharded), &keyspace).map_err(|error| error.to_string())?
+            }
             Ok(_) => missing += 1,
             Err(error) => {
                 complain(error);
@@ -123,6 +125,15 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     } else {
         Err(format!("{missing} ranges are damaged or incomplete, and were not exported"))
     }
+}
+
+/// The number of sharded ranges. Only the journal tells them from those of pinned databases.
+fn sharded_ranges(directory: &Path) -> usize {
+    let dictionary = journal::look(directory).ok().and_then(|kept| committed_dictionary(&kept.recovered).ok()?);
+    dictionary.map(|dictionary| dictionary.sharded_ranges()).unwrap_or_else(|| {
+        complain("the journal has no dictionary, so the keys of all databases are written as keys of database 0");
+        usize::MAX
+    })
 }
 
 fn read(arguments: &Arguments) -> Result<Dump, String> {

@@ -1,10 +1,11 @@
 //! Pinned databases: any keys work together, on both ports and through failures.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Plan, until};
+use crate::mesh::{Mesh, Plan, binary, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -187,4 +188,52 @@ fn a_pinned_database_may_fill_the_memory_of_all_workers() {
     until("the other workers have next to no room either", PATIENCE, || {
         (0..64).map(|key| ask(&mut sharded, &format!("SET {key} {value}"))).filter(|reply| reply == "OK").count() < 16
     });
+}
+
+/// The same key in a sharded and two pinned databases, and a collection.
+pub fn fill(mesh: &Mesh) {
+    for database in [0, 1, 3] {
+        let mut client = connect(&mesh.nodes[0].client, database);
+        expect(&mut client, &[(&format!("SET name db{database}"), "OK"), (&format!("RPUSH list a {database}"), "2")]);
+    }
+}
+
+pub fn assert_filled(mesh: &Mesh) {
+    for database in [0, 1, 3] {
+        let (name, list) = (format!("db{database}"), format!("[a {database}]"));
+        let mut client = connect(&mesh.nodes[0].client, database);
+        expect(&mut client, &[("GET name", &name), ("LRANGE list 0 -1", &list), ("DBSIZE", "2")]);
+    }
+    expect(&mut connect(&mesh.nodes[0].client, 2), &[("DBSIZE", "0")]);
+}
+
+#[test]
+fn backups_exports_and_dumps_keep_each_key_in_its_database() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
+    let mut source = start(plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "through"));
+    fill(&source);
+    for command in [&["backup", &path("backup")][..], &["export", &path("json")], &["export", "--cbor", &path("cbor")]]
+    {
+        assert_eq!(source.ctl(0, command).expect("a summary")["keys"], 6, "{command:?}");
+    }
+    assert!(ask(&mut source.client(0), "MESH FOLLOW 0").starts_with("-ERR this mesh has pinned databases"));
+    source.kill_all();
+    let succeeds =
+        |arguments: &[&str]| Command::new(binary()).args(arguments).output().expect("it runs").status.success();
+    assert!(succeeds(&["dump", source.nodes[0].data_dir.to_str().expect("text"), "--keys", &path("dump")]));
+    drop(source);
+
+    let target = start(plan(1, 1).with("KEYVAL__MESH__RANGES", "64").with("KEYVAL__DATABASES__PIN_ZERO", "true"));
+    let restore = || succeeds(&["restore", &path("backup"), "--at", &target.nodes[0].client]);
+    expect(&mut connect(&target.nodes[0].client, 2), &[("SET other 1", "OK")]);
+    assert!(!restore(), "the mesh is not empty");
+    expect(&mut target.client(0), &[("FLUSHALL", "OK")]);
+    assert!(restore());
+    assert_filled(&target);
+    for command in [&["import", &path("json")][..], &["import", "--cbor", &path("cbor")], &["import", &path("dump")]] {
+        expect(&mut target.client(0), &[("FLUSHALL", "OK")]);
+        assert_eq!(target.ctl(0, command).expect("a summary")["keys"], 6, "{command:?}");
+        assert_filled(&target);
+    }
 }

@@ -27,13 +27,11 @@ const MESHES: &str = "SELECT mesh, max(range), max(written), coalesce(sum(keys) 
         FROM keyval_copies WHERE mesh <> $1) AS copies
     GROUP BY mesh ORDER BY max(written) DESC";
 
-/// The fewest ranges that a mesh can have.
-const MIN_RANGES: usize = 16;
-
 /// A mesh that has copies in the database.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredMesh {
     pub id: MeshId,
+    /// One more than the highest range that has a copy. Ranges of pinned databases are included.
     pub ranges: usize,
     pub last_write: SystemTime,
     /// The rows of the newest copies, as far as they are counted.
@@ -99,8 +97,7 @@ pub fn meshes(transaction: &Transaction<'_>, except: &str) -> Result<Vec<StoredM
     let mesh = |row: &tokio_postgres::Row| {
         Some(StoredMesh {
             id: MeshId(u128::from_str_radix(row.get(0), 16).ok()?),
-            // The number of ranges is a power of two, and every range has a copy even if it is empty.
-            ranges: (usize::from(row.get::<_, i32>(1) as u16) + 1).next_power_of_two().max(MIN_RANGES),
+            ranges: usize::from(row.get::<_, i32>(1) as u16) + 1,
             last_write: row.get(2),
             rows: row.get::<_, i64>(3).cast_unsigned(),
             has_keys: row.get(4),

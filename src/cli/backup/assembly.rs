@@ -55,7 +55,7 @@ impl Assembler {
     }
 
     fn check_sequence(&self, part: &Part) -> Result<(), String> {
-        let Part { key, number, count } = part;
+        let Part { key, number, count, database } = part;
         let Some(open) = &self.open else {
             return match (number, count) {
                 (_, 2..) if matches!(key.value, Value::String(_)) => Err("a string cannot have parts".into()),
@@ -64,7 +64,7 @@ impl Assembler {
                 _ => Err(format!("part {number} of {count} does not follow part {}", number - 1)),
             };
         };
-        if (&key.name, *number, *count) != (&open.key.name, open.number + 1, open.count) {
+        if (*database, &key.name, *number, *count) != (open.database, &open.key.name, open.number + 1, open.count) {
             return Err(format!("expected part {} of {} of the preceding key", open.number + 1, open.count));
         }
         match (key.value.type_name(), key.expires_ms) == (open.key.value.type_name(), open.key.expires_ms) {

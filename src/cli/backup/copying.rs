@@ -17,9 +17,10 @@ use bytes::Bytes;
 use super::Failure;
 use super::door::Door;
 use super::folder::Data;
+use super::ranges::Ranges;
 use crate::io::clock::wall_ms;
 use crate::messages::client::Reply;
-use crate::messages::follow::{Followed, Headed, question};
+use crate::messages::follow::{Followed, Headed};
 use crate::types::{RangeId, Stamp};
 use crate::wire::codec;
 
@@ -68,6 +69,8 @@ pub struct Cut {
 pub struct Copying<'a, P> {
     door: &'a mut Door,
     data: &'a mut Data,
+    /// As they were at the start. [`Data`] also has those that were created since.
+    ranges: Ranges,
     progress: P,
     followed: Instant,
     /// Ranges of which much is written, and when that was last seen: they are asked again and again, before their heads forget it.
@@ -83,10 +86,11 @@ pub struct Copying<'a, P> {
 
 impl<'a, P: Progress> Copying<'a, P> {
     /// Begins, or goes on with what the data has.
-    pub fn new(door: &'a mut Door, data: &'a mut Data, progress: P) -> Self {
+    pub fn new(door: &'a mut Door, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
         Self {
             door,
             data,
+            ranges,
             progress,
             followed: Instant::now(),
             busy: BTreeMap::new(),
@@ -187,7 +191,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         let (count, mut answered) = (self.data.ranges(), false);
         let words = |range: &RangeId| {
             let last = stamps.map(|stamps| stamps[usize::from(range.0)].sequence);
-            question(range.slots(count).0, self.data.place(*range), last)
+            self.ranges.follow(*range, self.data.place(*range), last)
         };
         let questions: Vec<Vec<Bytes>> = ranges.iter().map(words).collect();
         for (range, told) in ranges.iter().zip(self.door.read_all::<Followed>(&questions)?) {
@@ -272,6 +276,11 @@ impl<'a, P: Progress> Copying<'a, P> {
             Ok(other) => return Err(Failure::Odd(format!("{other:?}"))),
             Err(error) => return self.door.wait(error).map(|()| Vec::new()),
         };
+        // A database may have been created since the start. Its range is then incomplete, so the cut is tried again.
+        self.data.include(heads.len());
+        if heads.len() != self.data.ranges() {
+            return Ok(Vec::new());
+        }
         let head = |reply| match reply {
             Reply::Bulk(bytes) => codec::decode(&bytes).map_err(|error| Failure::Odd(error.to_string())),
             other => Err(Failure::Odd(format!("{other:?}"))),
@@ -396,7 +405,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut data = Data::begin(folder.path(), MeshId(1), 1).unwrap();
         let mut door = Door::new(&at, None);
-        Copying::new(&mut door, &mut data, Quiet).run().unwrap();
+        Copying::new(&mut door, &mut data, Ranges { sharded: 1, total: 1, are_named: false }, Quiet).run().unwrap();
         let keyspace = data.read(RangeId(0)).unwrap();
         assert!(keyspace.peek(b"first").is_some() && keyspace.peek(b"second").is_some(), "{} keys", keyspace.len());
         drop(door);

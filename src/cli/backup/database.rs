@@ -16,9 +16,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// An error lists this many incomplete ranges and counts the rest.
 const MAX_LISTED: usize = 20;
 
+/// The fewest sharded ranges that a mesh can have.
+const MIN_RANGES: usize = 16;
+
 pub struct LostMesh {
     database: Database,
     mesh: StoredMesh,
+    sharded_ranges: usize,
     /// One line for each range that could not be read in its newest state.
     losses: Vec<String>,
 }
@@ -30,11 +34,40 @@ impl LostMesh {
         let mut meshes = database.meshes().map_err(|error| Failure::Input(error.to_string()))?;
         meshes.retain(|mesh| mesh.id != destination);
         let mesh = choose(&meshes, wanted, database.place()).map_err(Failure::Input)?;
-        Ok(Self { database, mesh, losses: Vec::new() })
+        let mut lost = Self { database, mesh, sharded_ranges: 0, losses: Vec::new() };
+        lost.sharded_ranges = lost.count_sharded_ranges()?;
+        lost.losses.clear();
+        Ok(lost)
+    }
+
+    /// The archive does not record this number. It is a power of two, at most 16 pinned ranges follow, and every range has a copy even
+    /// if it is empty. That leaves a doubt between 16 and 32, which the keys settle.
+    fn count_sharded_ranges(&mut self) -> Result<usize, Failure> {
+        let all = self.mesh.ranges.next_power_of_two().max(MIN_RANGES);
+        let has_pinned = match all / 2 {
+            ..MIN_RANGES => false,
+            MIN_RANGES => !self.is_sharded_over(all)?,
+            half => self.mesh.ranges <= half + crate::types::Database::COUNT,
+        };
+        Ok(if has_pinned { all / 2 } else { all })
+    }
+
+    /// Whether every key is in the range of its slot.
+    fn is_sharded_over(&mut self, ranges: usize) -> Result<bool, Failure> {
+        for range in (0..self.mesh.ranges as u16).map(RangeId) {
+            if self.read(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     pub fn ranges(&self) -> usize {
-        self.mesh.ranges
+        self.mesh.ranges.max(self.sharded_ranges)
+    }
+
+    pub fn sharded_ranges(&self) -> usize {
+        self.sharded_ranges
     }
 
     /// A range without an intact copy is returned empty, so that it does not keep the others from being restored.
@@ -65,7 +98,7 @@ impl LostMesh {
         if self.losses.is_empty() {
             return Ok(self.mesh.last_write.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
         }
-        let (count, ranges) = (self.losses.len(), self.mesh.ranges);
+        let (count, ranges) = (self.losses.len(), self.ranges());
         let listed: String = self.losses.iter().take(MAX_LISTED).map(|loss| format!("\n  {loss}")).collect();
         let rest = if count > MAX_LISTED { format!("\n  and {} more", count - MAX_LISTED) } else { String::new() };
         Err(Failure::Input(format!(

@@ -18,13 +18,15 @@ use crate::io::files;
 use crate::keyspace::Keyspace;
 use crate::messages::chain::{Change, Contents};
 use crate::messages::follow::{Followed, Place};
-use crate::types::{MeshId, RangeId, Stamp};
+use crate::types::{Database, MeshId, RangeId, Stamp};
 use crate::wire::codec;
 
 /// The format of the data file's framing, and of a backup that holds only strings.
 const FORM: u32 = 1;
 /// The format in the manifest of a backup that has records of collections.
 const FORM_WITH_COLLECTIONS: u32 = 2;
+/// The format of a backup that has ranges of pinned databases. They follow the sharded ones.
+const FORM_WITH_DATABASES: u32 = 3;
 /// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
 /// and their number in `format`.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
@@ -57,7 +59,7 @@ pub enum FolderError {
         what: String,
     },
     /// A later release wrote it.
-    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORM_WITH_COLLECTIONS}; use a newer keyval", path.display())]
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORM_WITH_DATABASES}; use a newer keyval", path.display())]
     TooNew {
         /// The manifest.
         path: PathBuf,
@@ -83,6 +85,7 @@ pub enum FolderError {
 pub struct Origin {
     form: u32,
     mesh: MeshId,
+    /// The number of sharded ranges.
     ranges: u32,
 }
 
@@ -183,9 +186,7 @@ impl Manifest {
             fields.insert("form".into(), format);
         }
         match fields.get("form").and_then(serde_json::Value::as_u64) {
-            Some(form) if form > FORM_WITH_COLLECTIONS.into() => {
-                Err(FolderError::TooNew { path: path.to_owned(), form })
-            }
+            Some(form) if form > FORM_WITH_DATABASES.into() => Err(FolderError::TooNew { path: path.to_owned(), form }),
             _ => serde_json::from_value(fields.into()).map_err(damaged),
         }
     }
@@ -279,6 +280,7 @@ impl Data {
             Err(Break::Damage(what)) => Err(data.damaged(what)),
             Ok(found)
                 if found != Some(data.origin)
+                    || data.ranges() != manifest.ranges_held.len()
                     || (data.form(), data.length) != (manifest.origin.form, manifest.length) =>
             {
                 Err(data.damaged("the file does not match the manifest".into()))
@@ -304,6 +306,7 @@ impl Data {
                 }
             } else {
                 let (range, told): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
+                self.include(usize::from(range.0) + 1);
                 let kept = self.ranges.get_mut(usize::from(range.0));
                 let kept = kept.ok_or_else(|| Break::Damage(format!("{place}: range {range} does not exist")))?;
                 kept.note(&told, (self.length, payload.len() as u32));
@@ -315,12 +318,26 @@ impl Data {
 
     /// The oldest format that covers all records.
     fn form(&self) -> u32 {
+        if self.ranges() > self.sharded_ranges() {
+            return FORM_WITH_DATABASES;
+        }
         if self.ranges.iter().any(|kept| kept.has_collections) { FORM_WITH_COLLECTIONS } else { FORM }
     }
 
     /// How many ranges there are.
     pub fn ranges(&self) -> usize {
         self.ranges.len()
+    }
+
+    /// How many of them are sharded.
+    pub fn sharded_ranges(&self) -> usize {
+        self.origin.ranges as usize
+    }
+
+    /// Adds pinned ranges until there are `total` ranges, as far as a mesh can have them.
+    pub fn include(&mut self, total: usize) {
+        let total = total.min(self.sharded_ranges() + Database::COUNT).max(self.ranges());
+        self.ranges.resize_with(total, Kept::default);
     }
 
     /// How many bytes there are.

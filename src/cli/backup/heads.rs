@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Failure;
 use super::door::{Door, is_passing};
 use crate::messages::client::Reply;
-use crate::types::Slot;
+use crate::types::{Database, Slot};
 use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
 
 /// What became of a command.
@@ -23,6 +23,7 @@ pub enum Outcome {
 pub struct Heads<'a> {
     door: &'a mut Door,
     slots: SlotMap,
+    database: Database,
     clients: BTreeMap<String, Client>,
 }
 
@@ -35,7 +36,17 @@ impl<'a> Heads<'a> {
             Err(_) => SlotMap::plain(at, options),
         };
         slots.refresh(0, None);
-        Self { door, slots, clients: BTreeMap::new() }
+        Self { door, slots, database: Database::ZERO, clients: BTreeMap::new() }
+    }
+
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
+    /// Sets the database of the following commands.
+    pub fn select(&mut self, database: Database) {
+        self.database = database;
+        self.clients.clear();
     }
 
     /// Pipelines encoded commands, each to the head of its slot. All nodes get their commands before any reply is read.
@@ -70,12 +81,25 @@ impl<'a> Heads<'a> {
     }
 
     fn address(&self, slot: Slot) -> String {
-        self.slots.door(slot.0).1.unwrap_or_else(|| self.door.at().to_owned())
+        // The slot map says nothing about the other databases.
+        let head = self.slots.door(slot.0).1.filter(|_| self.database == Database::ZERO);
+        head.unwrap_or_else(|| self.door.at().to_owned())
+    }
+
+    fn connect(&self, address: &str) -> Result<Client, Outcome> {
+        let mut client = self.door.manners().connect(address).map_err(Outcome::NotApplied)?;
+        if self.database != Database::ZERO {
+            client.call(&["SELECT", &self.database.to_string()]).map_err(|error| match error {
+                ClientError::Refused(_) => Outcome::Refused(error),
+                _ => Outcome::NotApplied(error),
+            })?;
+        }
+        Ok(client)
     }
 
     fn send(&mut self, address: &str, pipeline: &[u8]) -> Result<(), Outcome> {
         if !self.clients.contains_key(address) {
-            let client = self.door.manners().connect(address).map_err(Outcome::NotApplied)?;
+            let client = self.connect(address)?;
             self.clients.insert(address.to_owned(), client);
         }
         self.clients.get_mut(address).expect("connected").send(pipeline).map_err(Outcome::Uncertain)

@@ -102,11 +102,12 @@ fn write_all(records: impl Iterator<Item = Record>, writer: &mut Writer<'_>, uni
         if writer.is_flushed() {
             batch_start = start;
         }
+        let database = record.as_ref().map(|part| part.database).unwrap_or_default();
         match record.and_then(|part| assembler.add(part)) {
             Ok(None) => {}
             Ok(Some(key)) => {
                 key_start = None;
-                writer.put(key).map_err(unwritten(batch_start))?;
+                writer.select(database).and_then(|()| writer.put(key)).map_err(unwritten(batch_start))?;
             }
             Err(why) => {
                 checked = Err(why);

@@ -1,7 +1,7 @@
 //! Keys as a CBOR sequence (RFC 8742), for other programs.
 //!
 //! A string is `[key, value, expires_ms]`. A part of a collection is `[key, elements, expires_ms, type, part, parts]`, which release
-//! 0.1.0 refuses for its length.
+//! 0.1.0 refuses for its length. A key outside database 0 has that form whatever its type, with the database as a seventh item.
 
 use std::io::Read;
 
@@ -10,6 +10,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::scalars::{self, Blob};
 use super::value::{EncodedValue, Key, Part, Value};
+use crate::types::Database;
 use crate::wire::codec;
 
 /// Read at a time, or as much again as there is of an item that is not whole.
@@ -21,9 +22,15 @@ const ARRAY: u8 = 4;
 /// The first byte of an array of six items.
 const COLLECTION: u8 = ARRAY << 5 | 6;
 
+/// The first byte of an array of seven items.
+const WITH_DATABASE: u8 = ARRAY << 5 | 7;
+
 /// Encodes a part as an item.
-pub fn item(Part { key, number, count }: &Part) -> Vec<u8> {
+pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
     match &key.value {
+        value if *database != Database::ZERO => {
+            codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count, database.number()))
+        }
         Value::String(string) => codec::encode(&(&key.name, string, key.expires_ms)),
         value => codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count)),
     }
@@ -34,9 +41,20 @@ struct CollectionItem<'a>(&'a [u8]);
 
 impl EncodedValue for CollectionItem<'_> {
     fn decode<T: DeserializeOwned>(&self) -> Result<T, String> {
-        let (_, value, ..): (IgnoredAny, T, IgnoredAny, IgnoredAny, IgnoredAny, IgnoredAny) = decode(self.0)?;
+        let (_, value, ..): Fields<IgnoredAny, T> = decode_fields(self.0)?;
         Ok(value)
     }
+}
+
+/// The key, the value, the expiry, the type, the part, the number of parts and the database.
+type Fields<K, V> = (K, V, Option<i64>, String, u64, u64, i64);
+
+fn decode_fields<K: DeserializeOwned, V: DeserializeOwned>(item: &[u8]) -> Result<Fields<K, V>, String> {
+    if item[0] == WITH_DATABASE {
+        return decode(item);
+    }
+    let (key, value, time, type_name, number, count) = decode(item)?;
+    Ok((key, value, time, type_name, number, count, 0))
 }
 
 fn decode<T: DeserializeOwned>(item: &[u8]) -> Result<T, String> {
@@ -45,13 +63,13 @@ fn decode<T: DeserializeOwned>(item: &[u8]) -> Result<T, String> {
 
 fn parse_item(item: &[u8]) -> Result<Part, String> {
     let expiry = |time: Option<i64>| time.map_or(Ok(None), scalars::expiry);
-    if item[0] != COLLECTION {
+    if !matches!(item[0], COLLECTION | WITH_DATABASE) {
         let (name, string, time): (Bytes, Blob, _) = decode(item)?;
         return Ok(Part::whole(Key { name, value: Value::String(string), expires_ms: expiry(time)? }));
     }
-    let (name, _, time, type_name, number, count): (Bytes, IgnoredAny, _, String, u64, u64) = decode(item)?;
+    let (name, _, time, type_name, number, count, database): Fields<Bytes, IgnoredAny> = decode_fields(item)?;
     let key = Key { name, value: Value::decode(&type_name, &CollectionItem(item))?, expires_ms: expiry(time)? };
-    Ok(Part { key, number, count })
+    Ok(Part { key, number, count, database: scalars::database(database)? })
 }
 
 /// The keys of such items.

@@ -1,6 +1,7 @@
 //! Keys as JSON Lines: `{"key":"color","value":"blue","expires_ms":1893456000000}`.
 //!
-//! A collection has a `type`, and its `value` is an array of elements. Release 0.1.0 refuses such a line for its unknown field.
+//! A collection has a `type`, and its `value` is an array of elements. Release 0.1.0 refuses such a line for its unknown field. The same
+//! holds for `db`, which is left out for database 0.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead};
@@ -10,12 +11,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::import::Record;
-use super::scalars::{Blob, message, parse_bytes, parse_expiry};
+use super::scalars::{Blob, database, message, parse_bytes, parse_expiry};
 use super::value::{EncodedValue, Key, Part, Value};
 use crate::cli::output::escape_controls;
 
 #[derive(Serialize)]
 struct OutputLine<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    db: Option<usize>,
     key: Blob,
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     type_name: Option<&'static str>,
@@ -44,6 +47,8 @@ struct InputLine<'a> {
     part: Option<u64>,
     #[serde(default)]
     parts: Option<u64>,
+    #[serde(default)]
+    db: Option<i64>,
 }
 
 impl EncodedValue for &RawValue {
@@ -53,8 +58,9 @@ impl EncodedValue for &RawValue {
 }
 
 /// Formats a part as a line, without the line break. The line is safe to print on a terminal.
-pub fn line(Part { key, number, count }: &Part) -> String {
+pub fn line(Part { key, number, count, database }: &Part) -> String {
     let line = OutputLine {
+        db: Some(database.number()).filter(|number| *number > 0),
         key: Blob(key.name.clone()),
         type_name: (!matches!(key.value, Value::String(_))).then(|| key.value.type_name()),
         part: (*count > 1).then_some(*number),
@@ -71,7 +77,7 @@ pub fn line(Part { key, number, count }: &Part) -> String {
 
 /// Parses one line that is not blank.
 fn parse_line(line: &str) -> Result<Part, String> {
-    let InputLine { key, value, expires_ms, type_name, part, parts } =
+    let InputLine { key, value, expires_ms, type_name, part, parts, db } =
         serde_json::from_str(line).map_err(|error| format!("{} (column {})", message(&error), error.column()))?;
     let expires_ms = expires_ms.map(parse_expiry).transpose()?.flatten();
     let name = parse_bytes(key).map_err(|why| format!("field `key`: {why}"))?;
@@ -79,9 +85,10 @@ fn parse_line(line: &str) -> Result<Part, String> {
         return Err("field `value`: an array needs a `type`, such as list; to store JSON, put it in a string".into());
     }
     let key = Key { name, value: Value::decode(type_name.as_deref().unwrap_or("string"), &value)?, expires_ms };
+    let database = database(db.unwrap_or(0))?;
     match (part, parts) {
-        (None, None) => Ok(Part::whole(key)),
-        (Some(number), Some(count)) => Ok(Part { key, number, count }),
+        (None, None) => Ok(Part { database, ..Part::whole(key) }),
+        (Some(number), Some(count)) => Ok(Part { key, number, count, database }),
         _ => Err("the fields `part` and `parts` must be given together".into()),
     }
 }
@@ -157,7 +164,7 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
             Err("this looks like a JSON array; expected one object per line, as `jq -c '.[]'` writes")
         }
         [] | [b'{' | b'[' | 0xef, ..] => Ok(()),
-        [0x83..=0x86, ..] => Err("this looks like CBOR; use --cbor"),
+        [0x83..=0x87, ..] => Err("this looks like CBOR; use --cbor"),
         _ => Err(r#"expected one JSON object per line, like {"key":"color","value":"blue"}"#),
     }
 }

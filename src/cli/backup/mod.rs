@@ -18,6 +18,7 @@ mod items;
 mod lines;
 mod objects;
 mod outlet;
+mod ranges;
 mod rebuild;
 mod scalars;
 mod source;
@@ -46,13 +47,15 @@ pub use self::import::{ImportFile, import};
 pub use self::objects::Target;
 use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
+use self::ranges::Ranges;
+pub(super) use self::ranges::database_of;
 use self::source::{Location, Source};
 use self::writing::Writer;
 use super::output::{complain, say_to};
 use crate::io::clock::wall_ms;
 use crate::keyspace::Keyspace;
 use crate::messages::client::Reply;
-use crate::messages::follow::{Followed, question};
+use crate::messages::follow::Followed;
 use crate::messages::status::{Map, Status};
 use crate::types::{MeshId, RangeId};
 use keyval_client::{ClientError, Endpoint};
@@ -232,8 +235,8 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let mut door = Door::new(&arguments.at, arguments.password.as_deref());
-    match door.insist(&["DBSIZE"])? {
-        Reply::Integer(keys) if keys > 0 && !arguments.over => {
+    match count_keys(&mut door)? {
+        keys if keys > 0 && !arguments.over => {
             let at = &arguments.at;
             return Err(Failure::Input(format!(
                 "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name"
@@ -246,6 +249,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
     for range in 0..data.ranges() {
         let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
+        writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
         for key in extract::keys(&keyspace) {
             // What has expired is not written, and so is not in the sum.
             let Some(key) = key.without_expired(wall_ms) else {
@@ -259,6 +263,21 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
     }
     writer.flush()?;
     Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.expired) })
+}
+
+/// The number of keys in all databases.
+fn count_keys(door: &mut Door) -> Result<i64, Failure> {
+    let size = |door: &mut Door| match door.insist(&["DBSIZE"])? {
+        Reply::Integer(keys) => Ok(keys),
+        other => Err(Failure::Odd(format!("{other:?}"))),
+    };
+    let mut keys = size(door)?;
+    for pinned in json::<Map>(door, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
+        let mut door = Door::new(door.at(), door.manners().password.as_deref());
+        door.call(&["SELECT", &pinned.database.to_string()])?;
+        keys += size(&mut door)?;
+    }
+    Ok(keys)
 }
 
 /// `keyval ctl backup`.
@@ -284,14 +303,15 @@ pub(super) fn back_up(
 type Made = (Manifest, Option<Duration>);
 
 /// Copies all keys of a mesh into a folder.
-fn copy(door: &mut Door, (mesh, ranges): (MeshId, usize), folder: &Path) -> Result<Made, Failure> {
-    let mut data = Data::begin(folder, mesh, ranges)?;
-    let cut = Copying::new(door, &mut data, Line::new(ranges, "copying")).run()?;
+fn copy(door: &mut Door, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Result<Made, Failure> {
+    let mut data = Data::begin(folder, mesh, ranges.sharded)?;
+    data.include(ranges.total);
+    let cut = Copying::new(door, &mut data, ranges, Line::new(ranges.total, "copying")).run()?;
     Ok((data.finish(folder, cut.wall_ms)?, Some(cut.paused)))
 }
 
 /// The same into an object store, by way of a folder.
-fn send(door: &mut Door, known: (MeshId, usize), place: &Place) -> Result<Made, Failure> {
+fn send(door: &mut Door, known: (MeshId, Ranges), place: &Place) -> Result<Made, Failure> {
     let objects = Objects::new(place)?;
     let mode = objects.check_writable()?;
     let folder = place.folder(known.0)?;
@@ -336,10 +356,10 @@ pub(super) fn export(
     }
     let mut door = Door::new(at, password);
     let (_, ranges) = known(&mut door)?;
-    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, Line::new(ranges, "exporting"));
-    for range in 0..ranges {
-        outlet.put(&fetch(&mut door, RangeId(range as u16), ranges)?)?;
-        line.copied(range + 1, outlet.sum.bytes);
+    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, Line::new(ranges.total, "exporting"));
+    for range in (0..ranges.total as u16).map(RangeId) {
+        outlet.put(database_of(range, ranges.sharded), &fetch(&mut door, range, ranges)?)?;
+        line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
     }
     let sum = outlet.end()?;
     drop(line);
@@ -351,13 +371,13 @@ pub(super) fn export(
     Ok(())
 }
 
-/// Which mesh answers there, and how many ranges it has.
-fn known(door: &mut Door) -> Result<(MeshId, usize), Failure> {
+/// Which mesh answers there, and its ranges.
+fn known(door: &mut Door) -> Result<(MeshId, Ranges), Failure> {
     let status: Status = json(door, "STATUS")?;
-    let mesh = status.mesh.and_then(|mesh| u128::from_str_radix(&mesh, 16).ok()).map(MeshId);
+    let mesh = status.mesh.as_ref().and_then(|mesh| u128::from_str_radix(mesh, 16).ok()).map(MeshId);
     let mesh = mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", door.at())))?;
     let map: Map = json(door, "MAP")?;
-    Ok((mesh, map.ranges))
+    Ok((mesh, Ranges::of(&status, &map)))
 }
 
 fn json<T: serde::de::DeserializeOwned>(door: &mut Door, what: &str) -> Result<T, Failure> {
@@ -366,10 +386,10 @@ fn json<T: serde::de::DeserializeOwned>(door: &mut Door, what: &str) -> Result<T
 }
 
 /// A range as it is at one stamp.
-fn fetch(door: &mut Door, range: RangeId, ranges: usize) -> Result<Keyspace, Failure> {
+fn fetch(door: &mut Door, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
     let (mut keyspace, mut place) = (Keyspace::new(), None);
     loop {
-        let question = question(range.slots(ranges).0, place.as_ref(), None);
+        let question = ranges.follow(range, place.as_ref(), None);
         let Some(told) = door.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
         if told.anew {
             keyspace = Keyspace::new();

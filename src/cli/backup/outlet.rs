@@ -5,9 +5,10 @@ use std::path::Path;
 
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
-use super::value::{Key, Value};
+use super::value::{Key, Part, Value};
 use super::{Failure, extract, items, lines};
 use crate::keyspace::Keyspace;
+use crate::types::Database;
 
 /// A file that keys are written to.
 pub struct Outlet<'a> {
@@ -31,13 +32,14 @@ impl<'a> Outlet<'a> {
         Ok(Self { file, cbor, out: BufWriter::new(out), sum: Sum::default() })
     }
 
-    /// All keys of a copy.
+    /// Writes all keys of a range of this database.
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn put(&mut self, keyspace: &Keyspace) -> Result<(), Failure> {
+    pub fn put(&mut self, database: Database, keyspace: &Keyspace) -> Result<(), Failure> {
         let keys = extract::keys(keyspace).inspect(|key| self.sum.add(key));
         for part in keys.map(with_importable_expiry).flat_map(Key::into_parts) {
+            let part = Part { database, ..part };
             let written = match self.cbor {
                 true => self.out.write_all(&items::item(&part)),
                 false => writeln!(self.out, "{}", lines::line(&part)),

@@ -4,6 +4,7 @@
 //! programs commonly write, so JSON values are parsed from their raw text.
 
 use bytes::Bytes;
+use keyval_types::Database;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -142,4 +143,9 @@ pub fn expiry(number: i64) -> Result<Option<u64>, String> {
 pub fn message(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.rsplit_once(" at line ").map_or(&*text, |(message, _)| message).chars().take(200).collect()
+}
+
+/// The database with this number.
+pub fn database(number: i64) -> Result<Database, String> {
+    Database::new(number).ok_or_else(|| format!("db must be 0 to {}, not {number}", Database::COUNT - 1))
 }

@@ -53,6 +53,14 @@ impl Source {
         }
     }
 
+    /// The ranges after these hold pinned databases.
+    pub fn sharded_ranges(&self) -> usize {
+        match self {
+            Self::Backup(data, _) => data.sharded_ranges(),
+            Self::Database(mesh) => mesh.sharded_ranges(),
+        }
+    }
+
     pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
         match self {
             Self::Backup(data, manifest) => Ok(data.read_cut(range, manifest)?),

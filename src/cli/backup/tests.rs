@@ -6,13 +6,13 @@ use super::assembly::Assembler;
 use super::heads::Outcome;
 use super::scalars::Blob;
 use super::staging::Step;
-use super::value::{Key, Value};
+use super::value::{Key, Part, Value};
 use super::writing::Write;
 use super::{digest, extract, items, lines};
 use crate::io::clock::wall_ms;
 use crate::keyspace::Keyspace;
 use crate::messages::client::Reply;
-use crate::types::{Now, Slot};
+use crate::types::{Database, Now, Slot};
 use keyval_client::ClientError;
 
 /// As an export writes them.
@@ -278,4 +278,16 @@ fn expired_fields_are_dropped_and_with_the_last_one_the_key() {
     let lines = [format!(r#"{expired},{{"field":"b","value":"2"}}"#), expired.into()];
     let lines = lines.map(|fields| format!(r#"{{"key":"k","type":"hash","value":[{fields}]}}"#));
     assert_eq!([key(&lines[0]), key(&lines[1])], [Some(1), None]);
+}
+
+#[test]
+fn a_key_outside_database_zero_names_its_database_in_both_formats() {
+    let key = Key { name: "a".into(), value: Value::String(Blob("b".into())), expires_ms: None };
+    let part = Part { database: Database::new(3).expect("a database"), ..Part::whole(key) };
+    let (line, item) = (r#"{"db":3,"key":"a","value":"b"}"#, b"\x87\x41a\x41b\xf6\x66string\x01\x01\x03");
+    assert_eq!((&lines::line(&part)[..], &items::item(&part)[..]), (line, &item[..]));
+    let read_line = |line: &str| lines::Lines::new(line.as_bytes(), usize::MAX).next().expect("a line").1;
+    assert_eq!(read_line(line), Ok(part.clone()));
+    assert_eq!(items::Items::new(&item[..], usize::MAX).next(), Some(Ok(part)));
+    assert_eq!(read_line(&line.replace('3', "16")), Err("db must be 0 to 15, not 16".into()));
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scalars::{Blob, Score, deserialize_expiry};
 use super::stream::StreamItem;
+use crate::types::Database;
 
 /// Limits for one line of an export and for one write to a mesh. A larger element gets a batch of its own.
 pub const MAX_BATCH_ELEMENTS: usize = 1_000;
@@ -57,6 +58,7 @@ pub struct Part {
     pub number: u64,
     /// How many parts the key has.
     pub count: u64,
+    pub database: Database,
 }
 
 /// The `value` of a line or item, which can be decoded once its type is known.
@@ -206,13 +208,13 @@ impl Key {
         let values = value.split();
         let count = values.len() as u64;
         let keys = values.into_iter().map(move |value| Self { name: name.clone(), value, expires_ms });
-        (1..).zip(keys).map(move |(number, key)| Part { key, number, count })
+        (1..).zip(keys).map(move |(number, key)| Part { key, number, count, database: Database::ZERO })
     }
 }
 
 impl Part {
     pub fn whole(key: Key) -> Self {
-        Self { key, number: 1, count: 1 }
+        Self { key, number: 1, count: 1, database: Database::ZERO }
     }
 }
 

@@ -12,7 +12,7 @@ use super::rebuild::Command;
 use super::staging::{Staging, Step};
 use super::value::{Key, Value};
 use crate::io::clock::wall_ms;
-use crate::types::Slot;
+use crate::types::{Database, Slot};
 use keyval_client::command;
 
 /// The queue is flushed when it reaches any of these.
@@ -48,6 +48,18 @@ impl<'a> Writer<'a> {
             || self.queued_elements >= MAX_QUEUED_ELEMENTS
             || self.queued_bytes >= MAX_QUEUED_BYTES;
         if is_full { self.flush() } else { Ok(()) }
+    }
+
+    /// Sets the database of the following keys.
+    ///
+    /// # Errors
+    /// As [`Self::put`], for the keys that are queued.
+    pub fn select(&mut self, database: Database) -> Result<(), Failure> {
+        if database != self.heads.database() {
+            self.flush()?;
+            self.heads.select(database);
+        }
+        Ok(())
     }
 
     /// Whether no key is waiting to be sent.

@@ -8,6 +8,7 @@ use super::*;
 use crate::backup::{keyval, verify};
 use crate::collections::sample::{assert_both_forms, write_both_forms};
 use crate::mesh::binary;
+use crate::pinned;
 
 /// Runs a mesh that writes these keys and is then lost. Returns its id and its digest.
 fn lose_mesh(server: &Server, keys: &Keys) -> (String, Value) {
@@ -43,6 +44,15 @@ fn status_points_to_a_lost_mesh_and_restore_brings_its_keys_back() {
     assert_eq!((&restored["digest"], &verify(&mesh)["digest"]), (&digest, &digest));
     assert_holds_exactly(&mesh, &keys);
     assert!(refused(&mesh, &[&server.url()]).contains("--over"));
+}
+
+#[test]
+fn the_pinned_databases_of_a_lost_mesh_are_restored() {
+    let Some(server) = Server::start() else { return };
+    pinned::fill(&single_node(&server.url(), "through"));
+    let mesh = single_node("", "off");
+    keyval(&["restore", &server.url(), "--at", &mesh.nodes[0].client]);
+    pinned::assert_filled(&mesh);
 }
 
 #[test]
