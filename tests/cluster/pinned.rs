@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::backup::keyval;
 use crate::client::{Client, Reply};
+use crate::fixture::unpack;
 use crate::mesh::{Mesh, Plan, binary, until};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -235,5 +237,24 @@ fn backups_exports_and_dumps_keep_each_key_in_its_database() {
         expect(&mut target.client(0), &[("FLUSHALL", "OK")]);
         assert_eq!(target.ctl(0, command).expect("a summary")["keys"], 6, "{command:?}");
         assert_filled(&target);
+    }
+}
+
+/// `tests/fixtures/generate-databases.sh` made the fixture.
+#[test]
+fn a_backup_and_both_export_forms_of_feature_level_5_load_into_their_databases() {
+    let mesh = start(plan(1, 1));
+    let folder = tempfile::tempdir().expect("a folder");
+    unpack("feature-level-5", folder.path());
+    for (command, name) in [
+        (&["restore"][..], "backup"),
+        (&["ctl", "import"], "export.jsonl"),
+        (&["ctl", "import", "--cbor"], "export.cbor"),
+    ] {
+        expect(&mut mesh.client(0), &[("FLUSHALL", "OK")]);
+        let path = folder.path().join(name);
+        let options = [path.to_str().expect("text"), "--json", "--at", &mesh.nodes[0].client];
+        assert_eq!(keyval(&[command, &options].concat())["keys"], 6, "{name}");
+        assert_filled(&mesh);
     }
 }

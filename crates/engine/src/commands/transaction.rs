@@ -119,8 +119,10 @@ fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
     split_counted(rest, 2).map(|(watched, rest)| (Watched(watched), rest))
 }
 
+type ArgSlice<'a> = &'a [&'a [u8]];
+
 /// Splits off a count and that many items of `width` arguments.
-fn split_counted<'a>(args: &'a [&'a [u8]], width: usize) -> Option<(&'a [&'a [u8]], &'a [&'a [u8]])> {
+fn split_counted(args: ArgSlice<'_>, width: usize) -> Option<(ArgSlice<'_>, ArgSlice<'_>)> {
     let (count, rest) = args.split_first()?;
     rest.split_at_checked(usize::try_from(crate::resp::integer(count)?).ok()?.checked_mul(width)?)
 }
