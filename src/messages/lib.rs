@@ -16,5 +16,6 @@ pub mod orders;
 pub mod ownership;
 pub mod peer;
 pub mod pool;
+pub mod scripts;
 pub mod status;
 pub mod writes;

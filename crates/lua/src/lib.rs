@@ -1,0 +1,70 @@
+//! The Lua 5.1 sandbox in which scripts and functions run. It reaches the data only through a [`Host`].
+//!
+//! - A script has no files, no OS access and no way to load bytecode. It cannot change globals or libraries.
+//! - A run ends within its [`Limits`], with a [`Stop`] that the script cannot catch. The host then rolls the script back.
+//! - Library functions whose work is not bounded by the size of their arguments are written in Rust, and count their steps.
+//! - Errors are values or Lua's `longjmp`. Nothing relies on unwinding.
+//!
+//! `vm` compiles and runs, and `sandbox.lua` builds the environment. `api` is the `server` table, `libraries` holds the other
+//! tables, and `convert` translates between Lua values and replies.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod api;
+mod convert;
+mod errors;
+mod header;
+mod libraries;
+mod limits;
+mod native;
+mod register;
+mod vm;
+
+#[cfg(test)]
+mod tests;
+
+use keyval_messages::client::Reply;
+
+pub use errors::Error;
+pub use header::{MAX_SOURCE_BYTES, script_flags};
+pub use limits::{Clock, Limits, Stop};
+pub use vm::{Invocation, Program, Vm};
+
+/// The store, as a running script sees it.
+pub trait Host {
+    /// Runs a command. `args` begins with its name.
+    ///
+    /// # Errors
+    /// To stop the script. A command that fails returns an error reply instead.
+    fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop>;
+
+    /// Whether a command with this name exists.
+    fn has_command(&self, args: &[&[u8]]) -> bool;
+}
+
+/// Appends a double in the form that the store's replies use.
+pub type FormatDouble = fn(f64, &mut Vec<u8>);
+
+/// A SHA-1 in lower-case hexadecimal, which names a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sha([u8; 40]);
+
+impl Sha {
+    /// The SHA-1 of `bytes`.
+    pub fn of(bytes: &[u8]) -> Self {
+        let digest = sha1_smol::Sha1::from(bytes).digest().bytes();
+        let digit = |index: usize| digest[index / 2] >> (4 - index % 2 * 4) & 15;
+        Self(std::array::from_fn(|index| b"0123456789abcdef"[usize::from(digit(index))]))
+    }
+
+    /// Reads 40 hexadecimal digits in any case.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let digits: [u8; 40] = text.try_into().ok()?;
+        digits.iter().all(u8::is_ascii_hexdigit).then(|| Self(digits.map(|digit| digit.to_ascii_lowercase())))
+    }
+
+    /// The digits.
+    pub fn as_str(&self) -> &str {
+        str::from_utf8(&self.0).expect("hexadecimal digits")
+    }
+}

@@ -1,0 +1,266 @@
+//! One Lua state with its compiled scripts and loaded libraries.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_messages::scripts::Library;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
+
+use crate::api::{self, Exchange};
+use crate::libraries::{self, base};
+use crate::limits::{Meter, STEPS_PER_CHECK};
+use crate::native::State;
+use crate::register::Registered;
+use crate::{Error, FormatDouble, Host, Limits, MAX_SOURCE_BYTES, Sha, Stop, convert, errors, header};
+
+/// A heap that is larger after a run is collected. If half of it is still in use then, the state is replaced.
+const MAX_IDLE_BYTES: usize = 64 << 20;
+
+/// The caches of compiled scripts and of libraries are emptied when they reach this many entries.
+const MAX_COMPILED: usize = 4096;
+
+/// The code to run.
+#[derive(Clone, Copy, Debug)]
+pub enum Program<'a> {
+    /// A script with a valid shebang, or none.
+    Script {
+        /// The SHA-1 of the source.
+        sha: Sha,
+        /// The source, which is read only if the script is not compiled yet.
+        source: &'a [u8],
+    },
+    /// A function.
+    Function {
+        /// Its library.
+        library: &'a Library,
+        /// Its name in lower case.
+        name: &'a str,
+    },
+}
+
+/// One run of a program.
+#[derive(Clone, Copy, Debug)]
+pub struct Invocation<'a> {
+    /// The code.
+    pub program: Program<'a>,
+    /// `KEYS`.
+    pub keys: &'a [&'a [u8]],
+    /// `ARGV`.
+    pub arguments: &'a [&'a [u8]],
+    /// Seeds `math.random`.
+    pub seed: u64,
+    /// What the run may use.
+    pub limits: &'a Limits,
+}
+
+/// A sandboxed Lua interpreter. It belongs to one thread, and is only a cache: any other `Vm` can run the same programs.
+pub struct Vm {
+    lua: Lua,
+    state: Rc<State>,
+    environment: Table,
+    run_script: Function,
+    run_function: Function,
+    run_library: Function,
+    /// Registry keys, because `mlua` can hold only 8,000 direct references.
+    scripts: BTreeMap<Sha, RegistryKey>,
+    /// By the SHA-1 of their source.
+    libraries: BTreeMap<String, Registered>,
+}
+
+impl From<mlua::Error> for Error {
+    fn from(error: mlua::Error) -> Self {
+        let message = errors::message(&error);
+        errors::exhaustion(message.as_bytes()).map_or_else(|| Self::failed(message), Self::Stopped)
+    }
+}
+
+impl Vm {
+    /// Creates the interpreter and its sandbox.
+    pub fn new(format_double: FormatDouble) -> Self {
+        Self::build(format_double).expect("the sandbox is valid Lua")
+    }
+
+    fn build(format_double: FormatDouble) -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::new())?;
+        let state = Rc::new(State {
+            meter: Meter::new(),
+            format_double,
+            resp3: Cell::new(false),
+            random: Cell::new(0),
+            json: Rc::default(),
+            exchange: Exchange::default(),
+            registered: RefCell::new(None),
+            failure: Cell::new(None),
+        });
+        let parts = (base::natives(&lua, &state)?, libraries::all(&lua, &state)?, api::for_loading(&lua, &state)?);
+        let sandbox = lua.load(include_str!("sandbox.lua")).set_name(format!("={}", errors::SANDBOX));
+        let entry: Table = sandbox.call(parts)?;
+        let hooked = state.clone();
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK), move |_, _| {
+            hooked.meter.charge(STEPS_PER_CHECK as usize).map(|()| VmState::Continue)
+        })?;
+        Ok(Self {
+            environment: entry.get("environment")?,
+            run_script: entry.get("run_script")?,
+            run_function: entry.get("run_function")?,
+            run_library: entry.get("run_library")?,
+            scripts: BTreeMap::new(),
+            libraries: BTreeMap::new(),
+            lua,
+            state,
+        })
+    }
+
+    /// Runs a script or function, and returns its result.
+    ///
+    /// # Errors
+    /// When it does not compile, raises an error or is stopped.
+    pub fn run(&mut self, invocation: &Invocation<'_>, host: &mut dyn Host) -> Result<Reply, Error> {
+        self.within(invocation.limits, |vm| {
+            let (runner, code) = match invocation.program {
+                Program::Script { sha, source } => (vm.run_script.clone(), vm.script(sha, source)?),
+                Program::Function { library, name } => (vm.run_function.clone(), vm.function(library, name)?),
+            };
+            let result = vm.call(&runner, code, invocation, host)?;
+            let value = vm.outcome(result, |text, frame| match frame {
+                Some((chunk, line)) => format!("{text} script: on @{chunk}:{line}."),
+                None => text,
+            })?;
+            Ok(convert::to_reply(&vm.state, &value)?)
+        })
+    }
+
+    /// Compiles a script without running it.
+    ///
+    /// # Errors
+    /// When it is invalid.
+    pub fn check_script(&mut self, sha: Sha, source: &[u8], limits: &Limits) -> Result<(), Error> {
+        header::script_flags(source)?;
+        self.within(limits, |vm| vm.script(sha, source).map(drop))
+    }
+
+    /// Runs the top level of a library, to learn its functions.
+    ///
+    /// # Errors
+    /// When it is invalid, registers no function or is stopped.
+    pub fn check_library(&mut self, source: &[u8], limits: &Limits) -> Result<Library, Error> {
+        let name = header::library_name(source)?;
+        let registered = self.within(limits, |vm| vm.load_library(source))?;
+        let functions = registered.functions.into_iter().map(|(key, (function, _))| (key, function)).collect();
+        Ok(Library { name, sha: Sha::of(source).as_str().into(), source: Bytes::copy_from_slice(source), functions })
+    }
+
+    /// Does `work` under limits, and bounds what the state keeps afterwards.
+    fn within<T>(&mut self, limits: &Limits, work: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        self.state.meter.start(limits);
+        self.lua.set_memory_limit(self.lua.used_memory().saturating_add(limits.memory))?;
+        let result = work(self);
+        let result = self.state.meter.stopped().map_or(result, |reason| Err(Error::Stopped(reason)));
+        // A stopped function may have left the variables of its library half updated.
+        if matches!(result, Err(Error::Stopped(_))) || self.lua.used_memory() > MAX_IDLE_BYTES && !self.shrink() {
+            *self = Self::new(self.state.format_double);
+        }
+        result
+    }
+
+    /// Collects garbage. Returns whether that freed enough.
+    fn shrink(&self) -> bool {
+        self.lua.expire_registry_values();
+        self.lua.gc_collect().is_ok() && self.lua.used_memory() <= MAX_IDLE_BYTES / 2
+    }
+
+    fn call(
+        &self,
+        runner: &Function,
+        code: Function,
+        invocation: &Invocation<'_>,
+        host: &mut dyn Host,
+    ) -> mlua::Result<(bool, Value)> {
+        let state = &*self.state;
+        state.resp3.set(false);
+        state.random.set(invocation.seed);
+        state.json.take();
+        let (keys, arguments) = (self.strings(invocation.keys)?, self.strings(invocation.arguments)?);
+        self.lua.scope(|scope| {
+            let serve = scope.create_function_mut(|_, executes| state.exchange.serve(host, &state.meter, executes))?;
+            state.exchange.host.replace(Some(serve));
+            let result = runner.call((code, keys, arguments));
+            state.exchange.host.take();
+            result
+        })
+    }
+
+    fn strings(&self, strings: &[&[u8]]) -> mlua::Result<Table> {
+        self.state.meter.charge(10 * strings.len())?;
+        self.lua.create_sequence_from(strings.iter().map(|string| mlua::LuaString::wrap(*string)))
+    }
+
+    /// The value that an entry point returned, or its error in the words of `describe`.
+    fn outcome(
+        &self,
+        (is_ok, value): (bool, Value),
+        describe: impl FnOnce(String, Option<(String, usize)>) -> String,
+    ) -> Result<Value, Error> {
+        let failure = self.state.failure.take();
+        if is_ok {
+            return Ok(value);
+        }
+        // Lua calls no handler when memory runs out.
+        let value = errors::normalize(&self.lua, &self.state.meter, value)?;
+        let (text, frame) = match failure {
+            Some(failure) => failure,
+            None => (errors::reply_text(&self.lua, value)?, None),
+        };
+        Err(Error::Failed(describe(text, frame)))
+    }
+
+    fn script(&mut self, sha: Sha, source: &[u8]) -> Result<Function, Error> {
+        if let Some(key) = self.scripts.get(&sha) {
+            return Ok(self.lua.registry_value(key)?);
+        }
+        if self.scripts.len() >= MAX_COMPILED {
+            self.scripts.clear();
+        }
+        let script = self.compile(source, "@user_script", "Error compiling script (new function)")?;
+        self.scripts.insert(sha, self.lua.create_registry_value(&script)?);
+        Ok(script)
+    }
+
+    fn function(&mut self, library: &Library, name: &str) -> Result<Function, Error> {
+        if !self.libraries.contains_key(&library.sha) {
+            if self.libraries.len() >= MAX_COMPILED {
+                self.libraries.clear();
+            }
+            self.libraries.insert(library.sha.clone(), self.load_library(&library.source)?);
+        }
+        let function = self.libraries[&library.sha].functions.get(name);
+        let (_, key) = function.ok_or_else(|| Error::failed("Function not found"))?;
+        Ok(self.lua.registry_value(key)?)
+    }
+
+    fn load_library(&self, source: &[u8]) -> Result<Registered, Error> {
+        let library = self.compile(source, "@user_function", "Error compiling function")?;
+        self.state.registered.replace(Some(Registered::default()));
+        let result = self.run_library.call(library);
+        let mut registered = self.state.registered.take().unwrap_or_default();
+        self.outcome(result?, |text, _| format!("ERR Error registering functions: {text}"))?;
+        match registered.refusal.take() {
+            Some(refusal) => Err(refusal),
+            None if registered.functions.is_empty() => Err(Error::failed("No functions registered")),
+            None => Ok(registered),
+        }
+    }
+
+    fn compile(&self, source: &[u8], chunk: &str, context: &str) -> Result<Function, Error> {
+        if source.len() > MAX_SOURCE_BYTES {
+            return Err(Error::failed(format!("{context}: the source exceeds {} MiB", MAX_SOURCE_BYTES >> 20)));
+        }
+        base::compile(&self.lua, header::body(source), chunk, self.environment.clone()).map_err(|error| match error {
+            mlua::Error::MemoryError(_) => Error::Stopped(Stop::Memory),
+            error => Error::failed(format!("{context}: {}", errors::message(&error))),
+        })
+    }
+}
