@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::scripts::ScriptChange;
 use keyval_types::{Incarnation, NodeId, Version};
 
 /// What operators can order. Each is acknowledged, and doing it twice does no harm.
@@ -89,4 +90,6 @@ pub enum Order {
         /// Its value, as there.
         value: String,
     },
+    /// Commits a change of the scripts, or only waits for the earlier ones. The answer is their revision. Needs feature level 5.
+    Scripts(Option<ScriptChange>),
 }

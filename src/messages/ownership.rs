@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::Counted;
 pub use crate::orders::Order;
+use crate::scripts::ScriptChange;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
 /// What all nodes of a mesh must agree on. Set by the founder's settings, travels in the dictionary.
@@ -476,6 +477,13 @@ pub enum Command {
         first: RangeId,
         /// The replicas of each, head first.
         chains: Vec<Vec<Holder>>,
+    },
+    /// Change the scripts or function libraries. Needs feature level 5.
+    ChangeScripts {
+        /// The revision that the change was checked against. It has no effect on another.
+        revision: u64,
+        /// The change.
+        change: ScriptChange,
     },
 }
 

@@ -73,10 +73,7 @@ pub enum ScriptChange {
         scripts: Vec<(String, Bytes)>,
     },
     /// Removes all scripts.
-    FlushScripts {
-        /// [`Scripts::flushes`] before this flush, so that a repeated change has no effect.
-        flushes: u64,
-    },
+    FlushScripts,
     /// Adds libraries.
     AddLibraries {
         /// The libraries.
@@ -108,6 +105,16 @@ impl Scripts {
     /// Whether nothing was ever stored.
     pub fn is_unused(&self) -> bool {
         self.revision == 0
+    }
+}
+
+impl Library {
+    /// About how many bytes it takes in the replicated state.
+    pub fn bytes(&self) -> usize {
+        const OVERHEAD: usize = 64;
+        let description = |function: &Function| function.description.as_ref().map_or(0, Bytes::len);
+        let functions: usize = self.functions.values().map(|it| OVERHEAD + 2 * it.name.len() + description(it)).sum();
+        OVERHEAD + 2 * self.name.len() + self.source.len() + functions
     }
 }
 

@@ -47,6 +47,7 @@ mod repair;
 mod roster;
 mod ruler;
 mod s3;
+mod scripts;
 mod shared;
 mod shift;
 mod siege;

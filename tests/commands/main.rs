@@ -101,9 +101,9 @@ fn every_command_is_in_a_script_or_a_differential_template() {
     };
     // The tests in `table` run those that list the table.
     let is_listing = |spec: &Spec| spec.own_name() == "help" || ["command", "command|count"].contains(&spec.name);
-    // tests/differential/transactions.rs sends the transaction commands.
+    // tests/differential/transactions.rs sends the transaction commands, and scripts.rs beside it SCRIPT and FUNCTION.
     let is_covered = |spec: &Spec| {
-        matches!(spec.work, Work::Subcommands | Work::Transaction(_))
+        matches!(spec.work, Work::Subcommands | Work::Transaction(_) | Work::Scripting(_))
             || is_listing(spec)
             || scripted.contains(spec.name)
             || in_template(spec)

@@ -7,6 +7,7 @@ mod generator;
 mod mesh;
 mod resp;
 mod runner;
+mod scripts;
 mod template;
 mod transactions;
 mod valkey;

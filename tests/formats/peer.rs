@@ -161,6 +161,7 @@ fn ownership_messages_keep_their_bytes() {
         GoOn,
         TakeOver { version: VERSION },
         Configure { key: "node_expiry".into(), value: "1h".into() },
+        Scripts(None),
     );
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
     let cases = [messages, refused, wrap(orders, |order| OwnershipMessage::Order { id, order })];

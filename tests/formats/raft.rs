@@ -8,6 +8,7 @@ use keyval::messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
 };
+use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
 use keyval::types::{Epoch, FeatureLevel, NodeId, RangeId};
 use keyval::wire::codec;
 
@@ -48,6 +49,7 @@ fn log_entries_keep_their_bytes() {
         Assign { node, part: part() },
         RaiseFeatureLevel(FeatureLevel(2)),
         CreateRanges { first: RangeId(16), chains: vec![vec![Holder { node, incarnation, state: HolderState::Serving }]] },
+        ChangeScripts { revision: 4, change: ScriptChange::FlushScripts },
     );
     let payloads = variants!(Payload:
         Empty,
@@ -128,5 +130,29 @@ fn snapshots_keep_their_bytes() {
         .cbor(case("Dictionary/level-1", dictionary()))
         .cbor(case("Dictionary/level-2", raised))
         .cbor(case("Dictionary/pinned", pinned))
+        .finish();
+}
+
+#[test]
+fn scripts_keep_their_bytes() {
+    let flags = [&b"no-writes"[..], b"no-cluster"].into_iter().try_fold(ScriptFlags::default(), ScriptFlags::with);
+    let function = Function { name: "F".into(), description: Some("why".into()), flags: flags.expect("known flags") };
+    let functions = [("f".into(), function)].into();
+    let library = Library { name: "lib".into(), sha: "c3".into(), source: "three".into(), functions };
+    let changes = variants!(ScriptChange:
+        FlushScripts,
+        Load { sha: "a1".into(), source: "one".into() },
+        Cache { flushes: 1, scripts: vec![("b2".into(), "two".into())] },
+        AddLibraries { libraries: vec![library], policy: RestorePolicy::Append },
+        DeleteLibrary("lib".into()),
+    );
+    let mut dictionary = Dictionary::found_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
+    for (revision, (_, change)) in (0..).zip(&changes[..4]) {
+        apply(&mut dictionary, &Command::ChangeScripts { revision, change: change.clone() });
+    }
+    Golden::open("scripts.txt")
+        .cbor(changes)
+        .cbor(variants!(RestorePolicy: Append, Replace, Flush))
+        .cbor(case("Dictionary/scripts", dictionary))
         .finish();
 }

@@ -21,6 +21,7 @@ mod key_specs;
 pub mod key_walk;
 pub mod mesh;
 mod plan;
+pub mod scripting;
 mod spec;
 mod streams;
 mod table;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::key_walk::KeyWalk;
-use super::spec::{Join, Route, Spec, Work};
+use super::spec::{Flags, Join, Route, Spec, Work};
 use super::{errors, keys};
 use keyval_engine::commands::scan::{self, Scan};
 use keyval_engine::commands::{Args, arg_list, execute, flush, slot};
@@ -73,6 +73,8 @@ enum How {
     Sum,
     Ok,
     Each,
+    /// The first success, or else `NOTBUSY` if any range replied so.
+    AnySuccess,
     /// Ranges asked, the one after the last, and how many keys are wanted.
     Scan {
         ranges: Vec<RangeId>,
@@ -87,7 +89,9 @@ enum How {
 /// What the client is told when nothing can be done.
 pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
-        Work::Connection(_) | Work::Subcommands | Work::Transaction(_) => return Ok(Plan::Connection),
+        Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) => {
+            return Ok(Plan::Connection);
+        }
         Work::Mesh => return Ok(Plan::Mesh),
         Work::Walk(goal) => return Ok(Plan::Walk(Box::new(KeyWalk::new(goal, &words, ranges, reach)?))),
         Work::Data(route, command) => (route, command.work.max_arguments),
@@ -97,6 +101,11 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
         return Err(ProtocolError::Words(max_arguments).reply());
     }
     match route {
+        Route::Keys if spec.flags.has(Flags::NO_MANDATORY_KEYS) && keys(spec, &words).next().is_none() => {
+            // A cluster client sends a script without keys to any node, and could not follow a redirection.
+            let headed = if let Reach::Node(headed) = reach { headed.first().copied() } else { None };
+            Ok(one(spec, words, headed.unwrap_or(RangeId(0))))
+        }
         Route::Keys => {
             let slot = shared_slot(spec, &words)?;
             Ok(one(spec, words, slot.range(ranges)))
@@ -211,10 +220,21 @@ fn scan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result
 }
 
 impl Merge {
+    /// For `SCRIPT KILL`, which succeeds if one range does.
+    pub(super) fn any_success() -> Self {
+        Self { how: How::AnySuccess, writes: false, skips_moved: false }
+    }
+
     /// The client's reply, from those of the requests in their order.
     pub fn finish(self, replies: Vec<Reply>) -> Reply {
         let (writes, skips_moved) = (self.writes, self.skips_moved);
         let moved = |reply: &Reply| skips_moved && is_moved(reply);
+        if self.how == How::AnySuccess {
+            let rank = |reply: &Reply| {
+                if let Reply::Error(text) = reply { 2 - u8::from(text.starts_with("NOTBUSY ")) } else { 0 }
+            };
+            return replies.into_iter().min_by_key(rank).unwrap_or_else(errors::joining);
+        }
         if let How::Scan { ranges, next, count } = self.how {
             let steps = ranges.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
             return scanned(steps, next, count);

@@ -29,6 +29,8 @@ pub enum Work {
     Subcommands,
     /// The connection's [`Transaction`](super::transaction::Transaction).
     Transaction(Control),
+    /// The session, with the commander if the scripts change.
+    Scripting(super::scripting::Handler),
 }
 
 /// The defaults of an entry.

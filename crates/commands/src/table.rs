@@ -23,6 +23,7 @@ const FAMILIES: &[&[Spec]] = &[
     key_walk::COMMANDS,
     wait::COMMANDS,
     transaction::COMMANDS,
+    super::scripting::COMMANDS,
     DATA_COMMANDS,
 ];
 

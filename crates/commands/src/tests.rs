@@ -70,8 +70,8 @@ fn the_table_is_consistent() {
         assert_eq!(has_keys, !spec.key_flags.is_empty(), "{}", spec.name);
         let needs_keys = matches!(spec.work, Work::Data(Route::Keys | Route::Split(_), _));
         assert_eq!(has_keys, needs_keys || spec.name == "watch", "{}", spec.name);
-        let is_data = matches!(spec.work, Work::Data(..));
-        assert!(is_data || !spec.writes(), "{} writes, so a head must do it", spec.name);
+        let is_replicated = matches!(spec.work, Work::Data(..) | Work::Scripting(_));
+        assert!(is_replicated || !spec.writes(), "{} writes, so a head or the commander must do it", spec.name);
         for sub in spec.subcommands {
             assert!(sub.name.starts_with(&format!("{}|", spec.name)), "{}", sub.name);
         }

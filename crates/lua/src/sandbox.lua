@@ -5,10 +5,11 @@
 
 local native, libraries, loading_api = ...
 local normalize, report, charge, compile = native.normalize, native.report, native.charge, native.loadstring
-local error, type, tostring = error, type, tostring
+local charge_elements = native.charge_elements
+local error, select, type, tonumber, tostring, unpack = error, select, type, tonumber, tostring, unpack
 local pcall, xpcall, rawget, rawset, setmetatable = pcall, xpcall, rawget, rawset, setmetatable
 local create, resume = coroutine.create, coroutine.resume
-local insert, sort, concat = table.insert, table.sort, table.concat
+local insert, remove, foreachi, sort, concat = table.insert, table.remove, table.foreachi, table.sort, table.concat
 
 local READ_ONLY = "Attempt to modify a readonly table"
 
@@ -41,7 +42,7 @@ end
 local globals = {}
 for _, name in ipairs({
   "_VERSION", "assert", "error", "gcinfo", "getmetatable", "ipairs", "next", "pairs", "rawequal", "select", "setmetatable",
-  "tonumber", "tostring", "type", "unpack",
+  "tonumber", "tostring", "type",
 }) do
   globals[name] = _G[name]
 end
@@ -60,9 +61,44 @@ function globals.rawset(table, ...)
   return rawset(table, ...)
 end
 
+-- Lua 5.1.5 computes the number of results in 32 bits, and writes past its stack if that overflows (CVE-2025-46817).
+
+local LARGEST_INDEX = 2 ^ 31 - 2
+
+function globals.unpack(list, first, last)
+  if (first or last) and type(list) == "table" then
+    local from, to = tonumber(first) or 1, tonumber(last) or #list
+    local fits = from >= -LARGEST_INDEX and from <= LARGEST_INDEX and to >= -LARGEST_INDEX and to <= LARGEST_INDEX
+    -- A range that is too long and does not overflow gives the usual error.
+    if not (fits and to - from < LARGEST_INDEX) then return unpack(list, 1, LARGEST_INDEX) end
+  end
+  return unpack(list, first, last)
+end
+
+-- These loop in C from a position to the length of a table. A script can make both arbitrarily far apart.
+
+local function charge_span(table, position)
+  position = type(table) == "table" and tonumber(position)
+  if not position then return end
+  -- Lua wraps a position that does not fit in 32 bits.
+  local span = position < 2 ^ 31 and #table - position or position
+  if span > 256 then charge_elements(span) end
+end
+
 function table.insert(table, ...)
   if targets[table] then error(READ_ONLY, 0) end
+  if select("#", ...) > 1 then charge_span(table, (...)) end
   return insert(table, ...)
+end
+
+function table.remove(table, position)
+  if position then charge_span(table, position) end
+  return remove(table, position)
+end
+
+function table.foreachi(table, body)
+  charge_span(table, 1)
+  return foreachi(table, body)
 end
 
 -- Catching errors. An error that stops the script is raised again.

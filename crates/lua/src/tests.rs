@@ -115,6 +115,9 @@ fn a_script_cannot_leave_the_sandbox_or_change_it() {
         "getmetatable(_G).__index = {}",
         "getmetatable('').__index.len = nil",
         "os.execute('true')",
+        "unpack({}, 0, 2 ^ 31 - 1)",
+        "unpack({}, -2 ^ 31, 2 ^ 31 - 1)",
+        "unpack({}, 2 ^ 32, 2 ^ 32 + 2 ^ 31 - 1)",
         "assert(loadstring(string.dump(function() end)))",
         "\x1bLua",
     ] {
@@ -149,6 +152,8 @@ fn endless_allocation_is_stopped() {
         &[
             "local s = 'x' while true do s = s .. s end",
             "string.rep('x', 1e12)",
+            "table.insert({}, -2 ^ 31, 1)",
+            "table.insert({}, 2 ^ 31, 1)",
             "local s = string.rep('x', 1e6) string.gsub(s, '.', s)",
             "local s = string.rep('x', 3e6) redis.pcall(s, s, s)",
         ],

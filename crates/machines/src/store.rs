@@ -14,6 +14,7 @@ pub(crate) mod deprecated;
 pub(crate) mod direct;
 mod recall;
 mod relief;
+mod scripts;
 mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,8 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, Watches, Window, place_in,
+    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, ScriptState, Watches,
+    Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -42,7 +44,7 @@ use recall::{Salvage, Unread};
 use relief::Relief;
 pub use terms::{Config, Effect, Input, Outcomes};
 
-pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, Transfers};
+pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, ScriptJob, Transfers, kill_request};
 
 /// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
 const BACKLOG_BYTES: usize = 256 << 20;
@@ -76,6 +78,8 @@ pub struct Store {
     salvages: BTreeMap<RangeId, Salvage>,
     /// Memory for the changes that the archive is told next.
     told: Pool,
+    /// Inputs that wait for a keyspace that is lent to a script.
+    deferred: Vec<Input>,
 }
 
 impl Machine for Store {
@@ -85,6 +89,7 @@ impl Machine for Store {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.around.read_bytes = 0;
         self.around.refused.clear();
+        let input = if self.around.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
             Input::Timer => self.around.watches.trim(now.instant),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
@@ -107,6 +112,7 @@ impl Machine for Store {
             Input::LargeTransfers(transfers) => self.around.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
+            Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
             Input::KeepNow => self.keep_now(now),
             Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::keep_anew),
             Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
@@ -191,6 +197,7 @@ impl Store {
                 garbage: Garbage::default(),
                 change_log: Some(Box::default()),
                 watches: Watches::default(),
+                scripts: ScriptState::default(),
                 keeping: Keeping::default(),
                 recall_until: None,
                 #[cfg(feature = "planted")]
@@ -204,6 +211,7 @@ impl Store {
             unread: Unread::default(),
             salvages: BTreeMap::new(),
             told: Pool::new(TOLD_PIECE),
+            deferred: Vec::new(),
         }
     }
 

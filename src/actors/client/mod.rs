@@ -5,5 +5,6 @@ mod admin;
 pub mod gateway;
 mod pin_zero;
 pub mod router;
+mod script_orders;
 mod session;
 mod slot_map_delay;

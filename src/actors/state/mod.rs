@@ -16,4 +16,5 @@ pub mod lost_peers;
 pub mod messages;
 pub mod node;
 pub mod outbox;
+pub mod scripts;
 pub mod stats;

@@ -6,5 +6,6 @@ pub mod addresses;
 pub mod batches;
 pub mod bundle;
 mod counters;
+mod script_jobs;
 pub mod waiting;
 pub mod worker;

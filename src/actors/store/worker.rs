@@ -19,6 +19,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::node::Node;
+use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
@@ -77,7 +78,8 @@ pub enum Use {
 
 impl Worker {
     /// The one of this thread that has this number, with its machine.
-    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, store: Store) -> Rc<Self> {
+    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
+        store.allow_script_jobs(script_clock);
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
@@ -215,6 +217,7 @@ impl Worker {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
         self.node.connections.send_frames(&mut self.unsaid.borrow_mut());
+        self.start_script_jobs();
     }
 
     fn perform_one(&self, effect: Effect) {

@@ -39,6 +39,7 @@ mod reply;
 mod reply_budget;
 mod reply_builder;
 pub mod scan;
+pub mod scripting;
 mod set_algebra;
 mod sets;
 pub mod slot;

@@ -128,8 +128,14 @@ impl Flags {
     pub const NO_MULTI: Self = Self(1 << 20);
     /// Not recorded in the log of slow commands.
     pub const SKIP_COMMANDLOG: Self = Self(1 << 21);
+    /// Not shown by `MONITOR`.
+    pub const SKIP_MONITOR: Self = Self(1 << 24);
+    /// May be called without keys.
+    pub const NO_MANDATORY_KEYS: Self = Self(1 << 25);
+    /// Runs a script, which may change keys. `COMMAND INFO` does not report it.
+    pub const MAY_WRITE: Self = Self(1 << 26);
 
-    const NAMES: [(Self, &'static str); 14] = [
+    const NAMES: [(Self, &'static str); 16] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
@@ -138,9 +144,11 @@ impl Flags {
         (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
         (Self::STALE, "stale"),
+        (Self::SKIP_MONITOR, "skip_monitor"),
         (Self::SKIP_COMMANDLOG, "skip_commandlog"),
         (Self::FAST, "fast"),
         (Self::NO_AUTH, "no_auth"),
+        (Self::NO_MANDATORY_KEYS, "no_mandatory_keys"),
         (Self::NO_MULTI, "no_multi"),
         (Self::ALLOW_BUSY, "allow_busy"),
         (Self::NO_ASYNC_LOADING, "no_async_loading"),
@@ -220,7 +228,7 @@ impl<W> CommandSpec<W> {
     /// Whether it may change keys.
     #[inline]
     pub fn writes(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.0 & Flags::WRITE.and(Flags::MAY_WRITE).0 != 0
     }
 
     /// The last part of its name: of a subcommand, what follows the parent's.
@@ -238,6 +246,8 @@ impl<W> CommandSpec<W> {
         let (flags, own) = (self.flags, self.categories);
         let is_slow = !flags.has(Flags::FAST);
         let applies = move |(name, implied): &(&str, Option<Flags>)| {
+            // Permission to read does not include running scripts.
+            let implied = implied.filter(|_| *name != "read" || !own.contains(&"scripting"));
             own.contains(name) || implied.is_some_and(|flag| flags.has(flag)) || *name == "slow" && is_slow
         };
         CATEGORIES.into_iter().filter(applies).map(|(name, _)| name)
@@ -245,7 +255,7 @@ impl<W> CommandSpec<W> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 19] = [
+const CATEGORIES: [(&str, Option<Flags>); 20] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -265,4 +275,5 @@ const CATEGORIES: [(&str, Option<Flags>); 19] = [
     ("dangerous", Some(Flags::ADMIN)),
     ("connection", None),
     ("transaction", None),
+    ("scripting", None),
 ];

@@ -34,6 +34,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     streams::entries::COMMANDS,
     streams::read::COMMANDS,
     streams::pending::COMMANDS,
+    super::scripting::COMMANDS,
 ];
 
 /// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.

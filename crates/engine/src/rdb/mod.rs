@@ -13,6 +13,7 @@
 mod compact;
 mod decode;
 mod encode;
+mod functions;
 mod listpack;
 mod lzf;
 mod source;
@@ -25,6 +26,7 @@ use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 pub use self::decode::Decoder;
+pub use self::functions::{decode_libraries, encode_libraries};
 pub use self::source::Source;
 use crate::values::stream::StreamSnapshot;
 
@@ -144,15 +146,21 @@ pub fn encode_payload<S: AsRef<[u8]>>(value: &Value<S>) -> Vec<u8> {
 /// # Errors
 /// When the payload is invalid, unsupported or too large.
 pub fn decode_payload(payload: &[u8], max_bytes: usize) -> Result<Value, DecodeError> {
+    let (body, version) = check_footer(payload)?;
+    let mut decoder = Decoder::new(body, version, max_bytes);
+    let tag = decoder.byte()?;
+    decoder.value(tag)
+}
+
+/// The body of a payload, and its version.
+fn check_footer(payload: &[u8]) -> Result<(&[u8], Version), DecodeError> {
     let (checked, checksum) = payload.split_last_chunk().ok_or(DecodeError::Footer)?;
     let (body, version) = checked.split_last_chunk().ok_or(DecodeError::Footer)?;
     let version = Version::new(u16::from_le_bytes(*version)).ok_or(DecodeError::Footer)?;
     if CRC.checksum(checked) != u64::from_le_bytes(*checksum) {
         return Err(DecodeError::Footer);
     }
-    let mut decoder = Decoder::new(body, version, max_bytes);
-    let tag = decoder.byte()?;
-    decoder.value(tag)
+    Ok((body, version))
 }
 
 /// Makes a payload of a type byte and an encoded value, by appending the version and the checksum.

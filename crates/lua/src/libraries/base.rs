@@ -13,9 +13,17 @@ use crate::{MAX_SOURCE_BYTES, errors};
 /// Lua shows no more than this of a chunk's name.
 const MAX_CHUNK_NAME_BYTES: usize = 80;
 
+/// The size of an element in the array part of a table.
+const ELEMENT_BYTES: usize = 16;
+
 pub(crate) fn natives(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     let module = Module::new(lua, state)?;
     module.define("charge", |call| call.meter.charge(STEPS_PER_CHECK as usize))?;
+    module.define("charge_elements", |call| {
+        let count = call.number(0)? as usize;
+        call.meter.allow_bytes(count.saturating_mul(ELEMENT_BYTES))?;
+        call.meter.charge(count)
+    })?;
     module.define("collectgarbage", collectgarbage)?;
     module.define("loadstring", loadstring)?;
     module.define("gmatch", |call| Ok((call.bytes(0)?, call.bytes(1)?)))?;

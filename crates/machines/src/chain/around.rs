@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, Watches, Window};
+use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, ScriptState, Watches, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
@@ -174,6 +174,7 @@ pub struct Around {
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
     pub watches: Watches,
+    pub scripts: ScriptState,
     /// What the archive has still to be told.
     pub keeping: Keeping,
     /// Until then copies of an earlier life are kept, whoever has the ranges by now; none when that is over.

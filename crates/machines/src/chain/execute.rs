@@ -22,6 +22,7 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::queue::{Fate, PendingRequest};
+use crate::chain::script::nothing_to_kill;
 use crate::chain::{Context, RangeReplica};
 
 /// Where a reply goes if it has to wait.
@@ -112,6 +113,7 @@ impl RangeReplica {
         match status {
             Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
             Status::Waiting => {}
+            Status::Blocked if std::mem::take(&mut ctx.around.scripts.needs_thread) => self.lend(pending, ctx),
             Status::Blocked => return Err(pending),
         }
         Ok(())
@@ -132,11 +134,12 @@ impl RangeReplica {
         }
         self.run(invocation, reply, ctx);
         let status = match () {
-            () if reply.overflowed() => Status::Blocked,
+            () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
             () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
             () => self.finish_write(invocation, admission, reply, ctx),
         };
         if status == Status::Blocked {
+            ctx.around.scripts.note_blocked(invocation.is_direct);
             ctx.around.change_log().roll_back(&mut self.keyspace);
             reply.restart_as_value();
         }
@@ -149,6 +152,9 @@ impl RangeReplica {
         if !self.heads() {
             let is_read = invocation.replica_reads && !invocation.writes && invocation.keyed().is_some();
             return (is_read && self.is_read(ctx)).then_some(Admission { may_reply: true, is_alone: false });
+        }
+        if self.is_lent() {
+            return None;
         }
         // G11: the leases are checked for the instant of this step, which is also the instant at which the value is read.
         let may_reply = self.answers(ctx);
@@ -171,6 +177,9 @@ impl RangeReplica {
     /// Runs the command, and leaves its changes in the store's change log.
     #[inline(always)]
     fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
+        if let Some(finished) = ctx.around.take_finished_script() {
+            return reply.replace(finished);
+        }
         // G9: a command that looks at all keys sees them after as many expiries as fit into this step.
         if invocation.keyed().is_none() && self.expires_now(ctx) {
             self.expire(ctx);
@@ -180,6 +189,7 @@ impl RangeReplica {
             Operation::Other(request) => {
                 let answer = self.tell_follower(&request.words, ctx);
                 let answer = answer.or_else(|| self.watch_reply(Args(&arg_list(&request.words)), ctx));
+                let answer = answer.or_else(|| nothing_to_kill(request));
                 return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
             }
         };
@@ -192,10 +202,12 @@ impl RangeReplica {
             return reply.replace(aborted);
         }
         let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
-        let nesting = call.command.work.is_compound.then(|| (self.key_scope(ctx), self.refuse_growth(ctx)));
+        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.around.scripting(invocation.is_direct));
+        let nesting = call.command.work.is_compound.then(nest);
         let log = ctx.around.change_log();
         let mut txn = Txn::new(&mut self.keyspace, log, now);
-        if let Some((scope, out_of_memory)) = &nesting {
+        if let Some((scope, out_of_memory, scripting)) = &nesting {
+            txn.set_scripting(scripting);
             txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
@@ -206,6 +218,9 @@ impl RangeReplica {
         if let Err(error) = call.run(&mut txn, reply) {
             log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
+        }
+        if let Some((.., scripting)) = &nesting {
+            ctx.around.scripts.retry = scripting.retry();
         }
     }
 

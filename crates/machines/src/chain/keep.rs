@@ -337,7 +337,7 @@ impl RangeReplica {
         let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
         // Ranges that are written to alike are not all summed up at the same time.
         let most = least + least / 12 * usize::from(self.range.0 % 4);
-        if holds > SUMMED || self.tape.told <= most {
+        if holds > SUMMED || self.tape.told <= most || self.is_lent() {
             return None;
         }
         (self.tape.changes, self.tape.untold_after, self.tape.told) = (Changes::default(), None, holds);

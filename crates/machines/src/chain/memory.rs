@@ -155,6 +155,9 @@ impl RangeReplica {
     /// Counts what the copy takes by now. One of an earlier life, that no chain wants yet, is soon given up or asked for: no key has to
     /// give way to it.
     pub fn weigh(&mut self, around: &mut Around) {
+        if self.is_lent() {
+            return;
+        }
         let now = if self.is_recalled && self.role.is_none() { 0 } else { self.keyspace.bytes() };
         let before = self.set_weight(now, around);
         if !self.heads() {

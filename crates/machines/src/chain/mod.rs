@@ -33,6 +33,7 @@ mod prefetch;
 mod queue;
 mod recipe;
 mod reconcile;
+mod script;
 mod sweep;
 mod transfer;
 mod verify;
@@ -49,6 +50,7 @@ use crate::store::Effect;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{ChainFrame, ChainMessage, Change, ChangeRef};
+use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Cause, Chain, Holder, HolderState};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Version};
 
@@ -73,6 +75,9 @@ pub(super) use prefetch::Touch;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
+use script::Loan;
+pub(super) use script::ScriptState;
+pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
 use transfer::Gate;
 pub(super) use watch::Watches;
@@ -126,6 +131,8 @@ pub(super) struct RangeReplica {
     weight: usize,
     /// Before this instant nothing more becomes clean: one who does not have it may still be read (G26).
     held_back_until: Instant,
+    /// Present while a long script has the keyspace.
+    loan: Option<Box<Loan>>,
     keyspace: Keyspace,
     queue: Queue,
     /// That of the chain, which each write and each frame asks for: the chain lies far away.
@@ -228,6 +235,7 @@ impl RangeReplica {
             role: None,
             serving: 0,
             sole: false,
+            loan: None,
             keyspace: Keyspace::new(),
             weight: 0,
             whole: false,
@@ -353,6 +361,10 @@ impl RangeReplica {
 
     /// Executes or holds a request at the head. Returns whether the range must be settled.
     pub fn submit(&mut self, pending: PendingRequest, ctx: &mut Context) -> bool {
+        if self.is_lent() && self.kill_script(&pending.request) {
+            pending.answer(Reply::ok(), ctx);
+            return false;
+        }
         let before = self.applied;
         let blocked = if self.queue.holds_back(&pending) { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {

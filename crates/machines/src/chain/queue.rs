@@ -162,6 +162,13 @@ impl Queue {
         self.held.push_back(pending);
     }
 
+    /// Holds a command again that had been started, ahead of those that came after it.
+    pub fn hold_first(&mut self, pending: PendingRequest, ctx: &mut Context) {
+        self.behind_writes = false;
+        self.count(&pending, ctx);
+        self.held.push_front(pending);
+    }
+
     /// Whether something is held that this command must not overtake.
     pub fn holds_back(&self, pending: &PendingRequest) -> bool {
         let (all, reads) = (self.held.len(), self.reads);
@@ -280,14 +287,15 @@ impl Queue {
 }
 
 impl RangeReplica {
-    /// Until when nothing times out here, because the range waits for a replica or an archive that is busy with a large value.
+    /// Until when nothing times out here, because the range waits for a replica or an archive that is busy with a large value, or
+    /// for a long script.
     #[inline]
     pub(super) fn deadlines_suspended_until(&self, ctx: &Context) -> Option<Instant> {
         let (now, Around { large_transfers, keeping, limits, .. }) = (ctx.instant(), &*ctx.around);
         if large_transfers.latest() <= now {
             return None;
         }
-        let is_waiting = self.clean < self.applied.sequence || keeping.is_full(limits);
+        let is_waiting = self.clean < self.applied.sequence || self.is_lent() || keeping.is_full(limits);
         Some(large_transfers.until_in(&self.chain)).filter(|until| is_waiting && now < *until)
     }
 
@@ -301,7 +309,11 @@ impl RangeReplica {
 
     /// Carries out what was held, each session's in order and writes in theirs, as far as it goes now.
     pub(super) fn resume(&mut self, ctx: &mut Context) {
-        if self.queue.held() == 0 || self.queue.behind_writes && self.writes_wait(ctx) || !self.carries_out(ctx) {
+        if self.queue.held() == 0
+            || self.is_lent()
+            || self.queue.behind_writes && self.writes_wait(ctx)
+            || !self.carries_out(ctx)
+        {
             return;
         }
         let (mut staying, mut sessions, mut writes_stay) = (Vec::new(), BTreeSet::new(), false);

@@ -207,6 +207,9 @@ impl RangeReplica {
 
     /// Sends parts as far as the joiner and the store have room.
     pub(super) fn stream(&mut self, ctx: &mut Context) {
+        if self.is_lent() {
+            return;
+        }
         let limits = ctx.around.limits;
         while let Some(stream) = self.successor.as_ref().and_then(|successor| successor.stream.as_ref()) {
             // Before the first part nothing is missed: it holds all that was applied until then.

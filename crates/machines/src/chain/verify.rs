@@ -17,7 +17,7 @@ impl RangeReplica {
     /// Somebody asks the head for what its chain holds from a place on. Who is no head in that epoch says nothing: the asker
     /// has to hear of the chain first.
     pub fn count(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {
-        if self.heads() && self.epoch == epoch {
+        if self.heads() && self.epoch == epoch && !self.is_lent() {
             let (keys, bytes) = ctx.around.limits.counted_a_step;
             let (contents, to) = self.keyspace.some_contents(from, keys, bytes);
             self.tell_contents(asker, id, (from, to), contents, ctx);

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
+use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
 
 /// What is written in place of a [`Dictionary`].
@@ -34,6 +35,9 @@ pub(super) struct Form {
     raised: Option<(FeatureLevel, MeshId)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     expired: BTreeSet<NodeId>,
+    /// Present once a script was stored, which needs feature level 5.
+    #[serde(default, skip_serializing_if = "Scripts::is_unused")]
+    scripts: Arc<Scripts>,
 }
 
 /// The first field of a snapshot.
@@ -86,6 +90,7 @@ impl From<Dictionary> for Form {
             roster: dictionary.roster.into_values().collect(),
             gone: dictionary.gone.into_iter().collect(),
             expired: dictionary.expired,
+            scripts: dictionary.scripts,
             lives: lives.list,
             causes,
             chains,
@@ -130,6 +135,7 @@ impl TryFrom<Form> for Dictionary {
             paused: form.paused,
             gone: form.gone.into_iter().collect(),
             expired: form.expired,
+            scripts: form.scripts,
         })
     }
 }

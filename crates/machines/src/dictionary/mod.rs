@@ -14,6 +14,7 @@ mod databases;
 mod feature_level;
 mod form;
 mod roster;
+pub mod scripts;
 mod settings;
 mod successor;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
     Applied, Candidate, Cause, Chain, Command, Holder, HolderState, Member, MeshSettings, Pause, Role, Standing,
 };
+use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
 /// The agreed state. Every node applies the same commands in the same order and so has the same one at each version.
@@ -52,6 +54,8 @@ pub struct Dictionary {
     pub paused: Option<Pause>,
     /// Nodes that were removed: never admitted again under the same id. The latest thousand are remembered.
     pub gone: BTreeMap<NodeId, Gone>,
+    /// The scripts and function libraries. Versions that do not change them share them.
+    pub scripts: Arc<Scripts>,
     /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
     expired: BTreeSet<NodeId>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
@@ -143,6 +147,7 @@ impl Dictionary {
             chains,
             paused: None,
             gone: BTreeMap::new(),
+            scripts: Arc::default(),
             expired: BTreeSet::new(),
             feature_level,
             reported: ReportedLevels::default(),
@@ -160,8 +165,21 @@ impl Dictionary {
     ) -> Self {
         let (counts, paused, gone) = (Counts::of(&chains), None, BTreeMap::new());
         let (feature_level, reported) = (FeatureLevel::HIGHEST, ReportedLevels::default());
-        let expired = BTreeSet::new();
-        Self { mesh, version, settings, roster, counts, chains, paused, gone, expired, feature_level, reported }
+        let (expired, scripts) = (BTreeSet::new(), Arc::default());
+        Self {
+            mesh,
+            version,
+            settings,
+            roster,
+            counts,
+            chains,
+            paused,
+            gone,
+            scripts,
+            expired,
+            feature_level,
+            reported,
+        }
     }
 
     /// Applies a committed command. Version rises by one with each command that changes anything. The events tell people
@@ -183,6 +201,7 @@ impl Dictionary {
             Command::Assign { node, part } => self.assign(*node, part),
             Command::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
             Command::CreateRanges { first, chains } => self.create_ranges(*first, chains),
+            Command::ChangeScripts { revision, change } => self.change_scripts(*revision, change),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

@@ -26,6 +26,7 @@ mod quiet;
 mod reign;
 mod rest;
 mod roster;
+mod scripts;
 mod settings;
 mod steps;
 #[cfg(test)]

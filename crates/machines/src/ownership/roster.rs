@@ -10,10 +10,12 @@ use crate::dictionary::Dictionary;
 use crate::election::Published;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
+use keyval_messages::scripts::ScriptChange;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId};
 
 use super::Effect;
 use super::drain::{self, Drained};
+use super::scripts::ScriptOrders;
 use super::settings::Settings;
 use super::watch::Watch;
 use super::wishes::{Want, Wishes};
@@ -31,6 +33,7 @@ pub(super) struct Desk {
     drops: BTreeMap<NodeId, Drop>,
     wishes: Wishes,
     settings: Settings,
+    scripts: ScriptOrders,
     drained: Drained,
     /// Whether clients' writes shall be paused, where that is not so yet; and who waits to hear how it stands.
     wish: Option<Option<Pause>>,
@@ -124,6 +127,11 @@ impl Desk {
         let is_first = self.is_first_asking(asker);
         let reply = self.settings.hear(asker, is_first, what, dictionary);
         self.replies.extend(reply);
+    }
+
+    /// A client changes the scripts. Answered by [`Desk::take_replies`].
+    pub fn change_scripts(&mut self, asker: Asker, change: Option<ScriptChange>, dictionary: &Dictionary) {
+        self.replies.extend(self.scripts.receive(asker, change, dictionary));
     }
 
     /// An operator pauses clients' writes, or lets them go on. The last word counts; an old one that comes again does not.
@@ -225,6 +233,7 @@ impl Desk {
         if is_idle {
             self.replies.extend(self.wishes.settle(dictionary));
             self.replies.extend(self.settings.settle(dictionary));
+            self.replies.extend(self.scripts.settle(dictionary));
         }
         for (node, Drop { askers, alone }) in self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node))
         {
@@ -263,6 +272,7 @@ impl Desk {
             .or_else(|| remove_replaced(dictionary, watch))
             .or_else(|| self.drained.next(now, dictionary))
             .or_else(|| self.raise_feature_level(dictionary))
+            .or_else(|| self.scripts.next(dictionary))
     }
 
     /// A node that waits for admission may run an older build, so the level waits until it is on the roster.

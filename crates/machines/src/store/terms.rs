@@ -6,6 +6,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::recall::Lookup;
+use crate::chain::ScriptJob;
 use crate::heartbeat::{Adoption, Leases};
 use crate::large_transfers::LargeTransfers;
 use keyval_engine::keyspace::Keyspace;
@@ -132,6 +133,8 @@ pub enum Input {
         /// The bytes of its pinned ranges.
         bytes: usize,
     },
+    /// A job from [`Store::take_script_job`](super::Store::take_script_job) has run.
+    ScriptFinished(Box<ScriptJob>),
 }
 
 /// What a store machine can ask for.

@@ -36,9 +36,15 @@ impl Session {
         let (output_length, place) = (self.output.len(), self.batch.next_place());
         self.dispatch(arguments, context);
         if !self.connection.state.reply_mode.advance() {
-            self.output.truncate(output_length);
-            self.batch.mute_from(place);
+            self.mute_since(output_length, place);
         }
+    }
+
+    /// Drops the reply of the command that began at this length of the output and this place in the batch.
+    pub(super) fn mute_since(&mut self, output_length: usize, place: u32) {
+        self.output.truncate(output_length);
+        self.batch.mute_from(place);
+        self.is_suspended_mute = !self.suspension.is_none();
     }
 
     fn is_paused(&self, arguments: &WordList, now: Instant) -> bool {

@@ -16,7 +16,7 @@ use crate::actors::state::node::Node;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
-use crate::commands::{KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
+use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use crate::machines::election::Published;
 use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Limits, Protocol};
@@ -165,14 +165,21 @@ impl Session {
         {
             return self.refuse(&arguments, refusal);
         }
+        let arguments = match spec.work {
+            Work::Data(_, command) if command.work.is_compound => self.prepare_script(command, arguments, context),
+            _ => Some(arguments),
+        };
+        let Some(arguments) = arguments else { return };
         match spec.work {
             _ if self.transaction.queues(spec) => self.on_transaction(spec, arguments),
             Work::Transaction(_) => self.on_transaction(spec, arguments),
             Work::Data(route, _) | Work::Head(route) => {
-                self.on_data(spec, matches!(route, Route::Every(_) | Route::Scan), arguments);
+                let may_lack_keys = spec.flags.has(Flags::NO_MANDATORY_KEYS);
+                self.on_data(spec, may_lack_keys || matches!(route, Route::Every(_) | Route::Scan), arguments);
             }
             Work::Walk(_) => self.on_data(spec, true, arguments),
             Work::Mesh => self.on_mesh(&arguments, context),
+            Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
             Work::Connection(_) if connection_commands::awaits_earlier_commands(spec) && !self.batch.is_done() => {
                 self.batch.defer(self.connection.protocol(), spec, arguments);
             }

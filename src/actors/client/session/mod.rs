@@ -17,6 +17,7 @@ mod pipeline;
 mod read_ahead;
 mod reading;
 mod reply_cache;
+mod scripting;
 mod transaction;
 
 use std::cell::RefCell;
@@ -52,6 +53,7 @@ use draining::Draining;
 use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
+use scripting::Suspension;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -129,6 +131,11 @@ pub struct Session {
     transaction: Transaction,
     /// The command that `CLIENT PAUSE` holds.
     held_command: Option<WordList>,
+    suspension: Suspension,
+    /// The command that is dispatched again has waited for this node to catch up with the commander.
+    has_caught_up: bool,
+    /// The client wants no reply to the suspended command.
+    is_suspended_mute: bool,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -187,6 +194,9 @@ impl Session {
             connection,
             transaction: Transaction::default(),
             held_command: None,
+            suspension: Suspension::None,
+            has_caught_up: false,
+            is_suspended_mute: false,
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -206,7 +216,7 @@ impl Session {
 
     /// Whether all replies are in the output, or beyond it.
     fn is_answered(&self) -> bool {
-        self.batch.is_done() && self.bundles.is_none()
+        self.batch.is_done() && self.bundles.is_none() && self.suspension.is_none()
     }
 
     /// Whether more commands may come in.
@@ -276,7 +286,8 @@ impl Session {
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                     || self.run_deferred()
-                    || self.resume_transaction();
+                    || self.resume_transaction()
+                    || self.resume_scripting(context);
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
@@ -305,7 +316,7 @@ impl Session {
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
             // It waits for us.
-            () if !self.batch.is_done() || self.held_command.is_some() => None,
+            () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () => settings.idle_timeout,
         }

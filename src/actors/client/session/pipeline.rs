@@ -69,6 +69,7 @@ impl Session {
             && self.batch.len() < MAX_BATCH_COMMANDS
             && !self.batch.is_sealed()
             && self.held_command.is_none()
+            && self.suspension.is_none()
     }
 
     fn begin_turn(&self) -> Turn {

@@ -25,6 +25,7 @@ use crate::actors::state::health::Health;
 use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown};
+use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
@@ -51,6 +52,7 @@ pub struct Node {
     pub lost_peers: LostPeers,
     pub transfers: TransferTracker,
     pub clients: Clients,
+    pub scripts: NodeScripts,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
     pub health: Health,
@@ -73,6 +75,7 @@ impl Node {
         let workers = settings.workers();
         Self {
             identity: Arc::new(identity(&settings, &me)),
+            scripts: NodeScripts::default(),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             settings,

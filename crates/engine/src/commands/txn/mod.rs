@@ -10,6 +10,7 @@ use keyval_messages::chain::{COPIED, DataRef, RecordKind};
 use keyval_types::{Database, FeatureLevel, Now};
 
 use super::ChangeLog;
+use super::scripting::Scripting;
 use crate::keyspace::{Entry, Hint, Keyspace};
 
 mod collections;
@@ -47,6 +48,7 @@ pub struct Txn<'a> {
     counts_reads: bool,
     options: Options,
     rules: CallRules<'a>,
+    scripting: Option<&'a Scripting>,
     /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
@@ -56,13 +58,22 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
         let (options, rules) = (Options::default(), CallRules::default());
-        Self { keyspace, log, now, counts_reads: false, options, rules, prefetched: None }
+        Self { keyspace, log, now, counts_reads: false, options, rules, scripting: None, prefetched: None }
     }
 
     /// Replaces the default options.
     #[inline]
     pub fn configure(&mut self, options: Options) {
         self.options = options;
+    }
+
+    /// Provides the stored scripts and the limits. Without them, `EVAL` runs under the limits of a worker.
+    pub fn set_scripting(&mut self, scripting: &'a Scripting) {
+        self.scripting = Some(scripting);
+    }
+
+    pub(super) fn scripting(&self) -> Option<&'a Scripting> {
+        self.scripting
     }
 
     /// Whether every node can store collections. Until then, the released string commands must write plain strings.

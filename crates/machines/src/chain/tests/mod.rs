@@ -12,6 +12,7 @@ mod memory;
 mod moving;
 mod random;
 mod recipes;
+mod scripts;
 mod transactions;
 mod waiting;
 mod window;

@@ -1,0 +1,126 @@
+//! `SCRIPT` and `FUNCTION`, and the session's part of `EVAL` and `FCALL`.
+//!
+//! The scripts of a mesh are part of the dictionary, so the commander commits each change. `EVAL` does not wait for that: its script
+//! stays in the node's [`EvalCache`] until the change is committed.
+
+mod cache;
+mod functions;
+mod scripts;
+mod table;
+
+use bytes::Bytes;
+pub use cache::EvalCache;
+use keyval_engine::commands::DataCommand;
+use keyval_engine::commands::scripting::{Clock, Error, ScriptKind, Sha, load_limits, with_revision, with_vm};
+use keyval_messages::client::{Reply, Request, WordList};
+use keyval_messages::scripts::{ScriptChange, Scripts};
+use keyval_types::RangeId;
+pub(super) use table::COMMANDS;
+
+use super::plan::Merge;
+
+/// A subcommand of `SCRIPT` or `FUNCTION`.
+pub type Handler = fn(&Catalog<'_>, &[Bytes]) -> Result<Step, Reply>;
+
+/// What a node knows of scripts.
+#[derive(Clone, Copy)]
+pub struct Catalog<'a> {
+    /// The committed scripts and libraries.
+    pub scripts: &'a Scripts,
+    /// Finds a source in the node's [`EvalCache`].
+    pub cached: &'a dyn Fn(Sha) -> Option<Bytes>,
+    /// Bounds the time for checking a script or library.
+    pub clock: Clock,
+}
+
+/// What the session does for a subcommand.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Replies.
+    Reply(Reply),
+    /// Replies if the node has caught up with the commander since the command arrived. Otherwise it does so, and asks again.
+    ReplyIfCurrent(Reply),
+    /// Has the commander commit a change, and replies once this node knows it.
+    Change(ScriptChange, Reply),
+    /// Sends [`kill_requests`].
+    Kill,
+}
+
+/// What the session does before it sends a command that runs a script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Preparation {
+    /// Nothing.
+    None,
+    /// Adds this script to the [`EvalCache`].
+    Cache(Sha, Bytes),
+    /// Catches up with the commander and asks again, because the node does not know the script.
+    CatchUp,
+}
+
+impl Catalog<'_> {
+    /// Rewrites the arguments of a command that runs a script, so that any head can find the script. They stay as they are if the
+    /// node has to catch up, which is not asked for if `is_current`.
+    pub fn prepare(&self, command: &DataCommand, arguments: &mut WordList, is_current: bool) -> Preparation {
+        let is_known = match ScriptKind::of(command) {
+            None => return Preparation::None,
+            Some(ScriptKind::Source) => return self.prepare_source(&arguments[1]),
+            Some(ScriptKind::Function) => {
+                self.scripts.function(&String::from_utf8_lossy(&arguments[1]).to_ascii_lowercase()).is_some()
+            }
+            Some(ScriptKind::Sha) => match Sha::parse(&arguments[1]).filter(|sha| !self.is_committed(*sha)) {
+                None => true,
+                Some(sha) => {
+                    if let Some(source) = (self.cached)(sha) {
+                        arguments[0] = Bytes::from_static(if command.writes() { b"EVAL" } else { b"EVAL_RO" });
+                        arguments[1] = source;
+                        return Preparation::None;
+                    }
+                    false
+                }
+            },
+        };
+        if !is_known && !is_current {
+            return Preparation::CatchUp;
+        }
+        arguments[1] = with_revision(&arguments[1], self.scripts.revision);
+        Preparation::None
+    }
+
+    /// An invalid script is left for the head to report.
+    fn prepare_source(&self, source: &[u8]) -> Preparation {
+        let sha = Sha::of(source);
+        let is_new = self.source(sha).is_none() && self.check(sha, source).is_ok();
+        if is_new { Preparation::Cache(sha, Bytes::copy_from_slice(source)) } else { Preparation::None }
+    }
+
+    fn is_committed(&self, sha: Sha) -> bool {
+        self.scripts.scripts.contains_key(sha.as_str())
+    }
+
+    fn source(&self, sha: Sha) -> Option<Bytes> {
+        self.scripts.scripts.get(sha.as_str()).map(|script| script.source.clone()).or_else(|| (self.cached)(sha))
+    }
+
+    fn check(&self, sha: Sha, source: &[u8]) -> Result<(), Reply> {
+        with_vm(|vm| vm.check_script(sha, source, &load_limits(self.clock))).map_err(|error| match error {
+            Error::Failed(text) => Reply::error(text),
+            Error::Stopped(_) => Reply::error("ERR Error compiling script (new function): it needs too much memory"),
+        })
+    }
+}
+
+/// The requests that stop every long script in a mesh with this many ranges.
+pub fn kill_requests(ranges: usize) -> (Vec<Request>, Merge) {
+    let words = keyval_machines::store::kill_request();
+    let request = |range| Request { range: RangeId(range as u16), words: words.clone(), write: false, session: 0 };
+    ((0..ranges).map(request).collect(), Merge::any_success())
+}
+
+/// Whether the arguments are no more than the `SYNC` or `ASYNC` of a flush.
+fn is_flush_mode(arguments: &[Bytes]) -> bool {
+    match arguments {
+        [] => true,
+        [mode] => mode.eq_ignore_ascii_case(b"SYNC") || mode.eq_ignore_ascii_case(b"ASYNC"),
+        _ => false,
+    }
+}

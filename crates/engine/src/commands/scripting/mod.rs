@@ -1,0 +1,125 @@
+//! `EVAL` and `FCALL` at the head of a range. A script is one transaction, and only its effects are replicated.
+//!
+//! The head gives the transaction a [`Scripting`], which holds the mesh's scripts and the limits of this attempt. An attempt that
+//! cannot finish where it runs asks for a [`Retry`], and the head rolls the whole command back (docs/decisions/0018-scripts.md).
+
+mod eval;
+mod host;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bytes::Bytes;
+pub use keyval_lua::{Clock, Error, Limits, Sha, Vm};
+use keyval_messages::scripts::Scripts;
+
+pub(super) use self::eval::COMMANDS;
+pub use self::eval::{ScriptKind, no_script};
+use super::transaction::MAX_TRANSACTION_BYTES;
+use crate::resp;
+
+/// A script that runs for longer on its own thread is stopped.
+pub const MAX_SCRIPT_TIME: Duration = Duration::from_secs(5);
+
+/// The stack that a thread needs for [`Scripting::on_own_thread`].
+pub const THREAD_STACK_BYTES: usize = 32 << 20;
+
+/// A script that runs for longer on a worker is moved, because the worker serves nobody else meanwhile.
+const WORKER_TIME: Duration = Duration::from_millis(20);
+
+/// The limits on a worker. The steps take about twice [`WORKER_TIME`], and bound a script where there is no clock.
+const WORKER_LIMITS: Limits = Limits { steps: 10_000_000, memory: 16 << 20, depth: 64, deadline: None, kill: None };
+
+const THREAD_LIMITS: Limits =
+    Limits { steps: u64::MAX, memory: MAX_TRANSACTION_BYTES, depth: 1000, deadline: None, kill: None };
+
+/// How long the top level of a library may run when it is loaded.
+const LOAD_TIME: Duration = Duration::from_millis(500);
+
+thread_local! {
+    static VM: RefCell<Vm> = RefCell::new(Vm::new(|number, text| text.extend_from_slice(resp::format_double(number).as_bytes())));
+}
+
+/// Lends this thread's interpreter. Scripts cannot call scripts, so it is never borrowed twice.
+pub fn with_vm<T>(work: impl FnOnce(&mut Vm) -> T) -> T {
+    VM.with_borrow_mut(work)
+}
+
+/// The limits for checking a script or library before it is stored.
+pub fn load_limits(clock: Clock) -> Limits {
+    Limits { deadline: Some((clock, clock() + LOAD_TIME)), ..WORKER_LIMITS }
+}
+
+/// The SHA-1 or function name of a request, marked with the revision of the scripts that its session knew. A head that is behind waits
+/// for that revision, so that a client never loses a script that it has loaded.
+pub fn with_revision(name: &[u8], revision: u64) -> Bytes {
+    [name, b"@", resp::format_integer(revision as i64, &mut [0; 20])].concat().into()
+}
+
+fn split_revision(argument: &[u8]) -> Option<(&[u8], u64)> {
+    let at = argument.iter().rposition(|byte| *byte == b'@')?;
+    Some((&argument[..at], resp::integer(&argument[at + 1..])?.try_into().ok()?))
+}
+
+/// What the scripts of one command run with.
+#[derive(Debug)]
+pub struct Scripting {
+    scripts: Arc<Scripts>,
+    limits: Limits,
+    /// The command comes straight from a client's buffer, so no session has seen its script.
+    is_direct: bool,
+    /// A script that exceeds the limits gets another attempt on its own thread.
+    can_move: bool,
+    retry: Cell<Option<Retry>>,
+    was_killed: Cell<bool>,
+}
+
+/// Why a command must be rolled back and run again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// This node does not know the script yet.
+    Later,
+    /// A script needs more than a worker can give.
+    OnOwnThread,
+}
+
+impl Scripting {
+    /// For a command on a worker. Without a clock there are no threads either, and the worker's limits are final.
+    pub fn on_worker(scripts: Arc<Scripts>, clock: Option<Clock>, is_direct: bool) -> Self {
+        let limits = Limits { deadline: clock.map(|clock| (clock, clock() + WORKER_TIME)), ..WORKER_LIMITS };
+        Self { is_direct, can_move: clock.is_some(), ..Self::new(scripts, limits) }
+    }
+
+    /// For a command on a thread with [`THREAD_STACK_BYTES`]. Setting `kill` stops its scripts.
+    pub fn on_own_thread(scripts: Arc<Scripts>, clock: Clock, kill: Arc<AtomicBool>) -> Self {
+        Self::new(
+            scripts,
+            Limits { deadline: Some((clock, clock() + MAX_SCRIPT_TIME)), kill: Some(kill), ..THREAD_LIMITS },
+        )
+    }
+
+    fn new(scripts: Arc<Scripts>, limits: Limits) -> Self {
+        Self {
+            scripts,
+            limits,
+            is_direct: false,
+            can_move: false,
+            retry: Cell::new(None),
+            was_killed: Cell::new(false),
+        }
+    }
+
+    /// Whether the command must be rolled back and run again. Its reply is meaningless then.
+    pub fn retry(&self) -> Option<Retry> {
+        self.retry.get()
+    }
+
+    /// Whether the kill flag has stopped a script.
+    pub fn was_killed(&self) -> bool {
+        self.was_killed.get()
+    }
+}

@@ -1,0 +1,87 @@
+//! Scripts in a transaction: what stays after an error, which commands are admitted, and when a retry is needed.
+
+use keyval_messages::client::Reply;
+use keyval_messages::scripts::Script;
+use keyval_types::{Now, RangeId};
+
+use super::*;
+use crate::commands::{Args, CallRules, ChangeLog, KeyScope, Txn, errors};
+use crate::keyspace::Keyspace;
+
+const STOPPED_CLOCK: Clock = || Duration::ZERO;
+
+/// The reply, and the number of changes.
+fn run(scripting: &Scripting, rules: CallRules<'_>, args: &[&str]) -> (Reply, usize) {
+    let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
+    let mut txn = Txn::new(&mut keyspace, &mut log, Now::default());
+    txn.set_rules(rules);
+    txn.set_scripting(scripting);
+    let reply = txn.call(Args(&args.iter().map(|argument| argument.as_bytes()).collect::<Vec<_>>()));
+    (reply, log.changes().count())
+}
+
+#[track_caller]
+fn assert_fails(rules: CallRules<'_>, source: &str, prefix: &str, changes: usize) {
+    let result = run(&Scripting::on_worker(Arc::default(), None, false), rules, &["EVAL", source, "0"]);
+    assert!(
+        matches!(&result, (Reply::Error(text), count) if text.starts_with(prefix) && *count == changes),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn writes_stay_after_an_error_and_are_rolled_back_after_a_stop() {
+    let (rules, stopped) = (CallRules::default(), "ERR the script was stopped and rolled back");
+    assert_fails(rules, "redis.call('set', 'a', 1) error('x')", "ERR user_script:1: x", 1);
+    assert_fails(rules, "redis.call('set', 'a', 1) while true do end", stopped, 0);
+    assert_fails(rules, "redis.call('set', 'a', 1) local function f() f() end f()", stopped, 0);
+    assert_fails(rules, "local s = ('x'):rep(1e6) for i = 1, 20 do redis.pcall('set', i, s) end", stopped, 0);
+}
+
+#[test]
+fn an_undeclared_key_must_be_in_the_range_of_the_script() {
+    let rules =
+        CallRules { scope: KeyScope::Shard { range: RangeId::of_key(b"a", 16), ranges: 16 }, ..CallRules::default() };
+    assert_fails(rules, "redis.call('set', '{a}1', 1) redis.call('set', 'b', 1)", "CROSSSLOT Script attempted", 1);
+}
+
+#[test]
+fn full_memory_refuses_a_script_only_before_its_first_write() {
+    let full = errors::out_of_memory("n1");
+    let rules = CallRules { out_of_memory: Some(&full), ..CallRules::default() };
+    assert_fails(rules, "redis.call('get', 'a') redis.call('set', 'a', 1)", "OOM", 0);
+    assert_fails(rules, "#!lua\nreturn 1", "OOM", 0);
+    assert_fails(rules, "#!lua flags=allow-oom\nredis.call('set', 'a', 1) error('end', 0)", "ERR end", 1);
+    assert_fails(rules, "#!lua flags=no-writes\nredis.call('del', 'a')", "ERR Write commands", 0);
+}
+
+#[test]
+fn a_script_that_exceeds_the_limits_of_a_worker_asks_for_a_thread() {
+    let scripting = Scripting::on_worker(Arc::default(), Some(STOPPED_CLOCK), false);
+    run(&scripting, CallRules::default(), &["EVAL", "return #('x'):rep(2e7)", "0"]);
+    assert_eq!(scripting.retry(), Some(Retry::OnOwnThread));
+    let scripting = Scripting::on_own_thread(Arc::default(), STOPPED_CLOCK, Arc::default());
+    assert_eq!(
+        run(&scripting, CallRules::default(), &["EVAL", "return #('x'):rep(2e7)", "0"]).0,
+        Reply::Integer(20_000_000)
+    );
+}
+
+#[test]
+fn a_head_waits_for_the_scripts_that_the_session_knew() {
+    let (sha, script) = (Sha::of(b"return 7"), Script { source: "return 7".into(), cached_at: None });
+    let scripts =
+        Arc::new(Scripts { revision: 3, scripts: [(sha.as_str().into(), script)].into(), ..Scripts::default() });
+    let attempt = |name: &str, is_direct| {
+        let scripting = Scripting::on_worker(scripts.clone(), None, is_direct);
+        let (reply, _) = run(&scripting, CallRules::default(), &["EVALSHA", name, "0"]);
+        scripting.retry().map_or(Ok(reply), Err)
+    };
+    let (known, unknown) = (sha.as_str(), "0".repeat(40));
+    assert_eq!(with_revision(known.as_bytes(), 3), format!("{known}@3"));
+    assert_eq!(attempt(&format!("{known}@3"), false), Ok(Reply::Integer(7)));
+    assert_eq!(attempt(&format!("{known}@4"), false), Err(Retry::Later));
+    assert_eq!(attempt(&format!("{unknown}@3"), false), Ok(no_script()));
+    assert_eq!(attempt(known, true), Ok(Reply::Integer(7)));
+    assert_eq!(attempt(&unknown, true), Err(Retry::Later));
+}

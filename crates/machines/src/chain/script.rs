@@ -1,0 +1,211 @@
+//! Long scripts. A command whose script exceeds the limits of a worker is rolled back, and runs again on a thread of its own.
+//!
+//! The range lends its keyspace to that thread as a [`ScriptJob`], and has an empty one meanwhile. When the job returns, its changes
+//! are admitted and committed like those of any command (docs/decisions/0018-scripts.md).
+//!
+//! - While the keyspace is lent, the range holds all commands, and copies nothing to a joiner or to the archive.
+//! - It still forwards, acknowledges and answers earlier writes.
+//! - The chain of the range does not change meanwhile: the store interrupts the script and defers the change (`store::scripts`).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use keyval_engine::commands::scripting::{Clock, Retry, Scripting};
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::{Args, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::client::{Reply, Request, Words};
+use keyval_messages::scripts::Scripts;
+use keyval_types::{Now, RangeId};
+
+use crate::chain::{Around, Context, PendingRequest, RangeReplica};
+
+/// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit.
+const MAX_LONG_SCRIPTS: usize = 4;
+
+const KILL: [&[u8]; 2] = [b"SCRIPT", b"KILL"];
+
+/// The arguments of the request that stops the long script of a range.
+pub fn kill_request() -> Words {
+    KILL.into_iter().map(bytes::Bytes::from_static).collect()
+}
+
+/// The reply of a range without a long script, if the request is a [`kill_request`].
+pub(super) fn nothing_to_kill(request: &Request) -> Option<Reply> {
+    (*request.words == KILL).then(|| Reply::error("NOTBUSY No scripts in execution right now."))
+}
+
+/// What the ranges of a store share for scripts.
+#[derive(Clone, Debug, Default)]
+pub struct ScriptState {
+    /// Present if the store's owner runs jobs.
+    pub(crate) clock: Option<Clock>,
+    /// The ranges whose keyspace is lent.
+    pub(crate) lent: Vec<RangeId>,
+    /// The jobs that the owner has not taken yet.
+    pub(crate) jobs: Vec<ScriptJob>,
+    /// The store waits for the lent keyspaces, so no more are lent.
+    pub(crate) is_recalling: bool,
+    /// Set by the command that is running, if it has to be blocked.
+    pub(super) retry: Option<Retry>,
+    /// The command that was just blocked needs a thread.
+    pub(super) needs_thread: bool,
+    /// The changes and the reply of the job whose request is being executed again.
+    finished: Option<Box<(ChangeLog, Reply)>>,
+}
+
+impl ScriptState {
+    /// A direct command that needs a thread gets one when it comes back as a request.
+    #[cold]
+    pub(super) fn note_blocked(&mut self, is_direct: bool) {
+        self.needs_thread = self.retry.take() == Some(Retry::OnOwnThread) && !is_direct && !self.is_recalling;
+    }
+}
+
+/// The command that has borrowed the keyspace of a range.
+#[derive(Clone, Debug)]
+pub(super) struct Loan {
+    pending: PendingRequest,
+    stop: Arc<AtomicBool>,
+    /// A client has asked for the stop. Otherwise a stopped command counts as not executed.
+    is_killed: bool,
+}
+
+/// A command with everything that it needs to run on another thread.
+#[derive(Clone, Debug)]
+pub struct ScriptJob {
+    pub(crate) range: RangeId,
+    arguments: Words,
+    keyspace: Keyspace,
+    log: ChangeLog,
+    now: Now,
+    options: Options,
+    counts_reads: bool,
+    scope: KeyScope,
+    out_of_memory: Option<Reply>,
+    scripts: Arc<Scripts>,
+    clock: Clock,
+    stop: Arc<AtomicBool>,
+    /// None until the job has run.
+    reply: Option<Reply>,
+    was_stopped: bool,
+}
+
+impl ScriptJob {
+    /// Runs the command. The thread needs a stack of [`THREAD_STACK_BYTES`](keyval_engine::commands::scripting::THREAD_STACK_BYTES).
+    pub fn run(&mut self) {
+        let args = arg_list(&self.arguments);
+        let call = Call::new(Args(&args)).or_else(|| exec_call(Args(&args))).expect("the command has run before");
+        let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone());
+        let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
+        txn.configure(self.options);
+        txn.count_reads(self.counts_reads);
+        txn.set_rules(CallRules { scope: self.scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
+        txn.set_scripting(&scripting);
+        if let Err(error) = call.run(&mut txn, &mut reply) {
+            self.log.roll_back(&mut self.keyspace);
+            reply.replace(error.into());
+        }
+        self.reply = reply.take_value().filter(|_| scripting.retry().is_none());
+        self.was_stopped = scripting.was_killed();
+    }
+
+    /// Gives the job up without running it, because no thread could be started.
+    pub fn refuse(&mut self) {
+        self.reply = Some(busy());
+    }
+}
+
+fn busy() -> Reply {
+    Reply::error("BUSY too many long scripts are running; the command was not applied")
+}
+
+impl Around {
+    fn stored_scripts(&self) -> Arc<Scripts> {
+        self.dictionary.as_ref().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
+    }
+
+    /// What the scripts of a command on this worker run with.
+    pub(super) fn scripting(&self, is_direct: bool) -> Scripting {
+        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct)
+    }
+
+    /// If the request that is being executed has run as a job, makes the job's changes those of the command and returns its reply.
+    #[inline]
+    pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
+        let (log, reply) = *self.scripts.finished.take()?;
+        *self.change_log() = log;
+        Some(reply)
+    }
+}
+
+impl RangeReplica {
+    /// Whether a long script has the keyspace.
+    #[inline]
+    pub fn is_lent(&self) -> bool {
+        self.loan.is_some()
+    }
+
+    /// Lends the keyspace to a command that needs a thread.
+    pub(super) fn lend(&mut self, pending: PendingRequest, ctx: &mut Context) {
+        let state = &ctx.around.scripts;
+        let Some(clock) = state.clock.filter(|_| state.lent.len() < MAX_LONG_SCRIPTS) else {
+            return pending.answer(busy(), ctx);
+        };
+        let stop = Arc::new(AtomicBool::new(false));
+        let job = ScriptJob {
+            range: self.range,
+            arguments: pending.request.words.clone(),
+            now: ctx.now,
+            options: ctx.around.options(self.range),
+            counts_reads: ctx.around.limits.eviction.evicts(),
+            scope: self.key_scope(ctx),
+            out_of_memory: self.refuse_growth(ctx),
+            scripts: ctx.around.stored_scripts(),
+            keyspace: std::mem::take(&mut self.keyspace),
+            log: ChangeLog::default(),
+            clock,
+            stop: stop.clone(),
+            reply: None,
+            was_stopped: false,
+        };
+        ctx.around.scripts.lent.push(self.range);
+        ctx.around.scripts.jobs.push(job);
+        self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
+    }
+
+    /// Stops the long script if this is a [`kill_request`]. Returns whether it did.
+    pub(super) fn kill_script(&mut self, request: &Request) -> bool {
+        let Some(loan) = self.loan.as_mut().filter(|_| *request.words == KILL) else { return false };
+        loan.is_killed = true;
+        self.interrupt_script();
+        true
+    }
+
+    /// Asks the long script to stop, so that the keyspace returns soon.
+    pub fn interrupt_script(&self) {
+        self.loan.iter().for_each(|loan| loan.stop.store(true, Ordering::Relaxed));
+    }
+
+    /// Takes the keyspace back. Commits the job, or rolls it back and holds its request ahead of all others.
+    pub fn finish_script(&mut self, job: ScriptJob, ctx: &mut Context) {
+        let Loan { pending, is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
+        ctx.around.scripts.lent.retain(|range| *range != self.range);
+        self.keyspace = job.keyspace;
+        let mut log = job.log;
+        let Some(reply) = job.reply.filter(|_| is_killed || !job.was_stopped) else {
+            log.roll_back(&mut self.keyspace);
+            return self.queue.hold_first(pending, ctx);
+        };
+        ctx.around.scripts.finished = Some(Box::new((log, reply)));
+        // The time for replication counts from now. A request that is held again keeps its age, so that it times out.
+        let since = pending.since;
+        let result = self.execute_request(PendingRequest { since: ctx.instant(), ..pending }, ctx);
+        if let Some(mut unadmitted) = ctx.around.scripts.finished.take() {
+            unadmitted.0.roll_back(&mut self.keyspace);
+        }
+        if let Err(pending) = result {
+            self.queue.hold_first(PendingRequest { since, ..pending }, ctx);
+        }
+    }
+}

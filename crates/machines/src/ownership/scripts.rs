@@ -1,0 +1,72 @@
+//! The commander commits changes of the scripts one at a time, and answers each order with the revision that includes it.
+//!
+//! An order is sent again until it is answered. A change such as `FUNCTION DELETE` must not run twice, so recent answers are kept.
+
+use std::collections::VecDeque;
+
+use keyval_messages::ownership::Command;
+use keyval_messages::scripts::{ScriptChange, Scripts};
+
+use super::roster::{Asker, Reply};
+use crate::dictionary::Dictionary;
+
+const MAX_WAITING: usize = 256;
+const MAX_ANSWERS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct ScriptOrders {
+    /// Oldest first. An order without a change only waits for those before it.
+    waiting: VecDeque<(Asker, Option<ScriptChange>)>,
+    /// What the first order makes of the current scripts, once that is known.
+    expected: Option<Scripts>,
+    answers: VecDeque<Reply>,
+}
+
+impl ScriptOrders {
+    /// Takes an order. Returns its answer if that is known at once.
+    pub fn receive(&mut self, asker: Asker, change: Option<ScriptChange>, dictionary: &Dictionary) -> Option<Reply> {
+        if change.is_none() && self.waiting.is_empty() {
+            return Some((asker, Ok(revision(dictionary))));
+        }
+        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == asker) {
+            return Some(answer.clone());
+        }
+        if self.waiting.iter().all(|(waiting, _)| *waiting != asker) {
+            if self.waiting.len() == MAX_WAITING {
+                return Some((asker, Err("TRYAGAIN too many scripts are being stored; nothing was done".into())));
+            }
+            self.waiting.push_back((asker, change));
+        }
+        None
+    }
+
+    /// Answers the orders that are done or refused. No proposal may be under way.
+    pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        while let Some((asker, change)) = self.waiting.front() {
+            let is_done = self.expected.take().is_some_and(|expected| expected == *dictionary.scripts);
+            let outcome =
+                change.as_ref().filter(|_| !is_done).map_or(Ok(None), |change| dictionary.changed_scripts(change));
+            if let Ok(Some(expected)) = outcome {
+                self.expected = Some(expected);
+                break;
+            }
+            replies.push((*asker, outcome.map(|_| revision(dictionary))));
+            self.waiting.pop_front();
+        }
+        self.answers.extend(replies.iter().cloned());
+        self.answers.drain(..self.answers.len().saturating_sub(MAX_ANSWERS));
+        replies
+    }
+
+    /// The command to propose next.
+    pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
+        let revision = dictionary.scripts.revision;
+        self.expected.as_ref().filter(|expected| expected.revision == revision + 1)?;
+        Some(Command::ChangeScripts { revision, change: self.waiting.front()?.1.clone()? })
+    }
+}
+
+fn revision(dictionary: &Dictionary) -> Vec<String> {
+    vec![dictionary.scripts.revision.to_string()]
+}

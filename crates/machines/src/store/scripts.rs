@@ -1,0 +1,65 @@
+//! Hands long scripts to the store's owner, and defers the inputs that need a keyspace while a script has it (`chain::script`).
+//!
+//! A deferred input is like one that waits in the mailbox. The later inputs from the control plane wait behind it, so that no lease
+//! is seen before the chain that it was given for.
+
+use keyval_engine::commands::scripting::Clock;
+use keyval_types::{Now, RangeId};
+
+use super::{Effect, Input, Store, chain_of};
+use crate::Machine;
+use crate::chain::{RangeReplica, ScriptJob};
+
+impl Store {
+    /// Lets long scripts run as jobs. The caller must run each job from [`Store::take_script_job`], and return it as
+    /// [`Input::ScriptFinished`]. Without this, a script that exceeds the limits of a worker is stopped.
+    pub fn allow_script_jobs(&mut self, clock: Clock) {
+        self.around.scripts.clock = Some(clock);
+    }
+
+    /// A job that is ready to run.
+    #[inline]
+    pub fn take_script_job(&mut self) -> Option<ScriptJob> {
+        self.around.scripts.jobs.pop()
+    }
+
+    /// The input to handle now in place of `input`, while some keyspace is lent.
+    #[cold]
+    pub(super) fn unless_deferred(&mut self, input: Input) -> Input {
+        let needs_keyspace = self.around.scripts.lent.iter().any(|range| self.needs_keyspace(&input, *range));
+        let keeps_order = matches!(
+            input,
+            Input::Adopt(_) | Input::Leases(_) | Input::Park { .. } | Input::Vouch { .. } | Input::Recollect { .. }
+        );
+        if !needs_keyspace && (self.deferred.is_empty() || !keeps_order) {
+            return input;
+        }
+        // All scripts stop, because the deferred inputs wait until no keyspace is lent.
+        self.around
+            .scripts
+            .lent
+            .iter()
+            .filter_map(|range| self.replica(*range))
+            .for_each(RangeReplica::interrupt_script);
+        self.around.scripts.is_recalling = true;
+        self.deferred.push(input);
+        Input::Timer
+    }
+
+    fn needs_keyspace(&self, input: &Input, lent: RangeId) -> bool {
+        match input {
+            Input::Adopt(adoption) => chain_of(adoption, lent) != self.chain(lent),
+            Input::KeepAnew(range) | Input::Recalled { range, .. } | Input::Salvaged { range, .. } => *range == lent,
+            _ => false,
+        }
+    }
+
+    pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
+        let range = job.range;
+        self.with(now, range, effects, |replica, ctx| replica.finish_script(job, ctx));
+        if self.around.scripts.lent.is_empty() {
+            self.around.scripts.is_recalling = false;
+            std::mem::take(&mut self.deferred).into_iter().for_each(|input| self.step(now, input, effects));
+        }
+    }
+}

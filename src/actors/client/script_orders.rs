@@ -1,0 +1,92 @@
+//! Has the commander commit changes of the scripts, and waits until this node knows them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use bytes::Bytes;
+use keyval_engine::commands::scripting::Sha;
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::OrderRequest;
+use crate::actors::state::node::Node;
+use crate::messages::client::Reply;
+use crate::messages::ownership::Order;
+use crate::messages::scripts::{ScriptChange, Scripts};
+
+/// The ownership machine gives up on an order before this.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node that cannot catch up in this time answers from what it knows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after committing scripts of `EVAL`, and its extension for each byte. A client that sends a new script with every call
+/// thereby causes at most 100 commits and 500 KB of Raft log a second.
+const CACHE_PAUSE: Duration = Duration::from_millis(10);
+const CACHE_PAUSE_PER_BYTE: Duration = Duration::from_micros(2);
+
+/// The pause after a failure to commit them.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Commits a change. Returns the error reply if it is refused or its outcome is unknown.
+pub(super) async fn commit(node: &Node, change: ScriptChange) -> Result<(), Reply> {
+    let result = timeout(COMMIT_TIMEOUT, order(node, Some(change))).await;
+    result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))
+}
+
+/// Waits until this node knows every change that the commander has received so far, if there is a commander.
+pub(super) async fn catch_up(node: &Node) {
+    if node.adopted().is_some_and(|adopted| adopted.commander.is_some()) {
+        let _ = timeout(CATCH_UP_TIMEOUT, order(node, None)).await;
+    }
+}
+
+/// Keeps a script of `EVAL` for `EVALSHA`, and has it committed in the background.
+pub(super) fn cache(node: &Arc<Node>, sha: Sha, source: Bytes, committed: &Scripts) {
+    let mut uncommitted = lock(&node.scripts.uncommitted);
+    uncommitted.cache.insert(sha, source, committed);
+    if !std::mem::replace(&mut uncommitted.has_task, true) {
+        actix_rt::spawn(commit_cache(node.clone()));
+    }
+}
+
+async fn commit_cache(node: Arc<Node>) {
+    while let Some((change, bytes)) = next_batch(&node) {
+        let pause = match commit(&node, change.clone()).await {
+            Ok(()) => {
+                lock(&node.scripts.uncommitted).cache.remove(&change);
+                CACHE_PAUSE
+            }
+            Err(_) => RETRY_PAUSE,
+        };
+        sleep(pause + CACHE_PAUSE_PER_BYTE * bytes as u32).await; // not a guess: the rate limit
+    }
+}
+
+/// Ends the task if nothing is left.
+fn next_batch(node: &Node) -> Option<(ScriptChange, usize)> {
+    let mut uncommitted = lock(&node.scripts.uncommitted);
+    let batch = uncommitted.cache.to_change();
+    uncommitted.has_task = batch.is_some();
+    batch
+}
+
+async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {
+    let (_permit, (answer, result)) = (node.scripts.orders.acquire().await, oneshot::channel());
+    if !offer(&node.actors().orders, OrderRequest { order: Order::Scripts(change), answer }) {
+        return Err(Reply::error("TRYAGAIN this node is overloaded"));
+    }
+    let lines = result.await.map_err(|_| uncertain("this node is shutting down"))?.map_err(|why| {
+        // The commander's refusals are error replies. The other texts say why it was not reached.
+        if why.starts_with("ERR ") || why.starts_with("TRYAGAIN ") { Reply::error(why) } else { uncertain(&why) }
+    })?;
+    let revision: u64 = lines.first().and_then(|line| line.parse().ok()).unwrap_or_default();
+    node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.scripts.revision >= revision)).await;
+    Ok(())
+}
+
+fn uncertain(why: &str) -> Reply {
+    Reply::error(format!("UNCERTAIN {why}"))
+}

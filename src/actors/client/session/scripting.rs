@@ -1,0 +1,167 @@
+//! The session's part of scripts: `SCRIPT`, `FUNCTION`, and finding the script of an `EVALSHA` or `FCALL`.
+//!
+//! A command that needs the commander suspends the session, because the commands after it may depend on it.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use actix::{AsyncContext, Context, Handler, Message};
+use keyval_engine::commands::DataCommand;
+
+use super::Session;
+use crate::actors::client::script_orders;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+use crate::actors::state::scripts::script_clock;
+use crate::commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
+use crate::commands::{Spec, errors};
+use crate::machines::dictionary::Dictionary;
+use crate::messages::client::{Reply, WordList};
+use crate::types::FeatureLevel;
+
+/// Whether a session may start commands, as far as scripts are concerned.
+#[derive(Debug, Default)]
+pub(super) enum Suspension {
+    #[default]
+    None,
+    /// This command is dispatched again when the commands before it are answered.
+    AfterBatch(Box<WordList>),
+    /// A [`Resume`] will arrive.
+    Waiting,
+}
+
+impl Suspension {
+    #[inline]
+    pub fn is_none(&self) -> bool {
+        matches!(self, Self::None)
+    }
+}
+
+/// Ends a suspension.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) enum Resume {
+    /// The command has this reply.
+    Reply(Reply),
+    /// The node has caught up with the commander, so this command is dispatched again.
+    CaughtUp(WordList),
+}
+
+impl Session {
+    /// Prepares a command that may run a script. None if it has to wait.
+    pub(super) fn prepare_script(
+        &mut self,
+        command: &DataCommand,
+        mut arguments: WordList,
+        context: &mut Context<Self>,
+    ) -> Option<WordList> {
+        let Some(dictionary) = self.dictionary() else { return Some(arguments) };
+        match with_catalog(&self.node, &dictionary, |catalog| {
+            catalog.prepare(command, &mut arguments, self.has_caught_up)
+        }) {
+            Preparation::None => {}
+            Preparation::Cache(sha, source) => script_orders::cache(&self.node, sha, source, &dictionary.scripts),
+            Preparation::CatchUp => {
+                self.catch_up(arguments, context);
+                return None;
+            }
+        }
+        Some(arguments)
+    }
+
+    /// Runs a subcommand of `SCRIPT` or `FUNCTION`.
+    pub(super) fn on_scripting(
+        &mut self,
+        spec: &Spec,
+        handler: scripting::Handler,
+        arguments: WordList,
+        context: &mut Context<Self>,
+    ) {
+        let Some(dictionary) = self.dictionary() else { return self.reply(errors::joining()) };
+        if let Err(why) = dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
+            return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
+        }
+        if !self.batch.is_done() {
+            // A flush must not overtake the scripts before it.
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        match with_catalog(&self.node, &dictionary, |catalog| handler(catalog, &arguments)) {
+            Ok(Step::ReplyIfCurrent(_)) if !self.has_caught_up => self.catch_up(arguments, context),
+            Ok(Step::Reply(reply) | Step::ReplyIfCurrent(reply)) | Err(reply) => self.reply(reply),
+            Ok(Step::Change(change, reply)) => {
+                let node = self.node.clone();
+                self.suspend(
+                    async move { Resume::Reply(script_orders::commit(&node, change).await.err().unwrap_or(reply)) },
+                    context,
+                );
+            }
+            Ok(Step::Kill) => {
+                let (requests, merge) = kill_requests(dictionary.chains.len());
+                self.batch.many(self.connection.protocol(), requests, merge);
+            }
+        }
+    }
+
+    /// Starts the command that waited for the batch, if that is answered. Returns whether there was one.
+    pub(super) fn resume_scripting(&mut self, context: &mut Context<Self>) -> bool {
+        if !matches!(self.suspension, Suspension::AfterBatch(_)) || !self.batch.is_done() {
+            return false;
+        }
+        if let Suspension::AfterBatch(arguments) = std::mem::take(&mut self.suspension) {
+            self.connection.refresh(&self.node);
+            let (output_length, place) = (self.output.len(), self.batch.next_place());
+            self.dispatch(*arguments, context);
+            if self.is_suspended_mute {
+                self.mute_since(output_length, place);
+            }
+            self.has_caught_up = false;
+            self.submit(context);
+        }
+        true
+    }
+
+    fn dictionary(&self) -> Option<Arc<Dictionary>> {
+        self.connection.published.as_ref().map(|published| published.dictionary.clone())
+    }
+
+    fn catch_up(&mut self, arguments: WordList, context: &mut Context<Self>) {
+        let node = self.node.clone();
+        let caught_up = async move {
+            script_orders::catch_up(&node).await;
+            Resume::CaughtUp(arguments)
+        };
+        self.suspend(caught_up, context);
+    }
+
+    fn suspend(&mut self, work: impl Future<Output = Resume> + 'static, context: &mut Context<Self>) {
+        self.suspension = Suspension::Waiting;
+        let session = context.address();
+        actix_rt::spawn(async move { deliver(&session, work.await) });
+    }
+}
+
+impl Handler<Resume> for Session {
+    type Result = ();
+
+    fn handle(&mut self, resume: Resume, _context: &mut Context<Self>) {
+        self.suspension = Suspension::None;
+        match resume {
+            Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,
+            Resume::Reply(reply) => self.reply(reply),
+            // The router takes one batch of a session at a time.
+            Resume::CaughtUp(arguments) => {
+                self.has_caught_up = true;
+                self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            }
+        }
+        self.answered = true;
+    }
+}
+
+fn with_catalog<T>(node: &Node, dictionary: &Dictionary, work: impl FnOnce(&Catalog<'_>) -> T) -> T {
+    let scripts = &*dictionary.scripts;
+    let cached = |sha| lock(&node.scripts.uncommitted).cache.get(sha, scripts);
+    work(&Catalog { scripts, cached: &cached, clock: script_clock })
+}

@@ -1,0 +1,57 @@
+//! Runs each long script on a thread of its own, so that the worker goes on serving its other ranges and its clients.
+
+use std::sync::Arc;
+use std::sync::mpsc::{self, SendError};
+use std::thread;
+use std::time::Duration;
+
+use actix_rt::time::timeout;
+use keyval_engine::commands::scripting::THREAD_STACK_BYTES;
+use keyval_machines::large_transfers::LARGE_TRANSFER_BYTES;
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
+use crate::actors::store::worker::Worker;
+use crate::machines::store::{Input, ScriptJob};
+
+/// How often a running script renews the node's allowance, which lasts over a second.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Worker {
+    /// Starts the jobs that the store has made.
+    #[inline]
+    pub(super) fn start_script_jobs(&self) {
+        while let Some(job) = self.next_script_job() {
+            let (node, store) = (self.node.clone(), self.stores[self.number].clone());
+            actix_rt::spawn(async move { deliver(&store, Input::ScriptFinished(Box::new(run(node, job).await))) });
+        }
+    }
+
+    fn next_script_job(&self) -> Option<ScriptJob> {
+        self.store().take_script_job()
+    }
+}
+
+async fn run(node: Arc<Node>, job: ScriptJob) -> ScriptJob {
+    // The job holds the only keyspace of its range here, so it is handed over only once the thread exists.
+    let ((start, started), (finish, mut finished)) = (mpsc::channel::<ScriptJob>(), oneshot::channel());
+    let spawned = thread::Builder::new().name("script".into()).stack_size(THREAD_STACK_BYTES).spawn(move || {
+        if let Ok(mut job) = started.recv() {
+            job.run();
+            let _ = finish.send(job);
+        }
+    });
+    if let Err(SendError(mut job)) = start.send(job) {
+        tracing::warn!(error = ?spawned.err(), "refused a long script: no thread could be started");
+        job.refuse();
+        return job;
+    }
+    loop {
+        // Like a large value, the script suspends the deadlines of the commands that wait for this node.
+        node.record_progress(LARGE_TRANSFER_BYTES);
+        if let Ok(job) = timeout(PROGRESS_INTERVAL, &mut finished).await {
+            return job.expect("a script thread does not panic");
+        }
+    }
+}
