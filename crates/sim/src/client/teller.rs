@@ -11,6 +11,10 @@ use rand_chacha::ChaCha8Rng;
 /// Few, so that transfers conflict.
 const ACCOUNTS: usize = 3;
 
+/// Has no spaces, because they separate the arguments of a command.
+const SCRIPT: &str = "redis.call('SET',KEYS[1],(redis.call('GET',KEYS[1])or(0))-ARGV[1]);\
+                      return(redis.call('INCRBY',KEYS[2],ARGV[1]))";
+
 /// How a teller makes a transfer atomic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
@@ -20,11 +24,13 @@ pub enum Method {
     Watched,
     /// The same without `WATCH`. That is wrong, and shows that the checker notices.
     Unguarded,
+    /// A script reads one balance and writes both.
+    Script,
 }
 
 impl Method {
     /// The correct methods.
-    pub const CORRECT: &[Self] = &[Self::Increments, Self::Watched];
+    pub const CORRECT: &[Self] = &[Self::Increments, Self::Watched, Self::Script];
 }
 
 /// What a teller has finished.
@@ -87,6 +93,7 @@ impl Task {
             }
             Method::Watched => reading(format!("WATCH {from} {to}")),
             Method::Unguarded => reading("UNWATCH".into()),
+            Method::Script => (Stage::Writing, [format!("EVAL {SCRIPT} 2 {from} {to} {amount}")].into()),
         };
         Self { stage, commands }
     }
