@@ -34,6 +34,11 @@ fn ask(mesh: &Mesh, node: usize, words: &[&str]) -> String {
     show(connect(mesh, node).ask(words).expect("a reply"))
 }
 
+fn pipelined(commands: &[&[&str]]) -> Vec<u8> {
+    let bulks = |words: &[&str]| words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect::<String>();
+    commands.iter().flat_map(|words| format!("*{}\r\n{}", words.len(), bulks(words)).into_bytes()).collect()
+}
+
 /// Starts a script that sets `k` and never ends.
 fn start_endless(mesh: &Mesh, node: usize) -> Client {
     let mut client = connect(mesh, node);
@@ -83,6 +88,19 @@ fn a_script_can_be_used_on_any_node_as_soon_as_it_is_loaded() {
         let reply =
             Client::connect(&node.cluster, PATIENCE).and_then(|mut client| client.ask(&["EVAL", "return 1", "0"]));
         assert_eq!(show(reply.expect("a reply")), "1");
+    }
+}
+
+#[test]
+fn replies_keep_their_order_around_an_unknown_script_of_another_worker() {
+    let mesh = Mesh::of(Plan::of(1, 1).with("KEYVAL__MESH__RANGES", "16").with("KEYVAL__NODE__WORKERS", "2"));
+    let mut client = connect(&mesh, 0);
+    for key in 0..8 {
+        client
+            .raw(&pipelined(&[&["FCALL", "nosuch", "1", &key.to_string()], &["INCR", &key.to_string()]]))
+            .expect("sent");
+        let replies = [client.reply(), client.reply()].map(|reply| show(reply.expect("a reply")));
+        assert_eq!(replies, ["ERR Function not found", "1"]);
     }
 }
 

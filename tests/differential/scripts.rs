@@ -23,6 +23,10 @@ fn scripts_and_functions_reply_like_valkey_on_every_node() {
         let mut ours = mesh.connect(node);
         ours.reset(node == 1);
         valkey.connection.reset(node == 1);
+        // Valkey refuses these in a pipeline.
+        for line in ["SCRIPT DEBUG no", "SCRIPT DEBUG x"] {
+            assert_eq!(ours.call(line), valkey.connection.call(line));
+        }
         for (case, (ours, theirs)) in
             cases.iter().zip(ours.pipeline(&cases).into_iter().zip(valkey.connection.pipeline(&cases)))
         {

@@ -148,6 +148,9 @@ impl Session {
         };
         let map = self.worker.store().key_map(self.connection.database())?;
         if let Some(key) = call.routing_key_in(map) {
+            if call.command.work.is_compound && !self.knows_script(call) {
+                return None;
+            }
             let writes = call.command.writes();
             let worker = self.worker_for(map, key, writes)?;
             if writes && round.reads.is_some() || worker == self.worker.number && round.order.is_empty() {
@@ -245,7 +248,10 @@ impl Session {
 
     fn dispatch_first(&mut self, commands: &mut BytesMut, context: &mut Context<Self>) {
         let arguments = self.parser.next(commands).ok().flatten();
+        // The replies of the round follow at once, so the command must not suspend the session.
+        self.has_caught_up = true;
         self.dispatch(arguments.expect("the command was complete when it was bundled"), context);
+        self.has_caught_up = false;
     }
 }
 

@@ -6,7 +6,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
-use keyval_engine::commands::DataCommand;
+use keyval_engine::commands::scripting::{ScriptKind, Sha};
+use keyval_engine::commands::{Call, DataCommand};
 
 use super::Session;
 use crate::actors::client::script_orders;
@@ -68,6 +69,19 @@ impl Session {
             }
         }
         Some(arguments)
+    }
+
+    /// Whether a call can be dispatched without catching up with the commander.
+    pub(super) fn knows_script(&self, call: Call<'_>) -> bool {
+        let Some(published) = &self.connection.published else { return false };
+        let (scripts, name) = (&published.dictionary.scripts, call.args[1]);
+        match ScriptKind::of(call.command) {
+            Some(ScriptKind::Sha) => Sha::parse(name).is_some_and(|sha| scripts.scripts.contains_key(sha.as_str())),
+            Some(ScriptKind::Function) => {
+                scripts.function(&String::from_utf8_lossy(name).to_ascii_lowercase()).is_some()
+            }
+            Some(ScriptKind::Source) | None => true,
+        }
     }
 
     /// Runs a subcommand of `SCRIPT` or `FUNCTION`.

@@ -22,11 +22,12 @@ impl World {
         self.tickets - 1
     }
 
-    /// Sets the key to 1, and starts a long script at `A`.
+    /// Sets the key to 1, starts a long script at `A`, and then delivers all frames.
     fn start_long_script(&mut self) -> (u64, ScriptJob) {
         self.store_at(A).allow_script_jobs(|| Duration::ZERO);
-        self.at_once(A, &format!("SET {} 1", key()));
+        self.ask(A, &format!("SET {} 1", key()));
         let ticket = self.send_words(["EVAL".into(), LONG.into(), "0".into(), key().into()]);
+        self.deliver();
         (ticket, self.store_at(A).take_script_job().expect("a job"))
     }
 
@@ -82,12 +83,13 @@ fn a_script_whose_head_is_replaced_is_not_applied() {
 #[test]
 fn a_joiner_gets_no_copy_while_the_keyspace_is_lent() {
     let mut world = World::with_limits(2, 2, unhurried()).chained(&[A]);
+    // More than a chunk, so that the joiner needs a copy and not just the backlog.
+    world.overwrite(100, 100);
     world.commit_join(B);
     world.adopt(A);
+    world.adopt(B);
     world.lease_all();
     let (script, job) = world.start_long_script();
-    world.adopt(B);
-    world.deliver();
     assert!(!world.see(B).whole);
     world.finish_job(job);
     assert_eq!(world.outcome(script).cloned(), replied(2));
