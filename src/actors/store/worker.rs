@@ -21,6 +21,7 @@ use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::node::Node;
+use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
@@ -108,7 +109,8 @@ pub enum Use {
 
 impl Worker {
     /// The one of this thread that has this number, with its machine.
-    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, store: Store) -> Rc<Self> {
+    pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
+        store.allow_script_jobs(script_clock);
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
@@ -249,6 +251,7 @@ impl Worker {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
         // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
         self.node.connections.send_frames(&mut self.unsaid.borrow_mut());
+        self.start_script_jobs();
     }
 
     fn perform_one(&self, effect: Effect) {

@@ -26,6 +26,7 @@ use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown};
+use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
@@ -54,6 +55,7 @@ pub struct Node {
     /// One per worker.
     pub steps: Vec<StepCounter>,
     pub clients: Clients,
+    pub scripts: NodeScripts,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
     pub health: Health,
@@ -76,6 +78,7 @@ impl Node {
         let workers = settings.workers();
         Self {
             identity: Arc::new(identity(&settings, &me)),
+            scripts: NodeScripts::default(),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
