@@ -120,7 +120,7 @@ pub enum ChainMessage {
         /// The place at which it ends; none for the end of the keyspace.
         to: Option<u64>,
     },
-    /// Like [`ChainMessage::Chunk`], for records that are not all strings. Feature level 3.
+    /// Like [`ChainMessage::Chunk`], for records that are not all strings. Feature level 4.
     Records {
         /// The transfer.
         streaming: u32,
@@ -131,7 +131,7 @@ pub enum ChainMessage {
         /// In the last part: the stamp up to which the copy is complete.
         complete: Option<Stamp>,
     },
-    /// Like [`ChainMessage::Piece`], for the value of an element. Feature level 3.
+    /// Like [`ChainMessage::Piece`], for the value of an element. Feature level 4.
     ElementPiece {
         /// The transfer.
         streaming: u32,
@@ -218,11 +218,11 @@ pub enum Change {
     Expire(Bytes, Option<u64>),
     /// Deletes all keys and elements of the range.
     Clear,
-    /// Sets a key to a packed collection, or to the header of a large one. Feature level 3.
+    /// Sets a key to a packed collection, or to the header of a large one. Feature level 4.
     PutCollection(Bytes, Value),
-    /// Sets an element of a large collection. Feature level 3.
+    /// Sets an element of a large collection. Feature level 4.
     PutElement(Bytes, Value),
-    /// Deletes an element of a large collection. Feature level 3.
+    /// Deletes an element of a large collection. Feature level 4.
     DeleteElement(Bytes),
 }
 
@@ -312,7 +312,7 @@ impl<'a> ChangeRef<'a> {
         matches!(self, Self::PutElement(..) | Self::DeleteElement(_))
     }
 
-    /// Whether it needs feature level 3.
+    /// Whether it needs feature level 4.
     #[inline]
     pub fn needs_data_types(self) -> bool {
         self.is_element() || matches!(self, Self::PutCollection(..))

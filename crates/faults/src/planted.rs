@@ -69,7 +69,6 @@ bugs! {
     WindowSlides "window-slides" "behind: the flush window restarts with each range that changes",
     ThroughUnsynced "through-unsynced" "through: a write is acknowledged before the archive has it",
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",
-    ElementWriteClean "element-write-clean" "G11: a write to the elements of a large collection does not make its key dirty",
     OrphanIdReused "orphan-id-reused" "a new collection takes the id of a deleted one whose elements are not swept yet",
     StaleIndex "stale-index" "replacing an element does not update the index of scores or expiries",
 }

@@ -120,7 +120,7 @@ pub struct Append<'a> {
 impl Append<'_> {
     pub fn write(mut self, batch: &Batch<'_>) -> Result<(), Fault> {
         let plans = self.lock_and_check(batch)?;
-        // Collections exist only at feature level 3, and can arrive before the news of that level.
+        // Collections exist only above feature level 3, and can arrive before the news of that level.
         if !*self.is_migrated && plans.values().any(|plan| has_collections(&plan.changes)) {
             schema::migrate(self.transaction, self.node, self.mesh)?;
             *self.is_migrated = true;

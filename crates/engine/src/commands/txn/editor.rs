@@ -6,7 +6,6 @@
 
 use std::ops::Range;
 
-use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::DataRef;
 use smallvec::SmallVec;
 
@@ -26,9 +25,7 @@ pub struct Editor<'t, 'a> {
     key: &'t [u8],
     state: State,
     existed: bool,
-    /// Whether the key's own record has changed.
     is_changed: bool,
-    has_element_changes: bool,
 }
 
 #[derive(Debug)]
@@ -76,12 +73,12 @@ impl<'t, 'a> Editor<'t, 'a> {
             }
         }
         let existed = entry.is_some();
-        Ok(Self { txn, key, state, existed, is_changed: false, has_element_changes: false })
+        Ok(Self { txn, key, state, existed, is_changed: false })
     }
 
     pub(super) fn replacing(txn: &'t mut Txn<'a>, key: &'t [u8], kind: Kind) -> Self {
         let state = State::empty(txn, kind);
-        Self { txn, key, state, existed: false, is_changed: true, has_element_changes: false }
+        Self { txn, key, state, existed: false, is_changed: true }
     }
 
     /// Whether the key held this collection before the edit.
@@ -165,7 +162,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             None => packed::put(&mut state.packed, state.kind, packed_at, element.subkey, element.value.slice()),
         }
         state.len += usize::from(is_new);
-        self.has_element_changes = true;
+        self.is_changed = true;
     }
 
     #[inline]
@@ -205,7 +202,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             self.state.packed.drain(bytes);
         }
         self.state.len = self.state.len.saturating_sub(1);
-        self.has_element_changes = true;
+        self.is_changed = true;
         true
     }
 
@@ -229,7 +226,7 @@ impl<'t, 'a> Editor<'t, 'a> {
             }
         }
         self.state.len -= ranks.len();
-        self.has_element_changes = true;
+        self.is_changed = true;
     }
 
     /// Replaces the metadata.
@@ -249,14 +246,13 @@ impl<'t, 'a> Editor<'t, 'a> {
     /// Completes the edit. Writes nothing if nothing changed. An empty collection is deleted, unless it is a stream or a string.
     #[inline]
     pub fn save(self) {
-        let Self { txn, key, state, is_changed, has_element_changes, .. } = self;
+        let Self { txn, key, state, is_changed, .. } = self;
         let is_gone =
             state.len == 0 && !matches!(state.kind, Kind::Stream | Kind::String) || txn.has_passed(state.expires_ms);
-        let skips_header = planted::is(Bug::ElementWriteClean) && state.id.is_some() && !is_changed;
-        match is_changed || has_element_changes {
+        match is_changed {
             true if is_gone => txn.delete_record(key),
-            true if !skips_header => txn.log.put_collection(txn.hint(key), key, state.stored(), state.expires_ms),
-            _ => {}
+            true => txn.log.put_collection(txn.hint(key), key, state.stored(), state.expires_ms),
+            false => {}
         }
         txn.log.scratch = state.packed;
     }
