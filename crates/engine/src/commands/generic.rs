@@ -123,7 +123,7 @@ fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
     Ok(())
 }
 
-/// COPY source destination [DB 0] [REPLACE]
+/// `COPY source destination [DB 0] [REPLACE]`
 fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut replaces, mut index) = (false, 3);
     while index < args.len() {

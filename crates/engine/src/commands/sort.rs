@@ -240,7 +240,7 @@ fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> 
     }
 }
 
-/// SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]
+/// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]`
 fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_store: bool) -> Result<(), CommandError> {
     let mut sort = Sort::parse(args, may_store)?;
     let values = sort.run(txn, args[1])?;
