@@ -8,7 +8,7 @@ mod transfer;
 
 use std::time::Duration;
 
-use crate::client::Client;
+use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -26,6 +26,8 @@ fn start(plan: Plan, nodes: usize) -> Mesh {
     }
     mesh.until_well(0, nodes, TIMEOUT);
     mesh.until_spread(0, TIMEOUT);
+    // A new head waits out a lease, which a long failure timeout makes longer than a command may wait.
+    until("every range is served", TIMEOUT, || matches!(mesh.ask(0, &["DBSIZE"]), Ok(Reply::Integer(_))));
     mesh
 }
 
