@@ -125,7 +125,7 @@ fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
     Ok(())
 }
 
-/// COPY source destination [DB selected] [REPLACE]
+/// `COPY source destination [DB selected] [REPLACE]`
 fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (mut replaces, mut index) = (false, 3);
     while index < args.len() {
