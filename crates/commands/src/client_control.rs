@@ -159,7 +159,7 @@ fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, 
     Ok(Ran { reply, close, action: Some(Action::Kill(ids)) })
 }
 
-/// CLIENT PAUSE milliseconds [WRITE | ALL]
+/// `CLIENT PAUSE milliseconds [WRITE | ALL]`
 fn pause(view: &View, options: &[Bytes]) -> Result<Action, Reply> {
     let mode = match &options[1..] {
         [] => PauseMode::All,

@@ -13,7 +13,7 @@ use super::{Catalog, Step, is_flush_mode};
 /// An error quotes at most this much of an argument.
 const MAX_QUOTED_BYTES: usize = 128;
 
-/// FUNCTION LOAD [REPLACE] source
+/// `FUNCTION LOAD [REPLACE] source`
 pub(super) fn load(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let (options, source) = arguments[2..].split_at(arguments.len() - 3);
     if let Some(option) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"REPLACE")) {
@@ -25,7 +25,7 @@ pub(super) fn load(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, R
     Ok(Step::Change(ScriptChange::AddLibraries { libraries, policy }, reply))
 }
 
-/// FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]
+/// `FUNCTION RESTORE payload [FLUSH | APPEND | REPLACE]`
 pub(super) fn restore(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let policy = match &arguments[3..] {
         [] => RestorePolicy::Append,
@@ -48,19 +48,19 @@ pub(super) fn restore(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step
     Ok(Step::Change(ScriptChange::AddLibraries { libraries: check(catalog, &sources)?, policy }, Reply::ok()))
 }
 
-/// FUNCTION DUMP
+/// `FUNCTION DUMP`
 pub(super) fn dump(catalog: &Catalog<'_>, _: &[Bytes]) -> Result<Step, Reply> {
     let sources = catalog.scripts.libraries.values().map(|library| &library.source);
     Ok(Step::ReplyIfCurrent(Reply::bulk(rdb::encode_libraries(sources))))
 }
 
-/// FUNCTION DELETE library
+/// `FUNCTION DELETE library`
 pub(super) fn delete(_: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let name = str::from_utf8(&arguments[2]).ok().filter(|name| name.len() <= LIBRARIES.bytes);
     Ok(Step::Change(ScriptChange::DeleteLibrary(name.unwrap_or_default().into()), Reply::ok()))
 }
 
-/// FUNCTION FLUSH [SYNC | ASYNC]
+/// `FUNCTION FLUSH [SYNC | ASYNC]`
 pub(super) fn flush(_: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     if arguments.len() > 3 {
         return Err(too_many_arguments(arguments));
@@ -71,7 +71,7 @@ pub(super) fn flush(_: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply>
     Ok(Step::Change(ScriptChange::AddLibraries { libraries: Vec::new(), policy: RestorePolicy::Flush }, Reply::ok()))
 }
 
-/// FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]
+/// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`
 pub(super) fn list(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let (mut options, mut pattern, mut with_code) = (arguments[2..].iter(), None, false);
     while let Some(option) = options.next() {
@@ -94,7 +94,7 @@ pub(super) fn list(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, R
     Ok(Step::ReplyIfCurrent(Reply::Array(listed.map(|library| describe_library(library, with_code)).collect())))
 }
 
-/// FUNCTION STATS
+/// `FUNCTION STATS`
 pub(super) fn stats(catalog: &Catalog<'_>, _: &[Bytes]) -> Result<Step, Reply> {
     let libraries = &catalog.scripts.libraries;
     let functions: usize = libraries.values().map(|library| library.functions.len()).sum();

@@ -16,7 +16,7 @@ pub(super) fn load(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, R
     Ok(Step::Change(change, Reply::text(sha.as_str())))
 }
 
-/// SCRIPT EXISTS sha1 [sha1 ...]
+/// `SCRIPT EXISTS sha1 [sha1 ...]`
 pub(super) fn exists(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     let exists = |sha: &Bytes| Sha::parse(sha).and_then(|sha| catalog.source(sha)).is_some();
     let found: Vec<Reply> = arguments[2..].iter().map(|sha| Reply::Integer(exists(sha).into())).collect();
@@ -30,7 +30,7 @@ pub(super) fn show(catalog: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, R
     Ok(source.map_or_else(|| Step::ReplyIfCurrent(no_script()), |source| Step::Reply(Reply::Bulk(source))))
 }
 
-/// SCRIPT FLUSH [SYNC | ASYNC]
+/// `SCRIPT FLUSH [SYNC | ASYNC]`
 pub(super) fn flush(_: &Catalog<'_>, arguments: &[Bytes]) -> Result<Step, Reply> {
     if !is_flush_mode(&arguments[2..]) {
         return Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
