@@ -114,7 +114,7 @@ fn short_commands_that_run_for_long_do_not_time_out() {
     let (key, mut client) = (tag_where(&mesh, |replicas| replicas[0] == 1), connect(&mesh.nodes[0].client));
     call(&mut client, &format!("SET {key} {}", "x".repeat(4_000)));
     // The head runs a pipeline in one step. It grows until that step outlasts the 2.5 s of a forwarded command.
-    for commands in (0..=8).map(|power| 1 << power) {
+    for commands in (0..=12).map(|power| 1 << power) {
         let start = Instant::now();
         client.raw(format!("LCS {key} {key} LEN\r\n").repeat(commands).as_bytes()).expect("sent");
         (0..commands).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Integer(4_000)));

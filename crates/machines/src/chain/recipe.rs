@@ -1,6 +1,6 @@
 //! Replicates a command instead of the values that it produced (`replication.mode = command`).
 //!
-//! Appending ten bytes to a megabyte produces a new megabyte. A serving replica has the same data as its predecessor before each write
+//! Appending ten bytes to a plain string produces a whole new value. A serving replica has the same data as its predecessor before each write
 //! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
 //! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
 //!

@@ -14,8 +14,9 @@ fn chain_of(members: &[NodeId]) -> World {
     world
 }
 
+/// Short enough to stay a plain string. A longer one is stored in blocks, and only the changed block is replicated.
 fn long() -> String {
-    "x".repeat(100_000)
+    "x".repeat(900)
 }
 
 /// The writes of all forwards that wait on a link.
@@ -48,7 +49,7 @@ fn a_command_travels_where_it_is_shorter_than_what_it_made() {
         world.deliver_one(from, to, false);
     }
     world.deliver();
-    assert_eq!(world.outcome(ticket), Some(&Outcome::Replied(Reply::Integer(100_001))));
+    assert_eq!(world.outcome(ticket), Some(&Outcome::Replied(Reply::Integer(901))));
     assert_eq!((counters(&world, A), counters(&world, B)), ((1, 0), (1, 0)));
     world.equal(&[A, B, C]);
 }
