@@ -7,6 +7,7 @@ mod causes_once;
 pub mod chain;
 pub mod changes;
 pub mod client;
+pub mod config;
 pub mod election;
 pub mod events;
 pub mod follow;

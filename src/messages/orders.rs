@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::ConfigChange;
 use crate::scripts::ScriptChange;
 use keyval_types::{Incarnation, NodeId, Version};
 
@@ -92,4 +93,6 @@ pub enum Order {
     },
     /// Commits a change of the scripts, or only waits for the earlier ones. The answer is their revision. Needs feature level 5.
     Scripts(Option<ScriptChange>),
+    /// Commits the changes of one `CONFIG SET`. The answer is a dictionary version that has them. Needs feature level 5.
+    Config(Vec<ConfigChange>),
 }

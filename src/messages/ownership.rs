@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::chain::Counted;
+use crate::config::ConfigChange;
 pub use crate::orders::Order;
 use crate::scripts::ScriptChange;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
@@ -485,6 +486,8 @@ pub enum Command {
         /// The change.
         change: ScriptChange,
     },
+    /// Change parameters of `CONFIG SET`, all at once. Needs feature level 5.
+    ChangeConfig(Vec<ConfigChange>),
 }
 
 /// An operator's word that clients' writes shall wait.

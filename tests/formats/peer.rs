@@ -162,6 +162,7 @@ fn ownership_messages_keep_their_bytes() {
         TakeOver { version: VERSION },
         Configure { key: "node_expiry".into(), value: "1h".into() },
         Scripts(None),
+        Config(Vec::new()),
     );
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
     let cases = [messages, refused, wrap(orders, |order| OwnershipMessage::Order { id, order })];

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use keyval::machines::dictionary::Dictionary;
+use keyval::messages::config::ConfigChange;
 use keyval::messages::election::{Entry, HardState, Payload, SeatsChange};
 use keyval::messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
 };
 use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
-use keyval::types::{Epoch, FeatureLevel, NodeId, RangeId};
+use keyval::types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
 use keyval::wire::codec;
 
 use crate::golden::{Golden, case, wrap};
@@ -50,6 +51,7 @@ fn log_entries_keep_their_bytes() {
         RaiseFeatureLevel(FeatureLevel(2)),
         CreateRanges { first: RangeId(16), chains: vec![vec![Holder { node, incarnation, state: HolderState::Serving }]] },
         ChangeScripts { revision: 4, change: ScriptChange::FlushScripts },
+        ChangeConfig(Vec::new()),
     );
     let payloads = variants!(Payload:
         Empty,
@@ -154,5 +156,25 @@ fn scripts_keep_their_bytes() {
         .cbor(changes)
         .cbor(variants!(RestorePolicy: Append, Replace, Flush))
         .cbor(case("Dictionary/scripts", dictionary))
+        .finish();
+}
+
+#[test]
+fn runtime_config_keeps_its_bytes() {
+    let changes = variants!(ConfigChange:
+        MaxMemory(Some(1 << 30)),
+        Eviction(Some(Eviction::Idlest)),
+        IdleTimeout(Some(60)),
+        MaxClients(Some(100)),
+        KeyspaceEvents(KeyspaceEvents::parse(b"Ex").expect("known letters")),
+        Remember { name: "hz".into(), value: "20".into() },
+    );
+    let mut dictionary = Dictionary::found_at(FeatureLevel::TRANSACTIONS, MESH, settings(), candidate(A));
+    apply(&mut dictionary, &Command::ChangeConfig(changes.iter().map(|(_, change)| change.clone()).collect()));
+    let policies = Eviction::ALL.into_iter().map(|(name, policy)| (format!("Eviction/{name}"), policy));
+    Golden::open("config.txt")
+        .cbor(changes)
+        .cbor(policies.collect())
+        .cbor(case("Dictionary/config", dictionary))
         .finish();
 }

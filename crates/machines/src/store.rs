@@ -9,6 +9,7 @@
 //! `direct` executes commands between steps, `approach` prefetches keys, `relief` evicts, and `recall` loads the archive.
 
 mod approach;
+mod config;
 mod databases;
 pub(crate) mod deprecated;
 pub(crate) mod direct;
@@ -38,7 +39,7 @@ use keyval_messages::changes::Changes;
 use keyval_messages::client::Request;
 use keyval_messages::ownership::{Chain, ReplicationMode};
 use keyval_messages::pool::Pool;
-use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Timing, Version, near};
+use keyval_types::{Epoch, Instant, KeyspaceEvents, NodeId, Now, RangeId, Timing, Version, near};
 pub use recall::Lookup;
 use recall::{Salvage, Unread};
 use relief::Relief;
@@ -190,6 +191,7 @@ impl Store {
                 memory: Memory::of_worker(config.worker, config.workers),
                 sharded_ranges: usize::MAX,
                 pin_zero: false,
+                keyspace_events: KeyspaceEvents::NONE,
                 unused_ranges: 0..0,
                 pinned_backlog_bytes: limits.backlog_bytes,
                 dictionary: None,
@@ -424,6 +426,7 @@ impl Store {
         if let Some(before) = &before {
             self.drop_forgotten_ranges(now, (&before.published.dictionary, &dictionary), effects);
         }
+        self.adopt_config(&dictionary.config);
         self.adopt_databases(&dictionary);
         let ranges = dictionary.chains.len();
         let owned = (self.config.worker..ranges).step_by(self.config.workers);

@@ -1,8 +1,10 @@
 //! What gives way when memory is full.
 
+use serde::{Deserialize, Serialize};
+
 /// Which keys heads delete when a holder of their ranges has no room (`memory.policy`). The names are those that clients of Redis
 /// know.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Eviction {
     /// None: what may need more memory is refused.
     #[default]

@@ -16,7 +16,9 @@ use keyval_messages::chain::COPIED;
 use keyval_messages::client::Outcome;
 use keyval_messages::ownership::{MeshSettings, Pause, ReplicationMode};
 use keyval_messages::pool::Pool;
-use keyval_types::{Eviction, FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId, Timing, Version};
+use keyval_types::{
+    Eviction, FeatureLevel, Incarnation, Instant, KeyspaceEvents, NodeId, Now, RangeId, Timing, Version,
+};
 
 /// A pinned range keeps this many times more recent writes than a sharded one, because it may take all writes of the mesh.
 const PINNED_BACKLOG_FACTOR: usize = 16;
@@ -162,6 +164,8 @@ pub struct Around {
     pub sharded_ranges: usize,
     /// Whether database 0 is pinned.
     pub pin_zero: bool,
+    /// The value of `notify-keyspace-events`.
+    pub keyspace_events: KeyspaceEvents,
     /// The ranges that database 0 would use otherwise. They refuse commands on keys.
     pub unused_ranges: Range<u16>,
     /// Replaces [`Limits::backlog_bytes`] for a pinned range.

@@ -138,7 +138,8 @@ impl Memory {
     /// How full this store is, when others have to hear of it anew. Who was full says so until it has some room again, or it
     /// would say the one and the other by turns.
     pub fn news(&mut self, limits: &Limits) -> Option<u16> {
-        if limits.memory == usize::MAX {
+        // A store that was full must still report that its limit was lifted.
+        if limits.memory == usize::MAX && self.told == 0 {
             return None;
         }
         let (level, was) = (self.level(limits), self.told >= FULL);

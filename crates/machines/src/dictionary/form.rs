@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
+use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
@@ -38,6 +39,9 @@ pub(super) struct Form {
     /// Present once a script was stored, which needs feature level 5.
     #[serde(default, skip_serializing_if = "Scripts::is_unused")]
     scripts: Arc<Scripts>,
+    /// Present after a `CONFIG SET`, which needs feature level 5.
+    #[serde(default, skip_serializing_if = "RuntimeConfig::is_default")]
+    config: RuntimeConfig,
 }
 
 /// The first field of a snapshot.
@@ -91,6 +95,7 @@ impl From<Dictionary> for Form {
             gone: dictionary.gone.into_iter().collect(),
             expired: dictionary.expired,
             scripts: dictionary.scripts,
+            config: dictionary.config,
             lives: lives.list,
             causes,
             chains,
@@ -136,6 +141,7 @@ impl TryFrom<Form> for Dictionary {
             gone: form.gone.into_iter().collect(),
             expired: form.expired,
             scripts: form.scripts,
+            config: form.config,
         })
     }
 }

@@ -10,6 +10,7 @@
 //! Not here: what should be changed and when (`ownership`), and where things should lie (`placement`).
 
 mod chains;
+mod config;
 mod databases;
 mod feature_level;
 mod form;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use keyval_messages::config::RuntimeConfig;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
     Applied, Candidate, Cause, Chain, Command, Holder, HolderState, Member, MeshSettings, Pause, Role, Standing,
@@ -56,6 +58,8 @@ pub struct Dictionary {
     pub gone: BTreeMap<NodeId, Gone>,
     /// The scripts and function libraries. Versions that do not change them share them.
     pub scripts: Arc<Scripts>,
+    /// What `CONFIG SET` has set.
+    pub config: RuntimeConfig,
     /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
     expired: BTreeSet<NodeId>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
@@ -148,6 +152,7 @@ impl Dictionary {
             paused: None,
             gone: BTreeMap::new(),
             scripts: Arc::default(),
+            config: RuntimeConfig::default(),
             expired: BTreeSet::new(),
             feature_level,
             reported: ReportedLevels::default(),
@@ -176,6 +181,7 @@ impl Dictionary {
             paused,
             gone,
             scripts,
+            config: RuntimeConfig::default(),
             expired,
             feature_level,
             reported,
@@ -202,6 +208,7 @@ impl Dictionary {
             Command::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
             Command::CreateRanges { first, chains } => self.create_ranges(*first, chains),
             Command::ChangeScripts { revision, change } => self.change_scripts(*revision, change),
+            Command::ChangeConfig(changes) => self.change_config(changes),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

@@ -12,6 +12,7 @@
 //! orders to the commander, `orders` takes them there; `verify` compares copies, whoever commands. Not here: who is heard (`heartbeat`), where things should lie
 //! (`placement`), what a command does (`dictionary`), how data travels (`chain`).
 
+mod config;
 mod contract;
 mod databases;
 mod drain;

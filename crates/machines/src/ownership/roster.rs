@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
 use keyval_messages::scripts::ScriptChange;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId};
 
 use super::Effect;
+use super::config::ConfigOrders;
 use super::drain::{self, Drained};
 use super::scripts::ScriptOrders;
 use super::settings::Settings;
@@ -34,6 +36,7 @@ pub(super) struct Desk {
     wishes: Wishes,
     settings: Settings,
     scripts: ScriptOrders,
+    config: ConfigOrders,
     drained: Drained,
     /// Whether clients' writes shall be paused, where that is not so yet; and who waits to hear how it stands.
     wish: Option<Option<Pause>>,
@@ -132,6 +135,11 @@ impl Desk {
     /// A client changes the scripts. Answered by [`Desk::take_replies`].
     pub fn change_scripts(&mut self, asker: Asker, change: Option<ScriptChange>, dictionary: &Dictionary) {
         self.replies.extend(self.scripts.receive(asker, change, dictionary));
+    }
+
+    /// A client runs `CONFIG SET`. Answered by [`Desk::take_replies`].
+    pub fn change_config(&mut self, asker: Asker, changes: Vec<ConfigChange>) {
+        self.replies.extend(self.config.receive(asker, changes));
     }
 
     /// An operator pauses clients' writes, or lets them go on. The last word counts; an old one that comes again does not.
@@ -234,6 +242,7 @@ impl Desk {
             self.replies.extend(self.wishes.settle(dictionary));
             self.replies.extend(self.settings.settle(dictionary));
             self.replies.extend(self.scripts.settle(dictionary));
+            self.replies.extend(self.config.settle(dictionary));
         }
         for (node, Drop { askers, alone }) in self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node))
         {
@@ -272,6 +281,7 @@ impl Desk {
             .or_else(|| remove_replaced(dictionary, watch))
             .or_else(|| self.drained.next(now, dictionary))
             .or_else(|| self.raise_feature_level(dictionary))
+            .or_else(|| self.config.next(dictionary))
             .or_else(|| self.scripts.next(dictionary))
     }
 

@@ -26,7 +26,7 @@ impl Store {
     fn share_backlog(&mut self, dictionary: &Dictionary) {
         let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
         let pinned = dictionary.pinned().filter(|(_, range, _)| self.owns(*range)).count();
-        let bytes = BACKLOG_BYTES.min(self.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
+        let bytes = BACKLOG_BYTES.min(self.around.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
         self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
         self.around.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
     }
@@ -47,7 +47,7 @@ impl Store {
     /// Tells the other workers how much memory the pinned ranges of this one take, if that has changed noticeably.
     pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
         if self.config.workers > 1 {
-            effects.extend(self.around.memory.pinned.news(self.limits.memory).map(Effect::PinnedBytes));
+            effects.extend(self.around.memory.pinned.news(self.around.limits.memory).map(Effect::PinnedBytes));
         }
     }
 }

@@ -1,0 +1,108 @@
+//! The commander commits `CONFIG SET` orders one at a time, and answers each with a dictionary version that includes it.
+//!
+//! An order is sent again until it is answered. Recent answers are kept, so that a late copy does not undo a newer order.
+
+use std::collections::VecDeque;
+
+use keyval_messages::config::ConfigChange;
+use keyval_messages::ownership::Command;
+
+use super::roster::{Asker, Reply};
+use crate::dictionary::Dictionary;
+
+const MAX_WAITING: usize = 256;
+const MAX_ANSWERS: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct ConfigOrders {
+    /// Oldest first.
+    waiting: VecDeque<(Asker, Vec<ConfigChange>)>,
+    answers: VecDeque<Reply>,
+}
+
+impl ConfigOrders {
+    /// Takes an order. Returns its answer if that is known at once.
+    pub fn receive(&mut self, asker: Asker, changes: Vec<ConfigChange>) -> Option<Reply> {
+        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == asker) {
+            return Some(answer.clone());
+        }
+        if self.waiting.iter().all(|(waiting, _)| *waiting != asker) {
+            if self.waiting.len() == MAX_WAITING {
+                return Some((asker, Err("TRYAGAIN too many parameters are being set; nothing was done".into())));
+            }
+            self.waiting.push_back((asker, changes));
+        }
+        None
+    }
+
+    /// Answers the orders that are done or refused. No proposal may be under way.
+    pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        while let Some((asker, changes)) = self.waiting.front() {
+            match dictionary.changed_config(changes) {
+                Ok(Some(_)) => break,
+                outcome => replies.push((*asker, outcome.map(|_| vec![dictionary.version.0.to_string()]))),
+            }
+            self.waiting.pop_front();
+        }
+        self.answers.extend(replies.iter().cloned());
+        self.answers.drain(..self.answers.len().saturating_sub(MAX_ANSWERS));
+        replies
+    }
+
+    /// The command to propose next.
+    pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
+        let (_, changes) = self.waiting.front()?;
+        dictionary.changed_config(changes).ok().flatten().map(|_| Command::ChangeConfig(changes.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
+    use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId};
+    use keyval_wire::codec;
+
+    use super::*;
+
+    fn founded(level: FeatureLevel) -> Dictionary {
+        let founder = Candidate {
+            id: NodeId(1),
+            incarnation: Incarnation(1),
+            name: "one".into(),
+            addresses: Addresses::default(),
+            zone: String::new(),
+            weight: 100,
+            role: Role::Drone,
+            archives: false,
+            shares: false,
+        };
+        Dictionary::found_at(level, MeshId(1), MeshSettings { ranges: 16, ..MeshSettings::default() }, founder)
+    }
+
+    fn timeout(seconds: u32) -> Vec<ConfigChange> {
+        vec![ConfigChange::IdleTimeout(Some(seconds))]
+    }
+
+    #[test]
+    fn orders_apply_in_turn_and_a_late_copy_undoes_nothing() {
+        let (mut orders, mut dictionary) = (ConfigOrders::default(), founded(FeatureLevel::TRANSACTIONS));
+        let askers = [(NodeId(1), 1), (NodeId(2), 1)];
+        assert_eq!([orders.receive(askers[0], timeout(1)), orders.receive(askers[1], timeout(2))], [None, None]);
+        for (asker, version) in askers.into_iter().zip(["2", "3"]) {
+            dictionary.apply(&orders.next(&dictionary).expect("an order waits"));
+            assert_eq!(orders.settle(&dictionary), [(asker, Ok(vec![version.to_owned()]))]);
+        }
+        assert_eq!(orders.receive(askers[0], timeout(1)), Some((askers[0], Ok(vec!["2".to_owned()]))));
+        assert_eq!((orders.next(&dictionary), dictionary.config.idle_timeout_s), (None, Some(2)));
+        assert_eq!(codec::decode::<Dictionary>(&codec::encode(&dictionary)).expect("a valid snapshot"), dictionary);
+    }
+
+    #[test]
+    fn nothing_is_proposed_at_a_lower_feature_level() {
+        let (mut orders, dictionary) = (ConfigOrders::default(), founded(FeatureLevel::DATA_TYPES));
+        orders.receive((NodeId(1), 1), timeout(1));
+        assert_eq!(orders.next(&dictionary), None);
+        assert!(orders.settle(&dictionary)[0].1.as_ref().is_err_and(|why| why.contains("level 5")));
+    }
+}
