@@ -142,6 +142,7 @@ fn heading_of(path: &Path) -> String {
     let anchor = match path.file_stem().unwrap().to_str().unwrap() {
         "dump" | "sort" => "keys".to_owned(),
         "databases" => "server".to_owned(),
+        "blocking" => "lists".to_owned(),
         name => name.replace('_', "-"),
     };
     assert!(

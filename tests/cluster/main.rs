@@ -9,6 +9,7 @@
 mod archive;
 mod backup;
 mod bad_days;
+mod blocking;
 mod chaos;
 mod client;
 mod client_control;

@@ -16,8 +16,6 @@ const DATA_GROUPS: &[&str] =
 
 /// Valkey's data commands that keyval lacks.
 const UNSUPPORTED: &[&[&str]] = &[
-    // Blocking commands
-    &["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"],
     // Moving keys to another server or database
     &["migrate", "move"],
     // Debugging of Valkey itself

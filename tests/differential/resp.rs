@@ -117,6 +117,11 @@ impl<S: Read + Write> Connection<S> {
 
     /// Sends all commands, then reads their replies.
     pub fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
+        self.send(commands);
+        commands.iter().map(|command| self.receive(command)).collect()
+    }
+
+    pub fn send(&mut self, commands: &[Command]) {
         let mut output = Vec::new();
         for command in commands {
             output.extend(format!("*{}\r\n", command.len()).bytes());
@@ -127,10 +132,11 @@ impl<S: Read + Write> Connection<S> {
             }
         }
         self.0.get_mut().write_all(&output).expect("the server accepts commands");
-        let read = |command: &Command| {
-            Value::read(&mut self.0).unwrap_or_else(|error| panic!("no reply to {}: {error}", display(command)))
-        };
-        commands.iter().map(read).collect()
+    }
+
+    /// Reads the reply to a command that was sent.
+    pub fn receive(&mut self, command: &Command) -> Value {
+        Value::read(&mut self.0).unwrap_or_else(|error| panic!("no reply to {}: {error}", display(command)))
     }
 
     pub fn call(&mut self, line: &str) -> Value {

@@ -15,7 +15,7 @@ const VERSION: &str = "v=9.1.";
 /// A running server, which is stopped on drop.
 pub struct Valkey {
     pub connection: Connection<UnixStream>,
-    _process: Process,
+    process: Process,
 }
 
 struct Process {
@@ -34,6 +34,8 @@ impl Valkey {
         let child = Command::new(program)
             .args(["--port", "0", "--unixsocket", "socket", "--save", "", "--databases", "1"])
             .args(["--locale-collate", "C"])
+            // A blocked command times out only when the event loop runs.
+            .args(["--hz", "500"])
             // A template that asks for an endless reply ends the connection instead of filling the machine's memory.
             .args(["--client-output-buffer-limit", "normal 256mb 0 0"])
             .current_dir(&folder)
@@ -44,9 +46,21 @@ impl Valkey {
         let log = BufReader::new(process.child.stdout.as_mut().expect("a pipe"));
         let is_ready = log.lines().map_while(Result::ok).any(|line| line.contains("Ready to accept connections"));
         assert!(is_ready, "Valkey exited during startup");
-        let stream = UnixStream::connect(process.folder.join("socket")).expect("Valkey listens");
+        Some(Self { connection: process.connect(), process })
+    }
+
+    /// Opens another connection.
+    #[allow(dead_code, reason = "the engine's differential test shares this file and has one connection")]
+    pub fn connect(&self) -> Connection<UnixStream> {
+        self.process.connect()
+    }
+}
+
+impl Process {
+    fn connect(&self) -> Connection<UnixStream> {
+        let stream = UnixStream::connect(self.folder.join("socket")).expect("Valkey listens");
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-        Some(Self { connection: Connection::new(stream), _process: process })
+        Connection::new(stream)
     }
 }
 

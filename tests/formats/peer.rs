@@ -1,5 +1,7 @@
 //! Frames between nodes after the handshake.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use keyval::messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
 use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
@@ -8,9 +10,10 @@ use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels
 use keyval::messages::ownership::{Order, OwnershipMessage};
 use keyval::messages::peer::PeerMessage;
 use keyval::messages::writes::{WriteRef, Writes, put_write};
-use keyval::types::{Epoch, Sequence};
+use keyval::types::{Epoch, Incarnation, Sequence};
 use keyval::wire::codec;
 use keyval::wire::frame::{self, Frames};
+use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_engine::commands::transaction;
 
 use crate::golden::{Cases, Golden, case, wrap};
@@ -257,4 +260,30 @@ fn transaction_requests_keep_their_bytes() {
         requests: vec![Request { range: RANGE, words, write: false, session: 17 }],
     };
     check_frames("transactions.txt", wrap(cases.concat(), |words| PeerMessage::Relay(carry(words))));
+}
+
+#[test]
+fn blocking_requests_and_replies_keep_their_bytes() {
+    let waiter = WaiterId { incarnation: Incarnation(2), client: 17, first_attempt: 3 };
+    let requests = [
+        case("attempt", waiter.attempt(KEY, 4, &["BLPOP".into(), KEY, "0".into()])),
+        case("await", waiter.wait(Duration::from_millis(1_500))),
+        case("leave", waiter.leave()),
+        case("recall", waiter.recall(4)),
+    ];
+    let replies = [
+        case("blocked", BlockingReply::Blocked(vec!["5-1".into()])),
+        case("woken", BlockingReply::Woken),
+        case("idle", BlockingReply::Idle),
+        case("not_applied", BlockingReply::NotApplied),
+        case("forgotten", BlockingReply::Forgotten),
+    ];
+    let carry = |words| RelayMessage::Carry {
+        id: 9,
+        requests: vec![Request { range: RANGE, words, write: false, session: 17 }],
+    };
+    let carried =
+        |reply: BlockingReply| RelayMessage::Carried { id: 9, from: 0, outcomes: vec![Outcome::Replied(reply.into())] };
+    let cases = [wrap(requests.concat(), carry), wrap(replies.concat(), carried)];
+    check_frames("blocking.txt", wrap(cases.concat(), PeerMessage::Relay));
 }

@@ -1,4 +1,4 @@
-//! The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `REPLY` and the switches. They act on one node.
+//! The `CLIENT` subcommands that control connections: `KILL`, `PAUSE`, `UNBLOCK`, `REPLY` and the switches. They act on one node.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
 
+use super::blocking::Interruption;
 use super::client_filter::ClientFilter;
 use super::connection::{Ran, ran};
 use super::errors;
@@ -21,6 +22,8 @@ pub enum Action {
     Pause(Duration, PauseMode),
     /// Ends a pause.
     Unpause,
+    /// Ends the blocking command of the connection with this id.
+    Unblock(u64, Interruption),
 }
 
 /// Which commands a pause holds.
@@ -100,6 +103,16 @@ pub(super) const UNPAUSE: Spec = Spec {
     ..ADMIN
 };
 
+pub(super) const UNBLOCK: Spec = Spec {
+    name: "client|unblock",
+    arity: -3,
+    since: "5.0.0",
+    summary: "Ends the blocking command of a client of this node.",
+    complexity: "O(N) in the number of connections",
+    work: Work::Connection(|_, view, args| unblock(view, &args[2..]).unwrap_or_else(Ran::from)),
+    ..ADMIN
+};
+
 pub(super) const REPLY: Spec = Spec {
     name: "client|reply",
     flags: FLAGS.and(Flags::NO_MULTI).and(Flags::ALLOW_BUSY),
@@ -157,6 +170,21 @@ fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, 
     let close = ids.contains(&state.id);
     ids.retain(|id| *id != state.id);
     Ok(Ran { reply, close, action: Some(Action::Kill(ids)) })
+}
+
+/// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
+fn unblock(view: &View, options: &[Bytes]) -> Result<Ran, Reply> {
+    let interruption = match &options[1..] {
+        [] => Interruption::Timeout,
+        [reason] if reason.eq_ignore_ascii_case(b"TIMEOUT") => Interruption::Timeout,
+        [reason] if reason.eq_ignore_ascii_case(b"ERROR") => Interruption::Error,
+        [_] => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+        // Valkey ignores the options if there are several.
+        _ => Interruption::Timeout,
+    };
+    let id = u64::try_from(resp::integer(&options[0]).ok_or_else(errors::not_an_integer)?).ok();
+    let id = id.filter(|id| view.clients.iter().any(|client| client.state.id == *id && client.state.is_blocked));
+    Ok(Ran { action: id.map(|id| Action::Unblock(id, interruption)), ..Reply::Integer(id.is_some().into()).into() })
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`

@@ -196,6 +196,7 @@ const SUBCOMMANDS: &[Spec] = &[
     client_control::KILL,
     client_control::PAUSE,
     client_control::UNPAUSE,
+    client_control::UNBLOCK,
     client_control::REPLY,
     client_control::NO_EVICT,
     client_control::NO_TOUCH,
@@ -244,7 +245,7 @@ pub enum Need {
 /// What must be filled in in the view for this command; for most, nothing.
 pub fn need(spec: &Spec) -> Option<Need> {
     match spec.name {
-        "client|list" | "client|kill" => Some(Need::Clients),
+        "client|list" | "client|kill" | "client|unblock" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
         "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
         "config|get" | "waitaof" => Some(Need::Settings),
@@ -465,8 +466,13 @@ fn line(client: &ClientInfo, view: &View) -> String {
 
 /// The `flags` field of `CLIENT LIST`.
 pub(super) fn flags(state: &ConnectionState) -> String {
-    let all =
-        [(state.queued_commands.is_some(), 'x'), (state.readonly, 'r'), (state.no_evict, 'e'), (state.no_touch, 'T')];
+    let all = [
+        (state.queued_commands.is_some(), 'x'),
+        (state.is_blocked, 'b'),
+        (state.readonly, 'r'),
+        (state.no_evict, 'e'),
+        (state.no_touch, 'T'),
+    ];
     let letters: String = all.into_iter().filter_map(|(is_set, letter)| is_set.then_some(letter)).collect();
     if letters.is_empty() { "N".into() } else { letters }
 }

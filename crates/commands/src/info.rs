@@ -115,7 +115,7 @@ fn clients(_: &View, facts: &Facts, text: &mut String) {
         "connected_clients": facts.clients,
         "cluster_connections": 0,
         "maxclients": facts.max_clients,
-        "blocked_clients": 0,
+        "blocked_clients": facts.blocked_clients,
         "tracking_clients": 0,
     );
 }

@@ -55,6 +55,8 @@ pub struct ConnectionState {
     pub no_touch: bool,
     /// Set by `CLIENT CAPA redirect`.
     pub accepts_redirects: bool,
+    /// Whether it waits in a blocking command. Set only in a [`ClientInfo`].
+    pub is_blocked: bool,
 }
 
 impl ConnectionState {
@@ -148,7 +150,9 @@ pub struct Facts {
     pub cpu_system_s: f64,
     /// Clients connected now.
     pub clients: u64,
-    /// How many there may be.
+    /// Those that wait in a blocking command.
+    pub blocked_clients: u64,
+    /// How many clients there may be.
     pub max_clients: u64,
     /// Bytes of commands and replies that are held for them.
     pub client_bytes: u64,

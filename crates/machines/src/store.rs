@@ -45,7 +45,9 @@ use recall::{Salvage, Unread};
 use relief::Relief;
 pub use terms::{Config, Effect, Input, Outcomes};
 
-pub use crate::chain::{Archiving, FULL, Gone, Inspect, Limits, Progress, ScriptJob, Transfers, kill_request};
+pub use crate::chain::{
+    Archiving, FULL, Gone, Inspect, Limits, Progress, RECEIPT_LIFETIME, ScriptJob, Transfers, kill_request,
+};
 
 /// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
 const BACKLOG_BYTES: usize = 256 << 20;
@@ -101,7 +103,10 @@ impl Machine for Store {
                 self.with(now, range, effects, |replica, ctx| replica.hear(from, incarnation, frame, ctx));
             }
             Input::LinkUp(node) => self.at_neighbours(now, node, effects, RangeReplica::link_up),
-            Input::LinkDown(node) => self.at_neighbours(now, node, effects, RangeReplica::link_down),
+            Input::LinkDown(node) => {
+                self.at_neighbours(now, node, effects, RangeReplica::link_down);
+                self.drop_waiters_of(now, node, effects);
+            }
             Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
                 // G20: an order for another epoch has been overtaken.
                 if replica.chain().epoch == epoch {
@@ -200,6 +205,7 @@ impl Store {
                 garbage: Garbage::default(),
                 change_log: Some(Box::default()),
                 watches: Watches::default(),
+                waiter_bytes: 0,
                 scripts: ScriptState::default(),
                 keeping: Keeping::default(),
                 recall_until: None,
@@ -372,6 +378,14 @@ impl Store {
         for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.is_neighbour(node)) {
             act(replica, node, &mut Context { now, around: &mut self.around, effects, expected: 1 });
             self.touched.push(replica.range());
+        }
+    }
+
+    fn drop_waiters_of(&mut self, now: Now, node: NodeId, effects: &mut Vec<Effect>) {
+        for replica in self.replicas.iter_mut().flatten() {
+            if replica.drop_waiters_of(node, &mut Context { now, around: &mut self.around, effects, expected: 1 }) {
+                self.touched.push(replica.range());
+            }
         }
     }
 

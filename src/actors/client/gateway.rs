@@ -23,7 +23,7 @@ use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::addresses::{GatewayAddress, for_client};
 use crate::actors::state::clients::Client;
-use crate::actors::state::messages::{Close, Evict};
+use crate::actors::state::messages::{Close, Evict, Unblock};
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
 use crate::commands::errors;
@@ -91,6 +91,7 @@ impl Gateway {
         let address = |gateway: &Addr<Self>| GatewayAddress {
             close: gateway.clone().recipient(),
             evict: gateway.clone().recipient(),
+            unblock: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
         let listeners = vec![(client, Door::Plain), (cluster, Door::Cluster)];
@@ -224,6 +225,16 @@ impl Handler<Evict> for Gateway {
     fn handle(&mut self, evict: Evict, _context: &mut Context<Self>) {
         if let Some((_, session)) = self.sessions.get(&evict.0) {
             deliver(session, evict);
+        }
+    }
+}
+
+impl Handler<Unblock> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, unblock: Unblock, _context: &mut Context<Self>) {
+        if let Some((_, session)) = self.sessions.get(&unblock.client) {
+            deliver(session, unblock);
         }
     }
 }

@@ -19,6 +19,7 @@ use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
+use crate::commands::blocking::WaiterId;
 use crate::machines::door::{self, Effect, Input};
 use crate::machines::{heartbeat, ownership};
 use crate::messages::client::{RelayMessage, Reply, Request};
@@ -54,8 +55,26 @@ pub struct Notify {
 #[rtype(result = "()")]
 pub struct Answers(pub Vec<(u32, Reply)>);
 
+/// A request of a blocking command, which names its router session itself.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct SubmitBlocking {
+    pub request: Request,
+    /// As in [`Submit`].
+    pub passes_on: bool,
+    /// The session and its command, if they want the reply.
+    pub reply_to: Option<(Addr<Session>, WaiterId)>,
+}
+
+/// The reply to a [`SubmitBlocking`].
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct BlockingAnswer(pub WaiterId, pub Reply);
+
 struct PendingBatch {
     session: Addr<Session>,
+    /// Present for the request of a blocking command.
+    waiter: Option<WaiterId>,
     unanswered: usize,
 }
 
@@ -112,7 +131,10 @@ impl Router {
     fn send_replies(&mut self, ticket: u64, answers: Vec<(u32, Reply)>) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         pending.unanswered = pending.unanswered.saturating_sub(answers.len());
-        deliver(&pending.session, Answers(answers));
+        match pending.waiter {
+            None => deliver(&pending.session, Answers(answers)),
+            Some(id) => answers.into_iter().for_each(|(_, reply)| deliver(&pending.session, BlockingAnswer(id, reply))),
+        }
         if pending.unanswered == 0 {
             self.pending.remove(&ticket);
         }
@@ -149,8 +171,10 @@ impl Handler<Submit> for Router {
     fn handle(&mut self, submit: Submit, context: &mut Context<Self>) {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
-        self.pending
-            .insert(ticket, PendingBatch { session: submit.session.clone(), unanswered: submit.requests.len() });
+        self.pending.insert(
+            ticket,
+            PendingBatch { session: submit.session.clone(), waiter: None, unanswered: submit.requests.len() },
+        );
         let Submit { client: session, requests, passes_on, reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
         let input = Input::Submit { ticket, session, requests, passes_on, reads_here };
@@ -166,6 +190,19 @@ impl Handler<Notify> for Router {
         // The complement of a client id is no client's id.
         let (ticket, session) = (self.last_ticket, !client);
         self.step(Input::Submit { ticket, session, requests, passes_on: true, reads_here: false }, context);
+    }
+}
+
+impl Handler<SubmitBlocking> for Router {
+    type Result = ();
+
+    fn handle(&mut self, SubmitBlocking { request, passes_on, reply_to }: SubmitBlocking, context: &mut Context<Self>) {
+        self.last_ticket += 1;
+        let (ticket, session) = (self.last_ticket, request.session);
+        if let Some((session, id)) = reply_to {
+            self.pending.insert(ticket, PendingBatch { session, waiter: Some(id), unanswered: 1 });
+        }
+        self.step(Input::Submit { ticket, session, requests: vec![request], passes_on, reads_here: false }, context);
     }
 }
 

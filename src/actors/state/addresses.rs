@@ -7,7 +7,7 @@ use actix::Recipient;
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
-    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, VerifyRequest,
+    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, Unblock, VerifyRequest,
 };
 use crate::machines::{door, heartbeat, ownership, store};
 
@@ -36,6 +36,7 @@ pub struct Actors {
 pub struct GatewayAddress {
     pub close: Recipient<Close>,
     pub evict: Recipient<Evict>,
+    pub unblock: Recipient<Unblock>,
 }
 
 /// The element of a per-worker list that serves this client.

@@ -32,6 +32,8 @@ pub struct Client {
     deadline: AtomicU64,
     /// Set by `CLIENT KILL`, before the session has ended.
     killed: AtomicBool,
+    /// Whether it waits in a blocking command.
+    blocked: AtomicBool,
     /// The connection state and last command, as of the last batch.
     latest: Mutex<(ConnectionState, &'static str)>,
 }
@@ -42,6 +44,7 @@ pub struct Clients {
     pub pause: ClientPause,
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
     count: AtomicUsize,
+    blocked: AtomicUsize,
     last_id: AtomicU64,
     refused: AtomicU64,
     evicted: AtomicU64,
@@ -78,7 +81,7 @@ impl Client {
     fn info(&self) -> ClientInfo {
         let (state, command) = lock(&self.latest).clone();
         ClientInfo {
-            state,
+            state: ConnectionState { is_blocked: self.blocked.load(Ordering::Relaxed), ..state },
             address: self.from.to_string(),
             door_address: self.local.to_string(),
             since_ms: self.since_ms,
@@ -96,8 +99,8 @@ impl Clients {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let latest = Mutex::new((ConnectionState::new(id, false), ""));
         let (active_ms, deadline) = (AtomicU64::new(since_ms), AtomicU64::new(0));
-        let killed = AtomicBool::new(false);
-        let client = Arc::new(Client { id, from, local, door, since_ms, active_ms, deadline, killed, latest });
+        let (killed, blocked) = (AtomicBool::new(false), AtomicBool::new(false));
+        let client = Arc::new(Client { id, from, local, door, since_ms, active_ms, deadline, killed, blocked, latest });
         lock(&self.all).insert(id, client.clone());
         self.count.fetch_add(1, Ordering::Relaxed);
         client
@@ -115,6 +118,25 @@ impl Clients {
         if let Some(client) = lock(&self.all).get(&id) {
             client.killed.store(true, Ordering::Relaxed);
         }
+    }
+
+    pub fn set_blocked(&self, client: &Client, is_blocked: bool) {
+        match (client.blocked.swap(is_blocked, Ordering::AcqRel), is_blocked) {
+            (false, true) => _ = self.blocked.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.blocked.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+    }
+
+    pub fn mark_unblocked(&self, id: u64) {
+        if let Some(client) = lock(&self.all).get(&id) {
+            self.set_blocked(client, false);
+        }
+    }
+
+    /// The number of clients that wait in a blocking command.
+    pub fn blocked(&self) -> usize {
+        self.blocked.load(Ordering::Relaxed)
     }
 
     pub fn record_refusal(&self) {

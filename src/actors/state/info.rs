@@ -20,6 +20,7 @@ pub fn facts(node: &Node) -> Facts {
         cpu_user_s: process.user_s,
         cpu_system_s: process.system_s,
         clients: node.clients.count() as u64,
+        blocked_clients: node.clients.blocked() as u64,
         max_clients: node.settings.client.max_clients as u64,
         connections,
         connections_refused,

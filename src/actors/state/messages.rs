@@ -7,6 +7,7 @@ use actix::Message;
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::exit::Exit;
+use crate::commands::blocking::Interruption;
 use crate::machines::election::Published;
 use crate::messages::joining::JoinAnswer;
 use crate::messages::ownership::{Candidate, Order};
@@ -71,3 +72,11 @@ pub struct Close;
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Evict(pub u64);
+
+/// Ends the blocking command of a client, for `CLIENT UNBLOCK`.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Unblock {
+    pub client: u64,
+    pub interruption: Interruption,
+}

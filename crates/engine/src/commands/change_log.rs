@@ -273,6 +273,14 @@ impl ChangeLog {
         self.stage_element(id, element.subkey, action);
     }
 
+    /// Stages a receipt, which replaces one of the same name. See [`Keyspace::receipt`].
+    pub fn put_receipt(&mut self, name: &[u8], value: &[u8]) {
+        self.put_element(
+            CollectionId::RECEIPTS,
+            Element { subkey: name, value: DataRef::Among(value), expires_ms: None },
+        );
+    }
+
     #[inline]
     pub(super) fn delete_element(&mut self, id: CollectionId, subkey: &[u8]) {
         self.stage_element(id, subkey, Action::DeleteElement);

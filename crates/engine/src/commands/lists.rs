@@ -24,7 +24,7 @@ fn push(
 }
 
 /// LPOP and RPOP: key \[count\]
-fn pop(
+pub(super) fn pop(
     txn: &mut Txn<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -50,7 +50,7 @@ fn pop(
 }
 
 /// The arguments of `LMPOP`.
-struct MultiPop<'a> {
+pub(super) struct MultiPop<'a> {
     keys: &'a [&'a [u8]],
     end: End,
     count: usize,
@@ -58,7 +58,7 @@ struct MultiPop<'a> {
 
 impl<'a> MultiPop<'a> {
     /// Parses the arguments from `numkeys` on, which is at index `at`.
-    fn parse(args: Args<'a>, at: usize) -> Result<Self, CommandError> {
+    pub fn parse(args: Args<'a>, at: usize) -> Result<Self, CommandError> {
         let keys = at_least(1, args, at).ok_or(CommandError::other("ERR numkeys should be greater than 0"))?;
         let (keys, options) = args.0[at + 1..].split_at_checked(keys).ok_or(CommandError::Syntax)?;
         let options = Args(options);
@@ -72,7 +72,7 @@ impl<'a> MultiPop<'a> {
     }
 
     /// Pops from the first list that exists. Returns false, without a reply, if none does.
-    fn run(&self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<bool, CommandError> {
+    pub fn run(&self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<bool, CommandError> {
         for key in self.keys {
             let write = |popped: Elements<'_>| {
                 reply.array(2);
@@ -96,7 +96,7 @@ fn lmpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
 }
 
 /// LMOVE source destination LEFT | RIGHT LEFT | RIGHT, and RPOPLPUSH source destination
-fn move_element(
+pub(super) fn move_element(
     txn: &mut Txn<'_>,
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -258,7 +258,7 @@ fn write_elements(reply: &mut ReplyWriter<'_>, elements: Elements<'_>, from: End
 }
 
 /// Parses `LEFT` or `RIGHT`.
-fn end(args: Args<'_>, at: usize) -> Result<End, CommandError> {
+pub(super) fn end(args: Args<'_>, at: usize) -> Result<End, CommandError> {
     if args.is(at, "LEFT") {
         Ok(End::Front)
     } else if args.is(at, "RIGHT") {
@@ -303,16 +303,16 @@ fn from_front(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }
 
-const LIST: DataCommand =
+pub(super) const LIST: DataCommand =
     DataCommand { keys: KeyPlaces::ONE, categories: &["list"], group: "list", ..DataCommand::DEFAULTS };
-const SOURCE_AND_DESTINATION: KeyPlaces = KeyPlaces { first: 1, last: 2, step: 1 };
+pub(super) const SOURCE_AND_DESTINATION: KeyPlaces = KeyPlaces { first: 1, last: 2, step: 1 };
 
 const GROW: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const GROW_FAST: Flags = GROW.and(Flags::FAST);
 
 const READ: &[&str] = &["RO", "access"];
-const INSERT: &[&str] = &["RW", "insert"];
-const POP: &[&str] = &["RW", "access", "delete"];
+pub(super) const INSERT: &[&str] = &["RW", "insert"];
+pub(super) const POP: &[&str] = &["RW", "access", "delete"];
 const DELETE: &[&str] = &["RW", "delete"];
 
 pub(super) const COMMANDS: &[DataCommand] = &[

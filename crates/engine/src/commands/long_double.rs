@@ -37,6 +37,12 @@ pub fn add(old: &[u8], increment: &[u8]) -> Result<Vec<u8>, LongDoubleError> {
     if sum.is_finite() { Ok(format(sum).into_bytes()) } else { Err(LongDoubleError::NotFinite) }
 }
 
+/// A thousand times a number given as text, rounded up. It saturates outside the range of the result.
+pub(super) fn thousandths(text: &[u8]) -> Option<i128> {
+    let product = (parse(text)? * LongDouble::from_u128(1000).value).value;
+    Some(product.to_i128_r(128, Round::TowardPositive, &mut true).value)
+}
+
 /// Parses a decimal or hexadecimal number, or an infinity. None if it overflows or underflows to zero.
 fn parse(text: &[u8]) -> Option<LongDouble> {
     let text = str::from_utf8(text).ok().filter(|text| text.len() <= MAX_TEXT_BYTES)?.to_ascii_lowercase();

@@ -13,6 +13,7 @@
 
 mod args;
 mod bitmaps;
+pub mod blocking;
 mod call;
 mod change_log;
 pub mod deprecated;

@@ -81,6 +81,8 @@ impl KeyPlaces {
     pub const ONE: Self = Self { first: 1, last: 1, step: 1 };
     /// Every argument.
     pub const ALL: Self = Self { first: 1, last: -1, step: 1 };
+    /// Every argument before a timeout.
+    pub const ALL_BUT_LAST: Self = Self { first: 1, last: -2, step: 1 };
     /// Every other argument, from the first on.
     pub const PAIRS: Self = Self { first: 1, last: -1, step: 2 };
 

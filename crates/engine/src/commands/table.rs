@@ -18,6 +18,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     hashes::COMMANDS,
     hash_expiry::COMMANDS,
     lists::COMMANDS,
+    super::blocking::COMMANDS,
     sets::COMMANDS,
     set_algebra::COMMANDS,
     sorted_sets::members::COMMANDS,

@@ -52,6 +52,8 @@ fn any_command() -> impl Strategy<Value = String> {
         "GETEX K PERSIST",
         "APPEND K V",
         "STRLEN K",
+        "BLPOP K a 0",
+        "BZPOPMIN K a 0",
         "INCRBY K -7",
         "MGET K a b",
         "MSET K V a V",

@@ -31,6 +31,7 @@ mod entry;
 mod outside;
 mod page;
 mod place;
+mod receipts;
 mod record;
 mod records;
 mod remains;
@@ -168,7 +169,7 @@ impl Keyspace {
 
     /// The total length of keys, values and elements, which is the same on every replica.
     pub fn data_bytes(&self) -> usize {
-        self.data + self.large.live().data_bytes + self.large.orphaned().data_bytes
+        self.data + self.large.live().data_bytes + self.large.orphaned().data_bytes + self.receipt_bytes()
     }
 
     /// How many keys are of a kind, those whose time has come included.

@@ -160,6 +160,7 @@ impl RangeReplica {
         self.role = None;
         self.drop_stream(ctx);
         ctx.around.watches.forget(self.range);
+        self.dismiss_waiters(ctx);
         self.queue.dismiss_all(self.epoch, ctx);
     }
 
@@ -173,6 +174,7 @@ impl RangeReplica {
         if !self.heads() || before.chain.epoch.next() != self.epoch || before.chain.generation != self.chain.generation
         {
             ctx.around.watches.forget(self.range);
+            self.dismiss_waiters(ctx);
         }
         if !self.heads() {
             self.queue.dismiss_all(self.epoch, ctx);

@@ -180,6 +180,8 @@ pub struct Around {
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
     pub watches: Watches,
+    /// The memory of the waiters in all ranges.
+    pub waiter_bytes: usize,
     pub scripts: ScriptState,
     /// What the archive has still to be told.
     pub keeping: Keeping,

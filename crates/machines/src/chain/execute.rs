@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use keyval_engine::commands::blocking::BlockingRequest;
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
     Args, Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, arg_list, check_write_size,
@@ -61,7 +62,7 @@ pub(crate) enum Operation<'a> {
 pub(crate) enum Status {
     /// The reply is in the writer and may be sent.
     Replied,
-    /// As `Replied`, and the command set an expiry or left orphans, for which the range's timer must be updated.
+    /// As `Replied`, and the command set an expiry, left orphans or changed a key with waiters, so the range must be settled.
     RepliedWithExpiry,
     /// The reply waits in the range's queue. The range must be settled.
     Waiting,
@@ -105,7 +106,10 @@ impl RangeReplica {
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
-            let status = self.execute(&invocation, &mut reply, ctx);
+            let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
+                Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
+                None => self.execute(&invocation, &mut reply, ctx),
+            };
             if command.is_none() && status != Status::Blocked {
                 self.update_watches(Args(&args), ctx);
             }
@@ -128,12 +132,30 @@ impl RangeReplica {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
+        self.execute_with(
+            invocation,
+            reply,
+            ctx,
+            #[inline(always)]
+            |replica, reply, ctx| replica.run(invocation, reply, ctx),
+        )
+    }
+
+    /// Like [`RangeReplica::execute`], with `run` in place of the command's handler.
+    #[inline(always)]
+    pub(super) fn execute_with(
+        &mut self,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+        run: impl FnOnce(&mut Self, &mut ReplyWriter<'_>, &mut Context),
+    ) -> Status {
         let Some(admission) = self.admit(invocation, ctx) else { return Status::Blocked };
         if invocation.writes && !admission.is_alone {
             // The reply will probably wait for replication.
             reply.restart_as_value();
         }
-        self.run(invocation, reply, ctx);
+        run(self, reply, ctx);
         let status = match () {
             () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
             () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
@@ -177,7 +199,7 @@ impl RangeReplica {
 
     /// Runs the command, and leaves its changes in the store's change log.
     #[inline(always)]
-    fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
+    pub(super) fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
         if let Some(finished) = ctx.around.take_finished_script() {
             return reply.replace(finished);
         }
@@ -290,7 +312,7 @@ impl RangeReplica {
         // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
         if admission.is_alone || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
             let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
-            return if is_covered { Status::Replied } else { Status::RepliedWithExpiry };
+            return if is_covered && !self.may_wake() { Status::Replied } else { Status::RepliedWithExpiry };
         }
         let fate = if writes { Fate::Numbered } else { Fate::Read };
         self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, fate, ctx);

@@ -13,12 +13,13 @@
 //! who may reply, and `anywhere` allows reads at other replicas. `reconcile` repairs a replica from the `backlog`; `transfer` streams a whole
 //! copy, paced by `budget` and `window`, with `large` values in pieces. `memory` and `expiry` delete keys, `garbage` frees them, and `keep`
 //! feeds the archive. `recipe` replicates a command instead of its values, `verify` compares replicas, and `follow` serves backups. `around`
-//! holds the state that the ranges of a store share.
+//! holds the state that the ranges of a store share. `blocking` wakes blocked clients.
 
 mod adopt;
 mod anywhere;
 mod around;
 mod backlog;
+mod blocking;
 mod budget;
 mod execute;
 mod expiry;
@@ -60,6 +61,8 @@ pub use adopt::place_in;
 pub(super) use around::{Around, Context};
 pub use around::{Limits, Transfers};
 use backlog::{Backlog, Dirty};
+pub use blocking::RECEIPT_LIFETIME;
+use blocking::{Purge, Waiters};
 pub(super) use budget::Budget;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::Expiry;
@@ -133,6 +136,8 @@ pub(super) struct RangeReplica {
     held_back_until: Instant,
     /// Present while a long script has the keyspace.
     loan: Option<Box<Loan>>,
+    /// Present while clients are blocked on keys of this head.
+    waiters: Option<Box<Waiters>>,
     keyspace: Keyspace,
     queue: Queue,
     /// That of the chain, which each write and each frame asks for: the chain lies far away.
@@ -159,6 +164,8 @@ pub(super) struct RangeReplica {
     /// How many keys had an end when it was given that turn, or last deleted some out of turn.
     ending: usize,
     sweep: Sweep,
+    /// Present while this head has receipts.
+    purge: Option<Purge>,
     /// When the store looks at this range again: where it wants to be looked at, or before.
     pub alarm: Option<Instant>,
 }
@@ -236,6 +243,7 @@ impl RangeReplica {
             serving: 0,
             sole: false,
             loan: None,
+            waiters: None,
             keyspace: Keyspace::new(),
             weight: 0,
             whole: false,
@@ -260,6 +268,7 @@ impl RangeReplica {
             expires_at: None,
             ending: 0,
             sweep: Sweep::default(),
+            purge: None,
             alarm: None,
         }
     }
@@ -370,7 +379,7 @@ impl RangeReplica {
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
-        self.applied != before || self.has_waiting()
+        self.applied != before || self.has_waiting() || self.waiters.is_some()
     }
 
     /// Another node says something about this range.
@@ -466,6 +475,8 @@ impl RangeReplica {
         self.sweep(ctx);
         let before = self.applied;
         self.resume(ctx);
+        self.purge_receipts(ctx);
+        self.wake_waiters(ctx);
         if self.applied != before {
             // It may be more than is kept for a joiner.
             self.stream(ctx);
@@ -498,7 +509,8 @@ impl RangeReplica {
         let (turn, expiry, sweep) = (self.next_turn(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
             self.queue.next_deadline(ctx.around).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
-        [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep].into_iter().flatten().min()
+        let blocking = self.next_blocking_deadline();
+        [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep, blocking].into_iter().flatten().min()
     }
 
     /// What must be true after each step; a false belief ends the process rather than the data.

@@ -63,7 +63,7 @@ impl RangeReplica {
     }
 
     /// The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the archive, the
-    /// watched keys, the dirty keys and the backlog. `change` applies the write to the keyspace.
+    /// watched keys, the waiters, the dirty keys and the backlog. `change` applies the write to the keyspace.
     #[inline]
     pub(super) fn record_by<'a>(
         &mut self,
@@ -81,6 +81,9 @@ impl RangeReplica {
         self.keep_write(write, ctx);
         if !ctx.around.watches.is_empty() && self.heads() {
             ctx.around.watches.note_write(self.range, write);
+        }
+        if let Some(waiters) = &mut self.waiters {
+            waiters.note_write(write);
         }
         self.applied = stamp;
         if alone {

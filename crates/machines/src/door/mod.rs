@@ -111,6 +111,8 @@ pub enum Input {
     LinkUp(NodeId),
     /// These nodes are busy with large values.
     LargeTransfers(Arc<LargeTransfers>),
+    /// This session no longer wants its commands: those that are parked, or come back not applied, are refused.
+    Withdraw(u64),
 }
 
 /// What a door machine can ask for.
@@ -206,6 +208,7 @@ impl Machine for Door {
             Input::LinkDown(peer) => self.on_link_down(now, peer, effects),
             Input::LinkUp(peer) => self.on_link_up(now, peer, effects),
             Input::LargeTransfers(transfers) => self.large_transfers = transfers,
+            Input::Withdraw(session) => self.on_withdraw(now, session, effects),
         }
         self.resume_eased(now, effects);
         self.perform_send(now, effects);

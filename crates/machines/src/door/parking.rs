@@ -74,6 +74,14 @@ impl Door {
         self.answer(which, reply, effects);
     }
 
+    pub(super) fn on_withdraw(&mut self, now: Instant, session: u64, effects: &mut Vec<Effect>) {
+        let parked = self.parked.iter().filter(|which| self.batches[&which.batch].session == session);
+        for which in parked.copied().collect::<Vec<_>>() {
+            self.refuse_parked(which, false, effects);
+        }
+        self.batches.values_mut().filter(|batch| batch.session == session).for_each(|batch| batch.end = now);
+    }
+
     /// This command was carried out, or may have been: earlier ones of its line that came back must not follow it.
     pub(super) fn refuse_overtaken(&mut self, by: Which, effects: &mut Vec<Effect>) {
         let Request { range, session, .. } = *self.request(by);

@@ -454,3 +454,18 @@ fn a_command_waits_for_its_pinned_range_and_is_forwarded_from_the_cluster_port()
     let effects = case.step(adopt(created));
     assert!(matches!(&effects[..], [Effect::Carry { to: TWO, requests, .. }] if requests.len() == 2), "{effects:?}");
 }
+
+#[test]
+fn withdrawn_commands_are_refused_instead_of_sent_to_the_next_head() {
+    let mut case = Case::new(Some(TWO));
+    case.submit(7, &[request("a", true)]);
+    case.step(adopt(dictionary(2, None)));
+    case.submit(7, &[request("b", true)]);
+    case.submit(8, &[request("b", true)]);
+    assert_eq!(answers(&case.step(Input::Withdraw(7))), [(2, 0, "CLUSTERDOWN".into())]);
+    assert_eq!(answers(&case.carried(TWO, 1, vec![not_head()])), [(1, 0, "CLUSTERDOWN".into())]);
+    let effects = case.step(adopt(dictionary(3, Some(THREE))));
+    assert!(
+        matches!(&effects[..], [Effect::Carry { requests, .. }] if requests.len() == 1 && requests[0].session == 8)
+    );
+}

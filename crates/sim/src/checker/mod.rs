@@ -17,6 +17,7 @@ mod losses;
 mod never_back;
 mod objects;
 mod one_commander;
+mod pops;
 mod readers;
 mod registers;
 mod same_dictionary;
@@ -44,6 +45,7 @@ pub use losses::Losses;
 pub use never_back::NeverBack;
 pub use objects::{Asked, Call, Came, Objects};
 pub use one_commander::OneCommander;
+pub use pops::{Pops, QueueEvent};
 pub use readers::Readers;
 pub use registers::{Contradiction, Kind, Operation, Registers, judge as judge_register};
 pub use same_dictionary::SameDictionary;
@@ -168,6 +170,8 @@ pub enum Fact<'a> {
     Called(&'a Call),
     /// A client's command on a pair of collections is over.
     CollectionCall(&'a CollectionCall),
+    /// A client of the job queue has learnt something.
+    Queue(QueueEvent),
     /// The data of one replica, shown periodically and when the mesh is quiet.
     Replica {
         /// The node that has the replica.
@@ -296,6 +300,7 @@ impl Default for Checkers {
                 Box::<Registers>::default(),
                 Box::<Objects>::default(),
                 Box::<Collections>::default(),
+                Box::<Pops>::default(),
             ],
             violation: None,
         }

@@ -349,7 +349,7 @@ pub(super) fn chance(of_100: u32, random: &mut ChaCha8Rng) -> bool {
     of_100 > 0 && random.gen_range(0..100) < of_100
 }
 
-fn came_of(told: &Told) -> Came {
+pub(crate) fn came_of(told: &Told) -> Came {
     match told {
         Told::Reply(Reply::Error(error)) if is_refusal(error) => Came::Refused,
         Told::Reply(Reply::Error(error)) if !is_command_error(error) => Came::Unknown,

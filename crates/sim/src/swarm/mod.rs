@@ -46,6 +46,9 @@ const READING: Duration = Duration::from_secs(3);
 /// For so long it is left in peace then.
 const PEACE: Duration = Duration::from_secs(5);
 
+/// Shorter runs have no job queue, so that those of `tests/regress` keep their course.
+const MIN_HARM_FOR_QUEUE: Duration = Duration::from_secs(10);
+
 /// How many nodes a mesh has at first, as often as each stands here.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
 
@@ -199,12 +202,18 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         world.add_client(habits, at);
     }
     (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
+    if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_HARM_FOR_QUEUE {
+        world.start_job_queue((options.clients * 3).div_ceil(4));
+    }
     let until = world.now() + options.harm;
     while world.now() < until && world.checkers.violation().is_none() {
         nemesis.act(world);
     }
     if world.checkers.violation().is_none() {
         recovery::heal(world, nemesis);
+    }
+    if world.checkers.violation().is_none() && world.job_queue.is_used() {
+        recovery::drain_job_queue(world);
     }
     if world.checkers.violation().is_none() {
         recovery::rest(world, nemesis);
@@ -290,6 +299,11 @@ fn reads_anywhere(seed: u64) -> bool {
 fn database(seed: u64) -> Database {
     let mut random = ChaCha8Rng::seed_from_u64(seed ^ 0xDB16);
     Database::new(if random.gen_ratio(1, 5) { random.gen_range(1..=3) } else { 0 }).expect("one of the databases")
+}
+
+/// Two meshes in three have a job queue. It has a random stream of its own.
+fn has_job_queue(seed: u64) -> bool {
+    ChaCha8Rng::seed_from_u64(seed ^ 0xB10C).gen_ratio(2, 3)
 }
 
 fn weather(random: &mut ChaCha8Rng) -> Weather {

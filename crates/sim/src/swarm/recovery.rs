@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use super::nemesis::Nemesis;
 use super::{EVEN_WITHIN, HEALED_WITHIN, PEACE, READING, World};
-use crate::checker::{unequal, uneven};
+use crate::checker::{QueueEvent, unequal, uneven};
 use crate::disk::Health;
 use crate::network::{Host, Weather};
-use crate::world::{Asker, Told};
+use crate::world::{Asker, QUEUE_KEYS, Told};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, HolderState, Role, Standing};
@@ -76,6 +76,24 @@ fn become_even(world: &mut World, nemesis: &mut Nemesis) -> bool {
         world.checkers.violate(now, "even_in_time", lacking(world).unwrap_or_default());
     }
     is_even
+}
+
+/// The consumers must empty the job queue once the producer has stopped, and must then have received all that was pushed.
+pub(super) fn drain_job_queue(world: &mut World) {
+    world.job_queue.produces = false;
+    let is_empty = |world: &mut World| {
+        !world.job_queue.is_pushing()
+            && ask(world, &["EXISTS", QUEUE_KEYS[0], QUEUE_KEYS[1]]) == Some(Told::Reply(Reply::Integer(0)))
+    };
+    let is_drained = can_write(world) && world.until_each(LOOK, HEALED_WITHIN, is_empty);
+    world.stop_consumers();
+    let has_stopped = world.until_each(LOOK, HEALED_WITHIN, |world| !world.job_queue.is_popping());
+    if !has_stopped || !is_drained && can_write(world) {
+        let now = world.now();
+        world.checkers.violate(now, "drained_in_time", format!("the job queue is stuck: {:?}", world.job_queue));
+    } else if is_drained {
+        world.report_queue_event(QueueEvent::Drained);
+    }
 }
 
 /// Nothing happens for a while. Moves may have gone on: a mesh that was even can be uneven for the time that one of two steps

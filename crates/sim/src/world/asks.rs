@@ -45,6 +45,10 @@ pub enum Asker {
     Client(usize),
     /// A client that makes transfers.
     Teller(usize),
+    /// The producer of the job queue.
+    Producer,
+    /// A consumer of the job queue.
+    Consumer(usize),
 }
 
 /// What is asked.
@@ -53,6 +57,8 @@ pub(super) enum What {
     Words(Vec<Vec<Bytes>>, Door),
     /// A request that the asker has planned itself.
     Request(Request),
+    /// The same in the router session that the request names.
+    InSession(Request),
     Order(Order),
     Verify(Option<RangeId>),
 }
@@ -128,14 +134,17 @@ impl World {
             What::Verify(range) => {
                 self.tell_process(host, process, Mail::Ownership(ownership::Input::Verify { id: name, range }));
             }
-            What::Request(request) => {
-                self.asks.get_mut(&name).expect("it was looked up").each[0].parts = vec![None];
-                let (ticket, session, requests) = (name, name, vec![request]);
-                let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here: true };
-                self.tell_process(host, process, Mail::Door(input));
-            }
+            What::Request(request) => self.on_request(host, process, name, Request { session: name, ..request }, true),
+            What::InSession(request) => self.on_request(host, process, name, request, false),
             What::Words(all, door) => self.on_batch(host, process, name, all, door),
         }
+    }
+
+    fn on_request(&mut self, host: Host, process: u64, ticket: u64, request: Request, reads_here: bool) {
+        self.asks.get_mut(&ticket).expect("it was looked up").each[0].parts = vec![None];
+        let (session, requests) = (request.session, vec![request]);
+        let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
+        self.tell_process(host, process, Mail::Door(input));
     }
 
     /// What a session does with the commands it has read, `actors::session` too.
@@ -254,6 +263,8 @@ impl World {
         match asker {
             Asker::Story => drop(self.told.insert(first, (self.queue.now(), told))),
             Asker::Teller(teller) => self.teller_told(teller, &told),
+            Asker::Producer => self.producer_told(&told),
+            Asker::Consumer(consumer) => self.consumer_told(consumer, first, told),
             Asker::Client(client) => news.into_iter().for_each(|place| self.client_told(client, place, &told)),
         }
     }

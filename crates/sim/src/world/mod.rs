@@ -6,6 +6,7 @@
 
 mod asks;
 mod hosts;
+mod job_queue;
 mod sight;
 mod tellers;
 mod watch;
@@ -20,6 +21,7 @@ use rand_chacha::ChaCha8Rng;
 
 pub use asks::{Asker, Told};
 pub use hosts::{Place, Spec};
+pub use job_queue::{JobQueue, QUEUE_KEYS};
 pub use sight::Standing;
 pub use tellers::Teller;
 pub use watch::{Deed, Watch};
@@ -37,7 +39,7 @@ use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
 use keyval_machines::store::{Archiving, Lookup};
-use keyval_machines::{election, joining};
+use keyval_machines::{door, election, joining};
 use keyval_messages::client::Reply;
 use keyval_messages::events;
 use keyval_messages::joining::JoinAnswer;
@@ -87,6 +89,12 @@ enum Event {
     Client(usize),
     /// A teller sends its next command.
     Teller(usize),
+    /// The producer of the job queue pushes an element.
+    Producer,
+    /// A consumer of the job queue starts a pop, or its pop's deadline has come.
+    Consumer(usize),
+    /// A session withdraws its requests from the router of a process.
+    Withdraw(Host, u64, u64),
     /// All nodes are looked at.
     Sample,
     /// A process that ended to begin again begins.
@@ -127,6 +135,8 @@ pub struct World {
     pub clients: Vec<Client>,
     /// The clients that make transfers between accounts.
     pub tellers: Vec<Teller>,
+    /// The clients that use blocking pops.
+    pub job_queue: JobQueue,
     /// Whether fault sites are on in processes that start.
     pub sites: bool,
     eras: Eras,
@@ -168,6 +178,7 @@ impl World {
             places: Vec::new(),
             clients: Vec::new(),
             tellers: Vec::new(),
+            job_queue: JobQueue::default(),
             sites: false,
             eras: Eras::default(),
             queue: Queue::default(),
@@ -275,6 +286,11 @@ impl World {
             Event::GivenUp(ask) => self.on_told(ask, Told::Nothing),
             Event::Client(client) => self.on_client(client),
             Event::Teller(teller) => self.on_teller(teller),
+            Event::Producer => self.on_producer(),
+            Event::Consumer(consumer) => self.on_consumer(consumer),
+            Event::Withdraw(host, process, session) => {
+                self.tell_process(host, process, Mail::Door(door::Input::Withdraw(session)))
+            }
             Event::Sample => self.on_sample(),
             Event::Introduce(host, process, pause) => self.on_introduce(host, process, pause),
             Event::Begin(host, process) => {
@@ -565,6 +581,7 @@ impl Event {
             | Self::Salvaged(host, ..)
             | Self::JoinTold(host, ..)
             | Self::Submitted(host, ..)
+            | Self::Withdraw(host, ..)
             | Self::Introduce(host, ..)
             | Self::Unstall(host, ..) => Some(*host),
             Self::JoinAsked(.., asked) => Some(*asked),
@@ -573,6 +590,8 @@ impl Event {
             | Self::GivenUp(_)
             | Self::Client(_)
             | Self::Teller(_)
+            | Self::Producer
+            | Self::Consumer(_)
             | Self::Begin(..)
             | Self::Sample => None,
         }

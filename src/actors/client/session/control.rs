@@ -6,6 +6,7 @@ use actix::{AsyncContext, Context, Handler, Message};
 
 use super::Session;
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::Unblock;
 use crate::commands::client_control::{Action, ReplyMode};
 use crate::commands::resolve;
 use crate::messages::client::WordList;
@@ -58,6 +59,7 @@ impl Session {
             Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
             Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
             Action::Unpause => self.node.clients.pause.end(),
+            Action::Unblock(client, interruption) => self.node.unblock_client(Unblock { client, interruption }),
         }
     }
 }

@@ -118,7 +118,7 @@ impl Connection {
         self.layout(node).map
     }
 
-    fn layout(&self, node: &Node) -> Layout {
+    pub(super) fn layout(&self, node: &Node) -> Layout {
         let layout = match &self.published {
             Some(published) => Layout::of(&published.dictionary, self.database()),
             None => {
@@ -170,6 +170,12 @@ impl Session {
             _ => Some(arguments),
         };
         let Some(arguments) = arguments else { return };
+        if let Work::Data(_, command) = spec.work
+            && let Some(timeout) = self.blocking_timeout(command, &arguments)
+            && !self.transaction.queues(spec)
+        {
+            return self.on_blocking(spec, arguments, timeout, context);
+        }
         match spec.work {
             _ if self.transaction.queues(spec) => self.on_transaction(spec, arguments),
             Work::Transaction(_) => self.on_transaction(spec, arguments),

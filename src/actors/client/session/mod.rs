@@ -6,6 +6,7 @@
 //! until then its input is buffered (`read_ahead`).
 
 mod batch;
+mod blocking;
 mod bundles;
 mod control;
 mod direct;
@@ -47,6 +48,7 @@ use crate::io::streams::{Reader, Stream, Writer};
 use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Parser};
 use batch::Batch;
+use blocking::Blocking;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
@@ -132,6 +134,7 @@ pub struct Session {
     /// The command that `CLIENT PAUSE` holds.
     held_command: Option<WordList>,
     suspension: Suspension,
+    blocking: Blocking,
     /// The command that is dispatched again has waited for this node to catch up with the commander.
     has_caught_up: bool,
     /// The client wants no reply to the suspended command.
@@ -195,6 +198,7 @@ impl Session {
             transaction: Transaction::default(),
             held_command: None,
             suspension: Suspension::None,
+            blocking: Blocking::default(),
             has_caught_up: false,
             is_suspended_mute: false,
             reply_cache,
@@ -281,6 +285,7 @@ impl Session {
 
     /// Writes the known replies, sets the next deadline, and closes if the session is finished.
     fn settle(&mut self, context: &mut Context<Self>) {
+        self.interrupt_if_closing(context);
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
             let more =
@@ -431,7 +436,8 @@ impl Actor for Session {
         context.spawn(Reading(reader));
     }
 
-    fn stopped(&mut self, _context: &mut Context<Self>) {
+    fn stopped(&mut self, context: &mut Context<Self>) {
+        self.abandon_blocking(context);
         self.reset_transaction();
         deliver(&self.gateway, Ended(self.client.id));
     }

@@ -62,7 +62,8 @@ impl ActorFuture<Session> for Reading {
                 continue;
             }
             if !session.accepts_commands() && session.writer.is_some() {
-                if session.reads_ahead() && self.buffer_input(session, context, task) {
+                let watches = session.blocking.is_running() && !session.closing;
+                if (watches || session.reads_ahead()) && self.buffer_input(session, context, task) {
                     break;
                 }
                 return Poll::Pending;
@@ -124,18 +125,29 @@ impl Reading {
         read
     }
 
-    /// Keeps what has come, a turn's worth. True: there may be more. That the connection has ended is seen again when all this was carried out,
-    /// or by who writes.
+    /// Buffers a turn's worth of input, and returns whether there may be more. The end of the input ends a blocking command. Otherwise
+    /// it is noticed again after the buffered commands, or by a write.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
         let (mut buffer, mut reads, before) = (session.worker.borrow(Use::Input, READ), 0, session.read_ahead.held());
+        let mut has_ended = false;
         while reads < READS
-            && let Poll::Ready(Ok(1..)) = self.receive(&mut buffer, task)
+            && let Poll::Ready(result) = self.receive(&mut buffer, task)
         {
+            has_ended = !matches!(result, Ok(1..));
+            if has_ended {
+                break;
+            }
             session.read_ahead.put(&buffer);
             buffer.clear();
             reads += 1;
         }
         session.worker.give_back(Use::Input, buffer);
+        // Beyond the limit, nobody would notice that a blocked client has gone.
+        let is_over_limit = session.read_ahead.held() >= session.node.settings.client.query_limit;
+        if session.blocking.is_running() && (has_ended || is_over_limit) {
+            (session.closing, session.input_closed) = (true, has_ended);
+            session.settle(context);
+        }
         // It gets on, and by more than a word now and then. That does not help one that has left too much unread.
         if session.read_ahead.held() > before {
             session.count_held(context);

@@ -21,14 +21,14 @@ use crate::machines::dictionary::Dictionary;
 use crate::messages::client::{Reply, WordList};
 use crate::types::FeatureLevel;
 
-/// Whether a session may start commands, as far as scripts are concerned.
+/// Whether a session may start commands, as far as scripts and blocking commands are concerned.
 #[derive(Debug, Default)]
 pub(super) enum Suspension {
     #[default]
     None,
     /// This command is dispatched again when the commands before it are answered.
     AfterBatch(Box<WordList>),
-    /// A [`Resume`] will arrive.
+    /// A [`Resume`] will arrive, or a blocking command is running.
     Waiting,
 }
 

@@ -25,7 +25,7 @@ use crate::actors::state::health::Health;
 use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
-use crate::actors::state::messages::{Evict, Shutdown};
+use crate::actors::state::messages::{Evict, Shutdown, Unblock};
 use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Identity;
@@ -154,6 +154,12 @@ impl Node {
     pub fn kill_client(&self, id: u64) {
         self.clients.mark_killed(id);
         self.evict_client(id);
+    }
+
+    /// Ends the blocking command of a client of any worker. The client stops counting as blocked at once.
+    pub fn unblock_client(&self, unblock: Unblock) {
+        self.clients.mark_unblocked(unblock.client);
+        deliver(&for_client(self.gateways(), unblock.client).unblock, unblock);
     }
 
     pub fn set_archive(&self, archive: ArchiveHandle) {

@@ -1,6 +1,9 @@
 //! Sorted set commands that remove and return the members with the lowest or highest scores.
 
+use keyval_types::FeatureLevel;
+
 use super::{SORTED_SET, WRITE_FAST, write_scored};
+use crate::commands::blocking::timeout_in_seconds;
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::Kind;
 use crate::values::sorted_set::SortedSet;
@@ -20,6 +23,8 @@ enum Layout {
     Pairs,
     /// `[key, [[member, score], ...]]`.
     Keyed,
+    /// `[key, member, score]`, for one member.
+    Triple,
 }
 
 impl Layout {
@@ -32,12 +37,16 @@ impl Layout {
                 reply.bulk(key);
                 reply.array(members);
             }
+            Self::Triple => {
+                reply.array(3);
+                reply.bulk(key);
+            }
         }
     }
 
     fn begin_member(self, reply: &mut ReplyWriter<'_>) {
         match self {
-            Self::Flat => {}
+            Self::Flat | Self::Triple => {}
             Self::Pairs => reply.pair(),
             Self::Keyed => reply.array(2),
         }
@@ -93,9 +102,33 @@ fn zpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, end: End
 
 /// ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]
 fn zmpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let key_count = at_least(1, args, 1).ok_or_else(|| CommandError::other("ERR numkeys should be greater than 0"))?;
-    let (keys, options) = args[2..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
-    let pop = parse_multi_pop(Args(options))?;
+    let (keys, options) = split_keys(args, 1)?;
+    pop_first(txn, keys, parse_multi_pop(options)?, reply)
+}
+
+/// BZMPOP timeout numkeys key [key ...] MIN | MAX [COUNT count]
+fn bzmpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let (keys, options) = split_keys(args, 2)?;
+    let pop = parse_multi_pop(options)?;
+    timeout_in_seconds(args[1], txn.wall_ms())?;
+    pop_first(txn, keys, pop, reply)
+}
+
+/// BZPOPMIN or BZPOPMAX key [key ...] timeout
+fn bzpop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, end: End) -> Result<(), CommandError> {
+    timeout_in_seconds(args[args.len() - 1], txn.wall_ms())?;
+    pop_first(txn, &args[1..args.len() - 1], Pop { end, count: 1, layout: Layout::Triple }, reply)
+}
+
+/// The keys after the `numkeys` at index `at`, and the options after those.
+fn split_keys<'a>(args: Args<'a>, at: usize) -> Result<(&'a [&'a [u8]], Args<'a>), CommandError> {
+    let key_count = at_least(1, args, at).ok_or_else(|| CommandError::other("ERR numkeys should be greater than 0"))?;
+    let (keys, options) = args.0[at + 1..].split_at_checked(key_count).ok_or(CommandError::Syntax)?;
+    Ok((keys, Args(options)))
+}
+
+/// Pops from the first key that exists, or replies with a null.
+fn pop_first(txn: &mut Txn<'_>, keys: &[&[u8]], pop: Pop, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     for key in keys {
         if pop.run(txn, key, reply)? {
             return Ok(());
@@ -131,6 +164,9 @@ const POP: DataCommand = DataCommand {
     ..SORTED_SET
 };
 
+const BLOCKING_POP: DataCommand =
+    DataCommand { arity: -3, flags: WRITE_FAST.and(Flags::BLOCKING), keys: KeyPlaces::ALL_BUT_LAST, ..POP };
+
 pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "zpopmin",
@@ -152,6 +188,30 @@ pub(in crate::commands) const COMMANDS: &[DataCommand] = &[
         since: "7.0.0",
         summary: "Pops members from the first of several sorted sets that exists.",
         work: DataWork::typed(zmpop).with_keys(MovableKeys::Counted { at: 1 }),
+        ..POP
+    },
+    DataCommand {
+        name: "bzpopmin",
+        summary: "Pops the member with the lowest score from one of several sorted sets, and waits if all are empty.",
+        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Min))
+            .with_level(FeatureLevel::TRANSACTIONS),
+        ..BLOCKING_POP
+    },
+    DataCommand {
+        name: "bzpopmax",
+        summary: "Pops the member with the highest score from one of several sorted sets, and waits if all are empty.",
+        work: DataWork::typed(|txn, args, reply| bzpop(txn, args, reply, End::Max))
+            .with_level(FeatureLevel::TRANSACTIONS),
+        ..BLOCKING_POP
+    },
+    DataCommand {
+        name: "bzmpop",
+        arity: -5,
+        flags: Flags::WRITE.and(Flags::BLOCKING),
+        keys: KeyPlaces::NONE,
+        since: "7.0.0",
+        summary: "Like ZMPOP, and waits if all sorted sets are empty.",
+        work: DataWork::typed(bzmpop).with_keys(MovableKeys::Counted { at: 2 }).with_level(FeatureLevel::TRANSACTIONS),
         ..POP
     },
 ];

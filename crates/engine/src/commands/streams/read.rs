@@ -1,13 +1,17 @@
 //! `XREAD` and `XREADGROUP`.
 //!
 //! A read first selects a [`Batch`] from each stream and records the deliveries. It then replies with the batches, because the
-//! reply begins with their number. If there is none, a blocking read would wait.
+//! reply begins with their number.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::READER;
 use super::parse::{self, has_option};
 use super::replies::{self, quoted};
+use crate::commands::blocking::{Condition, check_timeout};
 use crate::commands::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::values::stream::{Pending, Stream, StreamId, StreamMut};
 
@@ -20,7 +24,8 @@ struct Request<'a> {
     ids: &'a [&'a [u8]],
     /// The most entries from each stream.
     count: usize,
-    blocks: bool,
+    /// The `BLOCK` option.
+    timeout: Option<Duration>,
     /// None for `XREAD`.
     reader: Option<GroupReader<'a>>,
 }
@@ -43,7 +48,7 @@ enum Batch {
 
 impl<'a> Request<'a> {
     fn parse(args: Args<'a>, has_group: bool, wall_ms: u64) -> Result<Self, CommandError> {
-        let (mut count, mut blocks, mut names, mut tracks_pending, mut index) = (0, false, None, true, 1);
+        let (mut count, mut timeout, mut names, mut tracks_pending, mut index) = (0, None, None, true, 1);
         let require_group = |option: &str| match has_group {
             true => Ok(()),
             false => Err(CommandError::other(format!(
@@ -52,8 +57,7 @@ impl<'a> Request<'a> {
         };
         while !has_option(args, index, "STREAMS") {
             if has_option(args, index, "BLOCK") {
-                check_timeout(args, index + 1, wall_ms)?;
-                (blocks, index) = (true, index + 2);
+                (timeout, index) = (Some(parse_timeout(args, index + 1, wall_ms)?), index + 2);
             } else if has_option(args, index, "COUNT") {
                 (count, index) = (parse::at_least_zero(args, index + 1)?, index + 2);
             } else if args.is(index, "GROUP") && index + 2 < args.len() {
@@ -80,7 +84,7 @@ impl<'a> Request<'a> {
         }
         parse::limit_repeats(keys, "key")?;
         let reader = names.map(|(group, consumer)| GroupReader { group, consumer, tracks_pending });
-        Ok(Self { keys, ids, count: if count == 0 { usize::MAX } else { count }, blocks, reader })
+        Ok(Self { keys, ids, count: if count == 0 { usize::MAX } else { count }, timeout, reader })
     }
 
     /// Checks each key and its ID. Returns the IDs after which to read.
@@ -157,17 +161,34 @@ impl GroupReader<'_> {
 }
 
 /// The IDs after `after`, if the stream has an entry among them.
-fn unread(stream: Stream<'_>, after: StreamId) -> Option<RangeInclusive<StreamId>> {
+pub(in crate::commands) fn unread(stream: Stream<'_>, after: StreamId) -> Option<RangeInclusive<StreamId>> {
     Some(after.next()?..=StreamId::MAX).filter(|ids| stream.entries(ids.clone()).len() > 0)
 }
 
-fn check_timeout(args: Args<'_>, index: usize, wall_ms: u64) -> Result<(), CommandError> {
-    match args.integer(index) {
-        Err(_) => Err(CommandError::other("ERR timeout is not an integer or out of range")),
-        Ok(..0) => Err(CommandError::other("ERR timeout is negative")),
-        Ok(ms) if ms.checked_add_unsigned(wall_ms).is_none() => Err(CommandError::other("ERR timeout is out of range")),
-        Ok(_) => Ok(()),
-    }
+fn parse_timeout(args: Args<'_>, index: usize, wall_ms: u64) -> Result<Duration, CommandError> {
+    let ms = args.integer(index).map_err(|_| CommandError::other("ERR timeout is not an integer or out of range"))?;
+    check_timeout(ms.into(), wall_ms)
+}
+
+/// The `BLOCK` option of a well-formed read.
+pub(in crate::commands) fn timeout(args: Args<'_>, has_group: bool, wall_ms: u64) -> Option<Duration> {
+    Request::parse(args, has_group, wall_ms).ok()?.timeout
+}
+
+/// What a read waits for if it finds nothing. None if it will fail, or reads a consumer's history.
+pub(in crate::commands) fn conditions<'a>(
+    txn: &mut Txn<'_>,
+    args: Args<'a>,
+    has_group: bool,
+) -> Option<Vec<(&'a [u8], Condition)>> {
+    let request = Request::parse(args, has_group, txn.wall_ms()).ok()?;
+    let group = request.reader.map(|reader| Bytes::copy_from_slice(reader.group));
+    let condition = |after| match &group {
+        None => Some(Condition::EntryAfter(after)),
+        Some(name) => (after == UNDELIVERED).then(|| Condition::Undelivered(name.clone())),
+    };
+    let positions = request.positions(txn).ok()?;
+    request.keys.iter().zip(positions).map(|(key, after)| Some((*key, condition(after)?))).collect()
 }
 
 /// Parses an ID of `XREAD`.
@@ -205,11 +226,6 @@ fn read(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, has_grou
         batches.extend(request.select(txn, key, after)?.map(|batch| (key, batch)));
     }
     match batches.len() {
-        0 if request.blocks => {
-            return Err(CommandError::other(
-                "ERR blocking is not supported and there is nothing to read; poll without BLOCK",
-            ));
-        }
         0 => reply.null_array(),
         streams => reply.nested_map(streams),
     }

@@ -153,14 +153,12 @@ fn a_small_write_to_a_long_stream_changes_few_elements() {
 }
 
 #[test]
-fn a_read_that_would_block_is_refused() {
-    let refusal = "-ERR blocking is not supported and there is nothing to read; poll without BLOCK";
+fn the_handler_of_a_blocking_read_makes_one_attempt() {
     Server::with_entries(1).expect(&[
         (0, "XREAD BLOCK 0 STREAMS s 0", "s 1-0 f v"),
-        (0, "XREAD BLOCK 0 STREAMS s $", refusal),
+        (0, "XREAD BLOCK 0 STREAMS s $", ""),
         (0, "XGROUP CREATE s g $", "OK"),
-        (0, "XREADGROUP GROUP g a BLOCK 5 STREAMS s >", refusal),
-        (0, "XINFO CONSUMERS s g", ""),
+        (0, "XREADGROUP GROUP g a BLOCK 5 STREAMS s >", ""),
         (0, "XREADGROUP GROUP g a BLOCK 5 STREAMS s 0", "s"),
     ]);
 }

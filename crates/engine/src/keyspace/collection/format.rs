@@ -59,6 +59,9 @@ impl Kind {
 pub(crate) struct CollectionId(u64);
 
 impl CollectionId {
+    /// Holds the receipts. The serial numbers of other collections begin at 1.
+    pub const RECEIPTS: Self = Self(Kind::Hash as u64);
+
     /// The lowest id of this kind whose serial number is above that of `highest`.
     pub fn after(highest: Option<Self>, kind: Kind) -> Self {
         Self((highest.map_or(0, |id| id.0 >> 8) + 1) << 8 | kind as u64)

@@ -26,6 +26,8 @@ pub(in crate::keyspace) struct LargeTable {
     next_expiry: Option<u64>,
     live: Usage,
     orphaned: Usage,
+    /// The receipts have no key and are no orphans.
+    receipts: Usage,
 }
 
 #[derive(Clone, Debug)]
@@ -80,6 +82,11 @@ impl LargeTable {
     #[inline]
     pub fn orphaned(&self) -> Usage {
         self.orphaned
+    }
+
+    #[inline]
+    pub fn receipts(&self) -> Usage {
+        self.receipts
     }
 
     /// When the first field of any hash expires.
@@ -141,6 +148,10 @@ impl LargeTable {
 
     #[inline]
     fn account(&mut self, id: CollectionId, before: Summary, after: Summary) {
+        if id == CollectionId::RECEIPTS {
+            self.receipts = after.usage;
+            return;
+        }
         let total = if before.is_orphan { &mut self.orphaned } else { &mut self.live };
         total.elements -= before.usage.elements;
         total.data_bytes -= before.usage.data_bytes;
@@ -203,7 +214,10 @@ impl LargeTable {
     /// How much [`LargeTable::free_some`] will free in all.
     pub fn amount(&self) -> Amount {
         let records: usize = self.collections.values().map(|owned| owned.large.records()).sum();
-        Amount { keys: records + self.collections.len(), bytes: self.live.memory + self.orphaned.memory }
+        Amount {
+            keys: records + self.collections.len(),
+            bytes: self.live.memory + self.orphaned.memory + self.receipts.memory,
+        }
     }
 
     /// Frees a few records, or an emptied collection. None if nothing is left. Only for a table that is being discarded.

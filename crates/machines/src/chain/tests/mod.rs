@@ -1,5 +1,6 @@
 //! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
 
+mod blocking;
 mod changes;
 mod collections;
 mod direct;

@@ -1,0 +1,299 @@
+//! A blocking command on its client's node: the state machine that attempts it, waits, and attempts it again.
+//!
+//! ```text
+//!            BLOCKED            WOKEN
+//! ATTEMPT ────────────> AWAIT ─────────> ATTEMPT ...
+//!    │ UNCERTAIN        NOTAPPLIED
+//!    └────────> RECALL ────────────> ATTEMPT ...
+//! ```
+//!
+//! - One request is outstanding at a time. The router takes it to the current head, so the command outlasts moves and failovers.
+//! - An attempt with an unknown outcome is followed by another only after a head has confirmed that it took nothing.
+//! - A timeout or an interruption waits for an outstanding attempt, and a result takes precedence over both.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::BlockingReply;
+pub use keyval_engine::commands::blocking::WaiterId;
+use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_machines::Machine;
+use keyval_machines::store::RECEIPT_LIFETIME;
+use keyval_messages::client::{Reply, Request, Words};
+use keyval_types::{Instant, Now, RangeId};
+
+use super::errors;
+
+/// How long after an attempt its result is asked for. A head keeps the receipt longer, whatever the drift of the clocks.
+pub const RECALL_WINDOW: Duration = Duration::from_secs(30);
+const _: () = assert!(RECALL_WINDOW.as_secs() * 3 / 2 <= RECEIPT_LIFETIME.as_secs());
+
+/// The pause after a refusal.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The shortest time for which a head is asked to hold an `AWAIT`.
+const MIN_HOLD: Duration = Duration::from_millis(500);
+
+/// A longer timeout counts as none, so that deadlines cannot overflow.
+const MAX_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
+
+/// Why a command ends without a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// Its timeout has passed, or `CLIENT UNBLOCK` has ended it like that.
+    Timeout,
+    /// `CLIENT UNBLOCK ... ERROR`.
+    Error,
+    /// The connection is closing. The client gets no reply.
+    Close,
+}
+
+/// What a command starts with.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Names the command.
+    pub id: WaiterId,
+    /// The command as planned for its range.
+    pub request: Request,
+    /// Zero means forever.
+    pub timeout: Duration,
+    /// The router's `client.park`, which is also how long it lets a head hold a request.
+    pub park: Duration,
+}
+
+/// An input of [`BlockingCommand`].
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The deadline has come. This input also starts the command.
+    Timer,
+    /// The reply to the outstanding request.
+    Reply(Reply),
+    /// Ends the command as soon as no result can be lost by that.
+    Interrupt(Interruption),
+}
+
+/// An effect of [`BlockingCommand`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// Submits a request to the router, as the router session in [`Request::session`]. Its reply is an [`Input::Reply`].
+    Send {
+        /// The request.
+        request: Request,
+        /// Whether the cluster port may answer with `MOVED`. Only the first request may be, since the client waits here afterwards.
+        may_redirect: bool,
+    },
+    /// Likewise submits a request whose reply is dropped.
+    Notify(Request),
+    /// Has the router refuse the client's requests that are not on their way to a head.
+    Withdraw,
+    /// The command is over, with this reply if the client gets one. A reply to an outstanding request must be dropped.
+    Finish(Option<Reply>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Attempt,
+    Await,
+    Recall,
+}
+
+/// One blocking command, from its first attempt to its reply.
+#[derive(Clone, Debug)]
+pub struct BlockingCommand {
+    id: WaiterId,
+    range: RangeId,
+    arguments: Words,
+    routing_key: Bytes,
+    writes: bool,
+    hold: Duration,
+    timeout_at: Option<Instant>,
+    step: Step,
+    /// When the request of `step` is sent. None while it is outstanding.
+    send_at: Option<Instant>,
+    next_attempt: u64,
+    attempted_at: Instant,
+    /// Some head has put the command in line.
+    has_joined: bool,
+    /// Why the last attempt was not run.
+    refusal: Option<Reply>,
+    interruption: Option<Interruption>,
+}
+
+impl Machine for BlockingCommand {
+    type Input = Input;
+    type Effect = Effect;
+
+    fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        let now = now.instant;
+        match input {
+            Input::Timer => {}
+            Input::Reply(reply) => {
+                if let Some(result) = self.on_reply(now, reply.into()) {
+                    return effects.push(Effect::Finish(Some(result)));
+                }
+            }
+            Input::Interrupt(interruption) => self.interrupt(interruption, effects),
+        }
+        if self.timeout_at.take_if(|timeout_at| *timeout_at <= now).is_some() {
+            self.interrupt(Interruption::Timeout, effects);
+        }
+        match self.interruption {
+            Some(interruption) if self.may_end(interruption) => self.end(interruption, effects),
+            _ if self.send_at.take_if(|send_at| *send_at <= now).is_some() => self.send(now, effects),
+            _ => {}
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.timeout_at.into_iter().chain(self.send_at).min()
+    }
+}
+
+impl BlockingCommand {
+    /// A command that has not been attempted yet.
+    pub fn new(Config { id, request, timeout, park }: Config, now: Instant) -> Self {
+        let args = arg_list(&request.words);
+        let routing_key = Call::new(Args(&args)).and_then(Call::first_key).map(Bytes::copy_from_slice);
+        Self {
+            id,
+            range: request.range,
+            arguments: request.words.clone(),
+            routing_key: routing_key.unwrap_or_default(),
+            writes: request.write,
+            hold: park.max(MIN_HOLD),
+            timeout_at: (!timeout.is_zero() && timeout <= MAX_TIMEOUT).then(|| now + timeout),
+            step: Step::Attempt,
+            send_at: Some(now),
+            next_attempt: id.first_attempt,
+            attempted_at: now,
+            has_joined: false,
+            refusal: None,
+            interruption: None,
+        }
+    }
+
+    /// Names the command.
+    pub fn id(&self) -> WaiterId {
+        self.id
+    }
+
+    /// The lowest number that the client's next command may give to an attempt.
+    pub fn next_attempt(&self) -> u64 {
+        self.next_attempt
+    }
+
+    /// Whether the client counts as blocked.
+    pub fn is_blocked(&self) -> bool {
+        (self.has_joined || self.refusal.is_some()) && self.interruption.is_none()
+    }
+
+    /// Whether the outcome of an attempt is still open.
+    pub fn is_in_doubt(&self) -> bool {
+        self.step == Step::Recall || self.step == Step::Attempt && self.send_at.is_none()
+    }
+
+    /// The effects of dropping the command together with its session.
+    pub fn abandon(&self) -> Vec<Effect> {
+        self.is_in_doubt().then_some(Effect::Withdraw).into_iter().chain([self.leave()]).collect()
+    }
+
+    /// Chooses the next step. Returns the client's reply if there is none.
+    fn on_reply(&mut self, now: Instant, reply: BlockingReply) -> Option<Reply> {
+        let may_recall = now < self.attempted_at + RECALL_WINDOW;
+        let (step, pause) = match (self.step, reply) {
+            (Step::Await, BlockingReply::Idle) => (Step::Await, Duration::ZERO),
+            (Step::Await, BlockingReply::Result(_)) => (Step::Await, RETRY_PAUSE),
+            (Step::Await, _) => (Step::Attempt, Duration::ZERO),
+            (Step::Attempt, BlockingReply::Blocked(ids)) => {
+                self.join(ids);
+                (Step::Await, Duration::ZERO)
+            }
+            (Step::Attempt, BlockingReply::Result(error)) if is_uncertain(&error) => (Step::Recall, Duration::ZERO),
+            (Step::Attempt, BlockingReply::Result(error)) if is_transient(&error) => {
+                self.refusal = Some(error);
+                (Step::Attempt, RETRY_PAUSE)
+            }
+            (Step::Recall, BlockingReply::NotApplied) if may_recall => (Step::Attempt, Duration::ZERO),
+            (Step::Recall, BlockingReply::Result(Reply::Error(_))) if may_recall => (Step::Recall, RETRY_PAUSE),
+            (Step::Recall, BlockingReply::Result(Reply::Error(_))) => return Some(errors::uncertain()),
+            (_, BlockingReply::Result(result)) => return Some(result),
+            _ => return Some(errors::uncertain()),
+        };
+        (self.step, self.send_at) = (step, Some(now + pause));
+        None
+    }
+
+    /// Notes that the command is in line. The IDs replace its last arguments.
+    fn join(&mut self, ids: Vec<Bytes>) {
+        self.has_joined = true;
+        if !ids.is_empty() {
+            let kept = self.arguments.len().saturating_sub(ids.len());
+            self.arguments = self.arguments[..kept].iter().cloned().chain(ids).collect();
+        }
+    }
+
+    fn interrupt(&mut self, interruption: Interruption, effects: &mut Vec<Effect>) {
+        if self
+            .interruption
+            .is_some_and(|earlier| earlier == Interruption::Close || interruption != Interruption::Close)
+        {
+            return;
+        }
+        self.interruption = Some(interruption);
+        // However short the timeout, the first attempt waits for a head like any command.
+        let is_first = !self.has_joined && self.refusal.is_none() && interruption == Interruption::Timeout;
+        if self.step == Step::Attempt && self.is_in_doubt() && !is_first {
+            effects.push(Effect::Withdraw);
+        }
+    }
+
+    /// A timeout claims that there was nothing to take, so it needs an attempt that a head has run or that was refused.
+    fn may_end(&self, interruption: Interruption) -> bool {
+        !self.is_in_doubt() && (interruption != Interruption::Timeout || self.has_joined || self.refusal.is_some())
+    }
+
+    fn end(&mut self, interruption: Interruption, effects: &mut Vec<Effect>) {
+        effects.extend(self.has_joined.then(|| self.leave()));
+        effects.push(Effect::Finish(match interruption {
+            Interruption::Timeout if self.has_joined => Some(Reply::NullArray),
+            Interruption::Timeout => self.refusal.take(),
+            Interruption::Error => Some(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+            Interruption::Close => None,
+        }));
+    }
+
+    fn send(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let may_redirect = self.next_attempt == self.id.first_attempt;
+        let request = match self.step {
+            Step::Attempt => {
+                let words = self.id.attempt(self.routing_key.clone(), self.next_attempt, &self.arguments);
+                (self.next_attempt, self.attempted_at) = (self.next_attempt + 1, now);
+                self.request(words, self.writes)
+            }
+            // The client's later requests must not queue behind it in the router. The complement of a client id is no client's id.
+            Step::Await => Request { session: !self.id.client, ..self.request(self.id.wait(self.hold), false) },
+            Step::Recall => self.request(self.id.recall(self.next_attempt - 1), true),
+        };
+        effects.push(Effect::Send { request, may_redirect });
+    }
+
+    fn leave(&self) -> Effect {
+        Effect::Notify(self.request(self.id.leave(), false))
+    }
+
+    fn request(&self, words: Words, write: bool) -> Request {
+        Request { range: self.range, words, write, session: self.id.client }
+    }
+}
+
+fn is_uncertain(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with("UNCERTAIN "))
+}
+
+/// Whether the same request may succeed later.
+fn is_transient(reply: &Reply) -> bool {
+    errors::is_for_waiting(reply) && *reply != errors::database_moved()
+}

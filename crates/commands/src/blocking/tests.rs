@@ -1,0 +1,127 @@
+//! The steps of a blocking command, with the replies given by hand.
+
+use keyval_types::Incarnation;
+
+use super::*;
+
+struct Case {
+    command: BlockingCommand,
+    now: Now,
+}
+
+impl Case {
+    /// A command whose first attempt is outstanding.
+    fn start(line: &str, timeout_ms: u64) -> Self {
+        let words = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        let config = Config {
+            id: WaiterId { incarnation: Incarnation(1), client: 7, first_attempt: 0 },
+            request: Request { range: RangeId(0), words, write: true, session: 0 },
+            timeout: Duration::from_millis(timeout_ms),
+            park: Duration::from_secs(1),
+        };
+        let mut case = Self { command: BlockingCommand::new(config, Instant(0)), now: Now::default() };
+        assert_eq!(case.step(Input::Timer), format!("ATTEMPT k 1-7-0 0 {line}"));
+        case
+    }
+
+    /// A `BLPOP` that is woken, and whose second attempt is outstanding.
+    fn woken(timeout_ms: u64) -> Self {
+        let mut case = Self::start("BLPOP k 0", timeout_ms);
+        assert_eq!(case.reply(BlockingReply::Blocked(Vec::new())), "AWAIT 1-7-0 1000");
+        assert_eq!(case.reply(BlockingReply::Woken), "ATTEMPT k 1-7-0 1 BLPOP k 0");
+        case
+    }
+
+    /// The effects in short.
+    fn step(&mut self, input: Input) -> String {
+        let mut effects = Vec::new();
+        self.command.step(self.now, input, &mut effects);
+        let show = |effect| match effect {
+            Effect::Send { request, .. } | Effect::Notify(request) => {
+                String::from_utf8(request.words.join(&b' ')).expect("text")
+            }
+            Effect::Finish(Some(Reply::Error(text))) => text.split(' ').next().unwrap_or_default().to_owned(),
+            Effect::Finish(Some(reply)) => format!("{reply:?}"),
+            effect => format!("{effect:?}"),
+        };
+        effects.into_iter().map(show).collect::<Vec<_>>().join("; ")
+    }
+
+    fn reply(&mut self, reply: impl Into<Reply>) -> String {
+        self.step(Input::Reply(reply.into()))
+    }
+
+    fn after(&mut self, span: Duration) -> String {
+        self.now.instant = self.now.instant + span;
+        self.step(Input::Timer)
+    }
+}
+
+const ELEMENT: Reply = Reply::Integer(42);
+const SECOND: Duration = Duration::from_secs(1);
+
+#[test]
+fn a_timeout_leaves_the_line_and_replies_with_a_null() {
+    let mut case = Case::start("BLPOP k 1", 1_000);
+    assert!(!case.command.is_blocked());
+    case.reply(BlockingReply::Blocked(Vec::new()));
+    assert!(case.command.is_blocked());
+    assert_eq!(case.reply(BlockingReply::Idle), "AWAIT 1-7-0 1000");
+    assert_eq!(case.after(SECOND), "LEAVE 1-7-0; NullArray");
+}
+
+#[test]
+fn a_result_takes_precedence_over_a_timeout_or_an_interruption() {
+    let mut case = Case::woken(1_000);
+    assert_eq!(case.after(SECOND), "Withdraw");
+    assert_eq!(case.step(Input::Interrupt(Interruption::Error)), "");
+    assert_eq!(case.reply(ELEMENT), "Integer(42)");
+}
+
+#[test]
+fn a_closed_connection_makes_no_further_attempt() {
+    let mut case = Case::woken(0);
+    assert_eq!(case.step(Input::Interrupt(Interruption::Close)), "Withdraw");
+    assert_eq!(case.reply(errors::try_again()), "LEAVE 1-7-0; Finish(None)");
+}
+
+#[test]
+fn further_attempts_of_xread_use_the_ids_of_the_first() {
+    let mut case = Case::start("XREAD BLOCK 0 STREAMS k l $ +", 0);
+    case.reply(BlockingReply::Blocked(vec!["5-1".into(), "0-0".into()]));
+    assert_eq!(case.reply(BlockingReply::Woken), "ATTEMPT k 1-7-0 1 XREAD BLOCK 0 STREAMS k l 5-1 0-0");
+}
+
+#[test]
+fn an_uncertain_attempt_is_recalled_until_a_head_knows_its_result() {
+    let mut case = Case::woken(1_000);
+    assert_eq!(case.reply(errors::uncertain()), "RECALL 1-7-0 1");
+    assert_eq!(case.reply(errors::uncertain()), "");
+    assert_eq!(case.after(2 * SECOND), "RECALL 1-7-0 1");
+    assert_eq!(case.reply(ELEMENT), "Integer(42)");
+}
+
+#[test]
+fn another_attempt_follows_only_if_the_last_is_known_to_have_taken_nothing() {
+    for (delay, reply, expected) in [
+        (SECOND, BlockingReply::NotApplied, "ATTEMPT k 1-7-0 2 BLPOP k 0"),
+        (SECOND, BlockingReply::Forgotten, "UNCERTAIN"),
+        (RECALL_WINDOW, BlockingReply::NotApplied, "UNCERTAIN"),
+        (RECALL_WINDOW, BlockingReply::Result(errors::try_again()), "UNCERTAIN"),
+    ] {
+        let mut case = Case::woken(0);
+        case.reply(errors::uncertain());
+        case.after(delay);
+        assert_eq!(case.reply(reply), expected);
+    }
+}
+
+#[test]
+fn refusals_are_retried_and_reported_only_if_no_head_was_reached_in_time() {
+    let mut case = Case::start("BLPOP k 1", 1_000);
+    assert_eq!(case.reply(errors::try_again()), "");
+    assert_eq!(case.after(RETRY_PAUSE), "ATTEMPT k 1-7-0 1 BLPOP k 1");
+    assert_eq!(case.after(SECOND), "Withdraw");
+    assert_eq!(case.reply(errors::try_again()), "TRYAGAIN");
+    assert_eq!(Case::woken(0).reply(errors::database_moved()), "TRYAGAIN");
+}

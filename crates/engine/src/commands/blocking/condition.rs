@@ -1,0 +1,51 @@
+//! What a blocked command waits for.
+
+use bytes::Bytes;
+
+use crate::commands::streams::read;
+use crate::commands::{Call, Txn};
+use crate::keyspace::{Keyspace, Kind};
+use crate::values::stream::{Stream, StreamId};
+
+/// A state of one key in which another attempt ends the command, with a result or with an error.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// The key holds a collection of this kind.
+    Holds(Kind),
+    /// The key holds a stream with an entry after this ID.
+    EntryAfter(StreamId),
+    /// The group with this name has an entry to deliver, or is gone.
+    Undelivered(Bytes),
+}
+
+impl Condition {
+    /// Whether a command consumes what it waits for, so that waiters have to take turns.
+    pub fn is_exclusive(&self) -> bool {
+        !matches!(self, Self::EntryAfter(_))
+    }
+
+    /// Whether a key is in this state.
+    pub fn is_met(&self, keyspace: &Keyspace, key: &[u8], wall_ms: u64) -> bool {
+        let collection = keyspace.get(key, wall_ms).and_then(|entry| keyspace.collection(entry));
+        let stream = collection.filter(|collection| collection.kind() == Kind::Stream).map(Stream::of);
+        match self {
+            Self::Holds(kind) => collection.is_some_and(|collection| collection.kind() == *kind),
+            Self::EntryAfter(id) => stream.is_some_and(|stream| read::unread(stream, *id).is_some()),
+            Self::Undelivered(name) => stream
+                .and_then(|stream| Some((stream, stream.group(name)?)))
+                .is_none_or(|(stream, group)| read::unread(stream, group.last_id).is_some()),
+        }
+    }
+}
+
+/// The keys that a blocking command would wait on, in its order, each with its condition. Empty if the command cannot wait.
+pub fn conditions<'a>(call: Call<'a>, txn: &mut Txn<'_>) -> Vec<(&'a [u8], Condition)> {
+    let holding = |kind, count| call.keys().take(count).map(|key| (key, Condition::Holds(kind))).collect();
+    match call.command.name {
+        "xread" | "xreadgroup" => read::conditions(txn, call.args, call.command.writes()).unwrap_or_default(),
+        "blmove" | "brpoplpush" => holding(Kind::List, 1),
+        "blpop" | "brpop" | "blmpop" => holding(Kind::List, usize::MAX),
+        "bzpopmin" | "bzpopmax" | "bzmpop" => holding(Kind::SortedSet, usize::MAX),
+        _ => Vec::new(),
+    }
+}

@@ -1,0 +1,56 @@
+//! Timeouts, and the forms of the requests.
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_types::Incarnation;
+
+use super::*;
+use crate::commands::{Args, arg_list};
+
+#[test]
+fn only_a_call_with_a_valid_timeout_may_block() {
+    for (line, ms) in [
+        ("BLPOP a b 2", Some(2_000)),
+        ("BLPOP a 0", Some(0)),
+        ("BRPOPLPUSH a b 0.0001", Some(1)),
+        ("BZMPOP 1.5 1 a MIN", Some(1_500)),
+        ("XREAD COUNT 1 BLOCK 7 STREAMS a $", Some(7)),
+        ("XREADGROUP GROUP g c BLOCK 0 STREAMS a >", Some(0)),
+        ("XREAD STREAMS BLOCK 7", None),
+        ("BLPOP a -1", None),
+        ("BLPOP a inf", None),
+        ("BLPOP a nan", None),
+        ("LPOP a 1", None),
+    ] {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let call = Call::new(Args(&args)).expect("a data command");
+        assert_eq!(call.timeout(1), ms.map(Duration::from_millis), "{line}");
+        assert_eq!(call.routing_key().is_none(), ms.is_some(), "{line} and the fast path");
+    }
+}
+
+#[test]
+fn requests_and_replies_parse_to_what_they_were_made_from() {
+    let (waiter, hold) =
+        (WaiterId { incarnation: Incarnation(2), client: 7, first_attempt: 3 }, Duration::from_secs(1));
+    for (words, request) in [
+        (waiter.attempt("k".into(), 4, &[Bytes::from("BLPOP")]), BlockingRequest::Attempt(4, Args(&[b"BLPOP"]))),
+        (waiter.wait(hold), BlockingRequest::Await(hold)),
+        (waiter.leave(), BlockingRequest::Leave),
+        (waiter.recall(4), BlockingRequest::Recall(4)),
+    ] {
+        let args = arg_list(&words);
+        assert_eq!(BlockingRequest::parse(Args(&args)), Some((waiter, request)));
+        assert!(Call::new(Args(&args)).is_none());
+    }
+    for reply in [
+        BlockingReply::Result(Reply::Array(vec![Reply::text("BLOCKED"), Reply::text("WOKEN")])),
+        BlockingReply::Blocked(vec!["1-0".into()]),
+        BlockingReply::Woken,
+        BlockingReply::Idle,
+        BlockingReply::NotApplied,
+        BlockingReply::Forgotten,
+    ] {
+        assert_eq!(BlockingReply::from(Reply::from(reply.clone())), reply);
+    }
+}

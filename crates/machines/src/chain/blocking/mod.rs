@@ -1,0 +1,226 @@
+//! The head's part of blocking commands.
+//!
+//! A client waits in its session. The head only keeps the order of the waiters and wakes them (`waiters`), so it never pops for a client
+//! that has gone. A woken session makes another attempt, which is an ordinary write with a receipt (`receipts`).
+//!
+//! - An attempt either ends the command or puts its waiter in line, in one step, so no write in between is missed.
+//! - An attempt does not run while an earlier waiter is entitled to one of its keys.
+//! - Waking is a hint. Whatever loses a waiter, such as a change of head, makes it attempt again.
+
+mod receipts;
+mod waiters;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, Condition, WaiterId, conditions};
+use keyval_engine::commands::{Args, Call, ReplyWriter, Txn, errors};
+use keyval_messages::client::{NotApplied, Outcome, Reply};
+use keyval_types::{Instant, NodeId};
+
+pub(super) use receipts::Purge;
+pub use receipts::RECEIPT_LIFETIME;
+#[cfg(test)]
+pub(super) use receipts::{MAX_RECEIPT_BYTES, MAX_RECEIPTS};
+#[cfg(test)]
+pub(super) use waiters::GRACE;
+pub(super) use waiters::Waiters;
+
+use crate::chain::{Context, Invocation, Operation, RangeReplica, ReplyTo, Status};
+
+/// The limit on the memory of the waiters of one store. A waiter on one short key takes about 400 bytes.
+pub(super) const MAX_WAITER_BYTES: usize = 64 << 20;
+
+/// The longest time that an `AWAIT` is held.
+const MAX_HOLD: Duration = Duration::from_secs(60);
+
+/// A waiter, with the node of its client.
+type Caller = (NodeId, WaiterId);
+
+type Conditions<'a> = Vec<(&'a [u8], Condition)>;
+
+/// What an attempt does to the waiters, unless the attempt is blocked.
+enum Update<'a> {
+    None,
+    Join(Conditions<'a>),
+    Leave,
+}
+
+impl RangeReplica {
+    /// Executes a session's request for a waiter. `reply` is as for [`RangeReplica::execute`].
+    pub(super) fn execute_blocking(
+        &mut self,
+        from: NodeId,
+        (waiter, request): (WaiterId, BlockingRequest<'_>),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let caller = (from, waiter);
+        match request {
+            BlockingRequest::Attempt(number, command) => {
+                self.attempt(invocation, (caller, number), command, reply, ctx)
+            }
+            BlockingRequest::Await(hold) => {
+                let until = ctx.instant() + hold.min(MAX_HOLD);
+                if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
+                    return Status::Waiting;
+                }
+                self.reply_with(invocation, BlockingReply::Woken.into(), reply, ctx)
+            }
+            BlockingRequest::Leave => {
+                self.leave(caller, ctx);
+                self.reply_with(invocation, Reply::ok(), reply, ctx)
+            }
+            BlockingRequest::Recall(number) => self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+                reply.replace(replica.recall(caller, number, ctx).into());
+            }),
+        }
+    }
+
+    /// Gives a reply that reflects no data, so that it needs only the leases.
+    fn reply_with(
+        &mut self,
+        invocation: &Invocation<'_>,
+        value: Reply,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        if self.answers(ctx) {
+            reply.replace(value);
+            return Status::Replied;
+        }
+        self.execute_with(invocation, reply, ctx, |_, reply, _| reply.replace(value))
+    }
+
+    fn attempt(
+        &mut self,
+        invocation: &Invocation<'_>,
+        (caller, number): (Caller, u64),
+        command: Args<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let mut update = Update::None;
+        let status = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+            let result;
+            (result, update) = match Call::new(command).filter(|call| call.may_block()) {
+                None => (errors::syntax(), Update::None),
+                Some(_) if replica.is_fenced(caller, number) => (BlockingReply::NotApplied.into(), Update::None),
+                Some(call) => replica.run_attempt(invocation, (caller, number), call, ctx),
+            };
+            reply.replace(result);
+        });
+        match update {
+            _ if status == Status::Blocked => {}
+            Update::Join(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, ctx),
+            Update::Leave => self.leave(caller, ctx),
+            Update::None => {}
+        }
+        status
+    }
+
+    /// Runs the command unless it has to yield, and leaves its changes and its receipt in the change log.
+    fn run_attempt<'a>(
+        &mut self,
+        invocation: &Invocation<'_>,
+        (caller, number): (Caller, u64),
+        call: Call<'a>,
+        ctx: &mut Context,
+    ) -> (Reply, Update<'a>) {
+        let (now, options) = (ctx.now, ctx.around.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
+        txn.configure(options);
+        let conditions = conditions(call, &mut txn);
+        let waiters = self.waiters.as_ref();
+        let is_in_line = waiters.is_some_and(|waiters| waiters.contains(caller));
+        if !waiters.is_some_and(|waiters| waiters.must_yield(caller, &conditions, &self.keyspace, now.wall_ms)) {
+            let mut reply = ReplyWriter::building();
+            self.run(&Invocation { operation: Operation::Data(call, None), ..*invocation }, &mut reply, ctx);
+            match reply.take_value().expect("every handler replies") {
+                Reply::Null | Reply::NullArray if !conditions.is_empty() => {}
+                result @ Reply::Error(_) => return (result, Update::Leave),
+                result if call.command.writes() => {
+                    return (self.keep_result(caller, number, result, ctx), Update::Leave);
+                }
+                result => return (result, Update::Leave),
+            }
+        }
+        if !is_in_line && ctx.around.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
+            return (Reply::error("ERR too many clients are blocked on the keys of this node"), Update::None);
+        }
+        (BlockingReply::Blocked(resolved_ids(&conditions)).into(), Update::Join(conditions))
+    }
+
+    fn leave(&mut self, caller: Caller, ctx: &mut Context) {
+        let listener = self.waiters.as_mut().and_then(|waiters| waiters.remove(caller, ctx));
+        self.answer_listeners(listener, BlockingReply::Woken, ctx);
+    }
+
+    /// Wakes the waiters whose turn has come, and renews or drops those whose time is over.
+    pub(super) fn wake_waiters(&mut self, ctx: &mut Context) {
+        let Some(mut waiters) = self.waiters.take() else { return };
+        let idle = waiters.expire(ctx);
+        // Database 0 has moved to other ranges, which an attempt reports.
+        let is_unused = ctx.around.unused_ranges.contains(&self.range.0);
+        self.answer_listeners(idle, if is_unused { BlockingReply::Woken } else { BlockingReply::Idle }, ctx);
+        if !self.is_lent() {
+            self.answer_listeners(waiters.wake(&self.keyspace, ctx.now), BlockingReply::Woken, ctx);
+        }
+        self.waiters = Some(waiters).filter(|waiters| !waiters.is_empty());
+    }
+
+    /// Ends `AWAIT` requests. A head without leases gives no reply (G11), so the router sends those again.
+    fn answer_listeners(
+        &mut self,
+        listeners: impl IntoIterator<Item = ReplyTo>,
+        reply: BlockingReply,
+        ctx: &mut Context,
+    ) {
+        for ReplyTo { ticket, place, .. } in listeners {
+            let outcome = match self.answers(ctx) {
+                true => Outcome::Replied(reply.clone().into()),
+                false => Outcome::NotApplied(NotApplied::Held),
+            };
+            ctx.answer(ticket, place, outcome);
+        }
+    }
+
+    /// Drops all waiters, because this node's tenure as the head has ended.
+    pub(super) fn dismiss_waiters(&mut self, ctx: &mut Context) {
+        self.purge = None;
+        let Some(mut waiters) = self.waiters.take() else { return };
+        for ReplyTo { ticket, place, .. } in waiters.remove_all(|_| true, ctx) {
+            ctx.answer(ticket, place, Outcome::NotApplied(NotApplied::NotHead(self.epoch)));
+        }
+    }
+
+    /// Drops the waiters of a node whose link broke, so that the others need not wait for them. Returns whether the range has waiters.
+    pub fn drop_waiters_of(&mut self, node: NodeId, ctx: &mut Context) -> bool {
+        let Some(waiters) = &mut self.waiters else { return false };
+        let listeners = waiters.remove_all(|(from, _)| from == node, ctx);
+        self.answer_listeners(listeners, BlockingReply::Woken, ctx);
+        true
+    }
+
+    /// Whether the range must be settled because a key with waiters has changed.
+    #[inline]
+    pub(super) fn may_wake(&self) -> bool {
+        self.waiters.as_ref().is_some_and(|waiters| waiters.has_changed_keys())
+    }
+
+    /// When the waiters or the receipts need attention next.
+    pub(super) fn next_blocking_deadline(&self) -> Option<Instant> {
+        let waiters = self.waiters.as_ref().and_then(|waiters| waiters.deadline());
+        waiters.into_iter().chain(self.purge.map(|purge| purge.at)).min()
+    }
+}
+
+/// The IDs that `$` and `+` stood for in an attempt of `XREAD`, among its other IDs.
+fn resolved_ids(conditions: &Conditions<'_>) -> Vec<Bytes> {
+    let id = |(_, condition): &(_, Condition)| match condition {
+        Condition::EntryAfter(id) => Some(id.to_string().into()),
+        Condition::Holds(_) | Condition::Undelivered(_) => None,
+    };
+    conditions.iter().filter_map(id).collect()
+}

@@ -1,0 +1,132 @@
+//! Receipts: the result of a connection's last blocking pop in a range, for a session that never got the reply.
+//!
+//! A receipt is part of the pop's write, so any later head has both or neither. A session that asks for a result which is not there gets a
+//! receipt that fences its attempt, in case that attempt is still on its way.
+//!
+//! | part | bytes |
+//! |---|---|
+//! | name | node id, incarnation and client id, each in eight big-endian bytes |
+//! | value | sequence of the write and number of the attempt, likewise; then the reply to `RECALL` in CBOR |
+//!
+//! The receipt with an empty name records that a pop got no receipt because the range had too many.
+
+use std::time::Duration;
+
+use keyval_engine::commands::blocking::BlockingReply;
+use keyval_messages::client::Reply;
+use keyval_types::{Instant, Sequence};
+use keyval_wire::codec;
+
+use super::Caller;
+use crate::chain::{Context, RangeReplica};
+
+/// A receipt is kept for at least this long, and for twice as long at most while the head is stable.
+pub const RECEIPT_LIFETIME: Duration = Duration::from_secs(45);
+
+/// The limits on the receipts of one range: their number, and the bytes beyond which they hold no more results.
+pub(in crate::chain) const MAX_RECEIPTS: usize = 65_536;
+pub(in crate::chain) const MAX_RECEIPT_BYTES: usize = 16 << 20;
+
+/// The most receipts that one write deletes.
+const MAX_PURGED: usize = 4_096;
+
+const OVERFLOW: &[u8] = b"";
+
+/// The next deletion of old receipts. Their age is measured by the head's monotonic clock, which a wrong wall clock cannot shorten.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::chain) struct Purge {
+    pub at: Instant,
+    /// The receipts of the writes up to this one are old by then.
+    through: Sequence,
+}
+
+struct Receipt<'a> {
+    sequence: Sequence,
+    attempt: u64,
+    reply: &'a [u8],
+}
+
+impl<'a> Receipt<'a> {
+    fn decode(value: &'a [u8]) -> Option<Self> {
+        let (sequence, rest) = value.split_first_chunk()?;
+        let (attempt, reply) = rest.split_first_chunk()?;
+        Some(Self { sequence: Sequence(u64::from_be_bytes(*sequence)), attempt: u64::from_be_bytes(*attempt), reply })
+    }
+}
+
+fn name((node, waiter): Caller) -> Vec<u8> {
+    [node.0, waiter.incarnation.0, waiter.client].map(u64::to_be_bytes).concat()
+}
+
+impl RangeReplica {
+    fn receipt_of(&self, caller: Caller) -> Option<Receipt<'_>> {
+        Receipt::decode(self.keyspace.receipt(&name(caller))?)
+    }
+
+    /// Whether an attempt arrives after its session has asked for the result, or has gone on.
+    pub(super) fn is_fenced(&self, caller: Caller, attempt: u64) -> bool {
+        self.receipt_of(caller).is_some_and(|receipt| receipt.attempt >= attempt)
+    }
+
+    /// Adds the receipt for an attempt's result to the change log. Returns the result.
+    pub(super) fn keep_result(&self, caller: Caller, attempt: u64, result: Reply, ctx: &mut Context) -> Reply {
+        let replaced = self.receipt_of(caller).map_or(0, |receipt| receipt.reply.len());
+        let room = (MAX_RECEIPT_BYTES + replaced).saturating_sub(self.keyspace.receipt_bytes());
+        let encoded = (result.weight() <= room).then(|| codec::encode(&result)).filter(|encoded| encoded.len() <= room);
+        let encoded = encoded.unwrap_or_else(|| codec::encode(&Reply::from(BlockingReply::Forgotten)));
+        match self.has_room_for_receipt(caller) {
+            true => self.put_receipt(&name(caller), attempt, &encoded, ctx),
+            false => self.put_receipt(OVERFLOW, 0, &[], ctx),
+        }
+        result
+    }
+
+    /// The result of an attempt. If it has none, adds the receipt that fences it to the change log.
+    pub(super) fn recall(&self, caller: Caller, attempt: u64, ctx: &mut Context) -> BlockingReply {
+        match self.receipt_of(caller) {
+            Some(receipt) if receipt.attempt == attempt => {
+                codec::decode::<Reply>(receipt.reply).map_or(BlockingReply::Forgotten, BlockingReply::from)
+            }
+            Some(receipt) if receipt.attempt > attempt => BlockingReply::Forgotten,
+            _ if self.keyspace.receipt(OVERFLOW).is_some() || !self.has_room_for_receipt(caller) => {
+                BlockingReply::Forgotten
+            }
+            _ => {
+                self.put_receipt(&name(caller), attempt, &codec::encode(&Reply::from(BlockingReply::NotApplied)), ctx);
+                BlockingReply::NotApplied
+            }
+        }
+    }
+
+    fn has_room_for_receipt(&self, caller: Caller) -> bool {
+        self.keyspace.receipt_count() < MAX_RECEIPTS || self.receipt_of(caller).is_some()
+    }
+
+    fn put_receipt(&self, name: &[u8], attempt: u64, reply: &[u8], ctx: &mut Context) {
+        let value = [&self.applied.sequence.next().0.to_be_bytes(), &attempt.to_be_bytes(), reply].concat();
+        ctx.around.change_log().put_receipt(name, &value);
+    }
+
+    /// Deletes the receipts that are old enough, and schedules the next purge.
+    pub(in crate::chain) fn purge_receipts(&mut self, ctx: &mut Context) {
+        let now = ctx.instant();
+        if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
+            let is_done = !self.is_lent() && self.numbers(ctx) && self.delete_receipts(purge.through, ctx);
+            self.purge = (!is_done).then(|| Purge { at: now + ctx.around.timing.beat(), ..purge });
+        }
+        if self.keyspace.receipt_count() > 0 && self.purge.is_none() && self.heads() {
+            self.purge = Some(Purge { at: now + RECEIPT_LIFETIME, through: self.applied.sequence });
+        }
+    }
+
+    /// Returns false if more receipts are to be deleted.
+    fn delete_receipts(&mut self, through: Sequence, ctx: &mut Context) -> bool {
+        let is_old = |value: &[u8]| Receipt::decode(value).is_none_or(|receipt| receipt.sequence <= through);
+        let deletions: Vec<_> = self.keyspace.delete_receipts(is_old).take(MAX_PURGED).collect();
+        let count = deletions.len();
+        if count > 0 {
+            self.number(deletions, ctx);
+        }
+        count < MAX_PURGED
+    }
+}

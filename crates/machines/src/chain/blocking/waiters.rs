@@ -1,0 +1,232 @@
+//! The waiters of one range, in lines by key and condition.
+//!
+//! Only the first waiter of a line is woken, unless the condition is not exclusive. It stays first until its attempt succeeds, it leaves,
+//! or its time is over. Every waiter has a deadline that its session must keep extending, so one that vanishes holds up nobody for long.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::Condition;
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::ChangeRef;
+use keyval_messages::writes::WriteRef;
+use keyval_types::{Instant, Now};
+
+use super::{Caller, Conditions};
+use crate::chain::{Context, ReplyTo};
+
+/// How long a waiter keeps its place between the reply to one request and the arrival of the next.
+pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
+
+/// About what a waiter takes, and each of its keys besides the name.
+const WAITER_BYTES: usize = 200;
+const KEY_BYTES: usize = 200;
+
+/// Numbers the waiters in the order of their arrival.
+type Arrival = u64;
+
+#[derive(Clone, Debug, Default)]
+pub(in crate::chain) struct Waiters {
+    waiters: BTreeMap<Arrival, Waiter>,
+    arrivals: BTreeMap<Caller, Arrival>,
+    lines: BTreeMap<Bytes, BTreeMap<Condition, BTreeSet<Arrival>>>,
+    deadlines: BTreeSet<(Instant, Arrival)>,
+    /// The keys whose lines may have a waiter to wake.
+    changed: BTreeSet<Bytes>,
+    next_arrival: Arrival,
+}
+
+#[derive(Clone, Debug)]
+struct Waiter {
+    caller: Caller,
+    conditions: Vec<(Bytes, Condition)>,
+    is_woken: bool,
+    /// The `AWAIT` request that is being held.
+    listener: Option<ReplyTo>,
+    deadline: Instant,
+}
+
+/// The memory of a waiter with these conditions.
+pub(super) fn footprint(conditions: &[(impl AsRef<[u8]>, Condition)]) -> usize {
+    let name = |condition: &Condition| if let Condition::Undelivered(group) = condition { group.len() } else { 0 };
+    WAITER_BYTES
+        + conditions.iter().map(|(key, condition)| KEY_BYTES + key.as_ref().len() + name(condition)).sum::<usize>()
+}
+
+impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    pub(super) fn contains(&self, caller: Caller) -> bool {
+        self.arrivals.contains_key(&caller)
+    }
+
+    pub(super) fn has_changed_keys(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
+    }
+
+    /// Notes the keys with waiters that a write changes. A change of an element comes with one of its key.
+    #[inline(never)]
+    pub fn note_write(&mut self, write: WriteRef<'_>) {
+        for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
+            match change.key() {
+                Some(key) => self.changed.extend(self.lines.get_key_value(key).map(|(key, _)| key.clone())),
+                None => self.changed.extend(self.lines.keys().cloned()),
+            }
+        }
+    }
+
+    /// Whether an earlier waiter is entitled to something that the caller would take.
+    pub(super) fn must_yield(
+        &self,
+        caller: Caller,
+        conditions: &Conditions<'_>,
+        keyspace: &Keyspace,
+        wall_ms: u64,
+    ) -> bool {
+        let arrival = self.arrivals.get(&caller).copied().unwrap_or(Arrival::MAX);
+        self.is_behind(arrival, conditions, keyspace, wall_ms)
+    }
+
+    fn is_behind(
+        &self,
+        arrival: Arrival,
+        conditions: &[(impl AsRef<[u8]>, Condition)],
+        keyspace: &Keyspace,
+        wall_ms: u64,
+    ) -> bool {
+        conditions.iter().filter(|(_, condition)| condition.is_exclusive()).any(|(key, condition)| {
+            let first = self.lines.get(key.as_ref()).and_then(|lines| lines.get(condition)?.first());
+            first.is_some_and(|first| *first < arrival) && condition.is_met(keyspace, key.as_ref(), wall_ms)
+        })
+    }
+
+    /// Puts a waiter at the end of its lines. One that is in line already keeps its place.
+    pub(super) fn join(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) {
+        let known = self.arrivals.get(&caller).copied();
+        let arrival = known.unwrap_or_else(|| self.insert(caller, conditions, ctx));
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        waiter.is_woken = false;
+        // A waiter that has yielded on one key may be first on another.
+        self.changed.extend(waiter.conditions.iter().map(|(key, _)| key.clone()));
+        if waiter.listener.is_none() {
+            self.set_deadline(arrival, ctx.instant() + GRACE);
+        }
+    }
+
+    fn insert(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) -> Arrival {
+        let arrival = self.next_arrival;
+        self.next_arrival += 1;
+        ctx.around.waiter_bytes += footprint(&conditions);
+        let own = |(key, condition)| (Bytes::copy_from_slice(key), condition);
+        let conditions: Vec<_> = conditions.into_iter().map(own).collect();
+        for (key, condition) in &conditions {
+            self.lines.entry(key.clone()).or_default().entry(condition.clone()).or_default().insert(arrival);
+        }
+        self.arrivals.insert(caller, arrival);
+        self.waiters
+            .insert(arrival, Waiter { caller, conditions, is_woken: false, listener: None, deadline: Instant(0) });
+        arrival
+    }
+
+    /// Holds an `AWAIT` until the waiter is woken, or until `until`. Returns false if the waiter must attempt again instead.
+    pub(super) fn listen(&mut self, caller: Caller, listener: ReplyTo, until: Instant) -> bool {
+        let Some(&arrival) = self.arrivals.get(&caller) else { return false };
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        if waiter.is_woken || waiter.listener.is_some() {
+            return false;
+        }
+        waiter.listener = Some(listener);
+        self.set_deadline(arrival, until);
+        true
+    }
+
+    /// Removes a waiter. Returns its `AWAIT`, which the caller must answer.
+    pub(super) fn remove(&mut self, caller: Caller, ctx: &mut Context) -> Option<ReplyTo> {
+        let arrival = self.arrivals.remove(&caller)?;
+        let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
+        self.deadlines.remove(&(waiter.deadline, arrival));
+        ctx.around.waiter_bytes -= footprint(&waiter.conditions);
+        for (key, condition) in waiter.conditions {
+            let Some(lines) = self.lines.get_mut(&key) else { continue };
+            if lines.get_mut(&condition).is_some_and(|line| line.remove(&arrival) && line.is_empty()) {
+                lines.remove(&condition);
+            }
+            if lines.is_empty() {
+                self.lines.remove(&key);
+            } else if condition.is_exclusive() {
+                self.changed.insert(key);
+            }
+        }
+        waiter.listener
+    }
+
+    /// Like [`Waiters::remove`], for the selected waiters in the order of their arrival.
+    pub(super) fn remove_all(&mut self, is_selected: impl Fn(Caller) -> bool, ctx: &mut Context) -> Vec<ReplyTo> {
+        let callers = self.waiters.values().map(|waiter| waiter.caller);
+        let callers: Vec<Caller> = callers.filter(|caller| is_selected(*caller)).collect();
+        callers.into_iter().filter_map(|caller| self.remove(caller, ctx)).collect()
+    }
+
+    /// Drops the waiters whose next request is overdue. Returns the `AWAIT` requests that have been held long enough.
+    pub(super) fn expire(&mut self, ctx: &mut Context) -> Vec<ReplyTo> {
+        let mut listeners = Vec::new();
+        while let Some(&(deadline, arrival)) = self.deadlines.first()
+            && deadline <= ctx.instant()
+        {
+            let waiter = self.waiters.get_mut(&arrival).expect("every deadline has its waiter");
+            let caller = waiter.caller;
+            match waiter.listener.take() {
+                Some(listener) => {
+                    listeners.push(listener);
+                    self.set_deadline(arrival, ctx.instant() + GRACE);
+                }
+                None => _ = self.remove(caller, ctx),
+            }
+        }
+        listeners
+    }
+
+    /// Wakes the waiters whose turn has come. Returns their `AWAIT` requests.
+    pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
+        let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
+        for key in std::mem::take(&mut self.changed) {
+            for arrival in self.candidates(&key, keyspace, now.wall_ms) {
+                if behind.contains(&arrival)
+                    || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
+                {
+                    // Its turn may come through a change of another key.
+                    behind.insert(arrival);
+                    self.changed.insert(key.clone());
+                    continue;
+                }
+                let waiter = self.waiters.get_mut(&arrival).expect("a line holds waiters");
+                waiter.is_woken = true;
+                listeners.extend(waiter.listener.take());
+                self.set_deadline(arrival, now.instant + GRACE);
+            }
+        }
+        listeners
+    }
+
+    /// The waiters of a key that are not woken yet, although their condition is met and nobody is ahead of them on this key.
+    fn candidates(&self, key: &[u8], keyspace: &Keyspace, wall_ms: u64) -> Vec<Arrival> {
+        let met =
+            self.lines.get(key).into_iter().flatten().filter(|(condition, _)| condition.is_met(keyspace, key, wall_ms));
+        let entitled =
+            met.flat_map(|(condition, line)| line.iter().take(if condition.is_exclusive() { 1 } else { line.len() }));
+        entitled.copied().filter(|arrival| !self.waiters[arrival].is_woken).collect()
+    }
+
+    fn set_deadline(&mut self, arrival: Arrival, deadline: Instant) {
+        let waiter = self.waiters.get_mut(&arrival).expect("every arrival has its waiter");
+        self.deadlines.remove(&(std::mem::replace(&mut waiter.deadline, deadline), arrival));
+        self.deadlines.insert((deadline, arrival));
+    }
+}

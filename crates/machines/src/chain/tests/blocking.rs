@@ -1,0 +1,253 @@
+//! Waiters and receipts at the head.
+
+use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
+use keyval_messages::client::Words;
+
+use super::*;
+use crate::chain::RECEIPT_LIFETIME;
+use crate::chain::blocking::{GRACE, MAX_RECEIPT_BYTES, MAX_RECEIPTS, MAX_WAITER_BYTES};
+
+const HOLD: Duration = Duration::from_millis(100);
+const BLOCKED: BlockingReply = BlockingReply::Blocked(Vec::new());
+
+/// The node of all clients.
+const ORIGIN: NodeId = NodeId(9);
+
+fn waiter(client: u64) -> WaiterId {
+    WaiterId { incarnation: Incarnation(1), client, first_attempt: 0 }
+}
+
+fn popped(key: &str, element: &str) -> BlockingReply {
+    BlockingReply::Result(Reply::Array(vec![Reply::text(key), Reply::text(element)]))
+}
+
+impl World {
+    fn send(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
+        self.tickets += 1;
+        let ticket = self.tickets - 1;
+        let requests = vec![Request { range: R, words, write, session: ticket }];
+        self.tell(at, Input::Batch { ticket, from: ORIGIN, requests });
+        ticket
+    }
+
+    fn blocking_reply(&mut self, ticket: u64) -> Option<BlockingReply> {
+        self.deliver();
+        self.outcome(ticket).map(|outcome| match outcome {
+            Outcome::Replied(reply) => reply.clone().into(),
+            other => panic!("no reply: {other:?}"),
+        })
+    }
+
+    fn start_attempt(&mut self, at: NodeId, client: u64, number: u64, line: &str) -> u64 {
+        let Request { words, write, .. } = request(line);
+        self.send(at, waiter(client).attempt(Bytes::new(), number, &words), write)
+    }
+
+    fn attempt(&mut self, at: NodeId, client: u64, number: u64, line: &str) -> BlockingReply {
+        let ticket = self.start_attempt(at, client, number, line);
+        self.blocking_reply(ticket).expect("a reply")
+    }
+
+    fn recall(&mut self, at: NodeId, client: u64, number: u64) -> BlockingReply {
+        let ticket = self.send(at, waiter(client).recall(number), true);
+        self.blocking_reply(ticket).expect("a reply")
+    }
+
+    /// Blocks a client at A. Returns the ticket of its `AWAIT`.
+    fn block(&mut self, client: u64, line: &str) -> u64 {
+        assert!(matches!(self.attempt(A, client, 0, line), BlockingReply::Blocked(_)), "{line}");
+        self.send(A, waiter(client).wait(HOLD), false)
+    }
+
+    fn is_woken(&mut self, ticket: u64) -> bool {
+        self.blocking_reply(ticket) == Some(BlockingReply::Woken)
+    }
+
+    fn waiter_bytes(&self) -> usize {
+        self.nodes[&A].store.look_into(R).0.waiter_bytes
+    }
+
+    fn receipts(&self, at: NodeId) -> usize {
+        self.nodes[&at].store.keyspace(R).expect("a replica").receipt_count()
+    }
+
+    /// Lets time pass with valid leases.
+    fn pass_time(&mut self, span: Duration) {
+        for _ in 0..span.as_millis().div_ceil(100) {
+            self.advance(100);
+            self.lease_all();
+            self.deliver();
+        }
+    }
+
+    fn hand_over(&mut self, members: &[NodeId]) {
+        self.serving(members);
+        self.adopt_all();
+        self.pass_time(Duration::from_secs(2));
+    }
+}
+
+#[test]
+fn waiters_are_served_in_the_order_of_their_arrival() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let [first, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
+    world.at_once(A, "RPUSH k a b c");
+    assert_eq!((world.is_woken(first), world.is_woken(second)), (true, false));
+    let third = world.block(3, "BLPOP k 0");
+    assert_eq!(world.attempt(A, 1, 1, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!((world.is_woken(second), world.is_woken(third)), (true, false));
+    assert_eq!(world.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "b"));
+    assert!(world.is_woken(third));
+    assert_eq!(world.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "c"));
+    assert_eq!(world.waiter_bytes(), 0);
+}
+
+#[test]
+fn a_waiter_that_finds_its_element_gone_keeps_its_place() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let [_, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
+    world.ask_batch(A, &["RPUSH k a"]);
+    world.at_once(A, "LPOP k");
+    assert_eq!(world.attempt(A, 1, 1, "BLPOP k 0"), BLOCKED);
+    world.at_once(A, "RPUSH k b");
+    let late = world.send(A, waiter(1).wait(HOLD), false);
+    assert_eq!((world.is_woken(late), world.is_woken(second)), (true, false));
+}
+
+#[test]
+fn a_waiter_that_is_behind_on_one_key_gets_its_turn_on_another() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let [_, second] = [1, 2].map(|client| world.block(client, "BLPOP a 0"));
+    let both = world.block(3, "BLPOP a b 0");
+    world.ask_batch(A, &["RPUSH a x", "RPUSH b y"]);
+    assert!(!world.is_woken(both));
+    assert_eq!(world.attempt(A, 1, 1, "BLPOP a 0"), popped("a", "x"));
+    assert_eq!((world.is_woken(second), world.is_woken(both)), (false, true));
+}
+
+#[test]
+fn only_a_write_that_ends_the_command_wakes_it() {
+    let group = "XREADGROUP GROUP g c BLOCK 0 STREAMS s >";
+    for (command, write, wakes) in [
+        ("BLPOP k 0", "RENAME list k", true),
+        ("BLPOP k 0", "SET k v", false),
+        ("BLPOP k 0", "ZADD k 1 a", false),
+        ("BZPOPMIN k 0", "ZADD k 1 a", true),
+        ("BLMOVE k d LEFT LEFT 0", "RPUSH d a", false),
+        ("XREAD BLOCK 0 STREAMS s $", "XADD s 6 f v", true),
+        ("XREAD BLOCK 0 STREAMS s 7", "XADD s 6 f v", false),
+        ("XREAD BLOCK 0 STREAMS s $", "DEL s", false),
+        (group, "XADD s 6 f v", true),
+        (group, "XGROUP DESTROY s g", true),
+        (group, "FLUSHALL", true),
+        (group, "XREADGROUP GROUP g other STREAMS s >", false),
+    ] {
+        let mut world = World::chain_of(&[A, B], 2, 2);
+        world.ask_batch(A, &["RPUSH list a", "XADD s 5 f v", "XGROUP CREATE s g $"]);
+        let ticket = world.block(1, command);
+        world.at_once(A, write);
+        assert_eq!(world.is_woken(ticket), wakes, "{command}; {write}");
+    }
+}
+
+#[test]
+fn the_turn_passes_on_when_a_waiter_leaves_vanishes_or_loses_its_link() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let [first, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
+    world.send(A, waiter(1).leave(), false);
+    assert!(world.outcome(first).is_some());
+    world.at_once(A, "RPUSH k a b");
+    assert!(world.is_woken(second));
+    let third = world.block(3, "BLPOP k 0");
+    world.pass_time(GRACE - HOLD);
+    assert_eq!(world.blocking_reply(third), Some(BlockingReply::Idle));
+    assert_eq!(world.attempt(A, 3, 1, "BLPOP k 0"), BLOCKED);
+    world.pass_time(HOLD);
+    assert_eq!(world.attempt(A, 3, 2, "BLPOP k 0"), popped("k", "a"));
+
+    let ticket = world.block(4, "BLPOP other 0");
+    world.tell(A, Input::LinkDown(ORIGIN));
+    assert!(world.outcome(ticket).is_some() && world.waiter_bytes() == 0);
+}
+
+#[test]
+fn a_new_head_has_every_waiter_attempt_again() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    let ticket = world.block(1, "BLPOP k 0");
+    world.hand_over(&[B]);
+    assert!(matches!(world.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
+    assert_eq!(world.waiter_bytes(), 0);
+    let ticket = world.send(B, waiter(1).wait(HOLD), false);
+    assert!(world.is_woken(ticket));
+}
+
+#[test]
+fn the_memory_of_waiters_is_bounded() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    let line = format!("BLPOP {} 0", "k".repeat(MAX_WAITER_BYTES / 2));
+    assert_eq!(world.attempt(A, 1, 0, &line), BLOCKED);
+    let refusal = Reply::error("ERR too many clients are blocked on the keys of this node");
+    assert_eq!(world.attempt(A, 2, 0, &line), BlockingReply::Result(refusal));
+}
+
+#[test]
+fn a_result_outlasts_a_move_and_a_failover_and_is_purged_later() {
+    let mut world = World::chain_of(&[A, B], 3, 2);
+    world.at_once(A, "RPUSH k a");
+    assert_eq!(world.attempt(A, 1, 4, "BLPOP k 0"), popped("k", "a"));
+    // So much is written that the joiner gets a copy, not the recent writes.
+    world.overwrite(1, 100);
+    world.join(C);
+    assert!(world.nodes[&B].store.transfers().streamings > 0);
+    world.promote(C);
+    world.hand_over(&[B, C]);
+    world.hand_over(&[C]);
+    world.pass_time(RECEIPT_LIFETIME - Duration::from_secs(3));
+    assert_eq!(world.recall(C, 1, 4), popped("k", "a"));
+    world.pass_time(Duration::from_secs(3));
+    assert_eq!(world.receipts(C), 0);
+}
+
+#[test]
+fn a_receipt_keeps_its_stored_form() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.at_once(A, "RPUSH k a");
+    world.attempt(A, 7, 4, "BRPOPLPUSH k k 0");
+    let mut records = Vec::new();
+    world.nodes[&A].store.keyspace(R).expect("a replica").for_each_record(|record| records.push(record.to_change()));
+    let Some(ChangeRef::PutElement(key, value, None)) = records.last().map(ChangeRef::from) else {
+        panic!("{records:?}")
+    };
+    assert_eq!(key, [4, ORIGIN.0, 1, 7].map(u64::to_be_bytes).concat());
+    assert_eq!(value.slice(), [&2_u64.to_be_bytes()[..], &4_u64.to_be_bytes(), b"\xa1\x64Bulk\x41a"].concat());
+}
+
+#[test]
+fn a_pop_that_died_with_its_head_is_fenced_at_the_next() {
+    let mut world = World::chain_of(&[A, B], 2, 2);
+    world.at_once(A, "RPUSH k a");
+    world.break_link(A, B);
+    world.start_attempt(A, 1, 0, "BLPOP k 0");
+    world.hand_over(&[B]);
+    assert_eq!(world.recall(B, 1, 0), BlockingReply::NotApplied);
+    assert_eq!(world.attempt(B, 1, 0, "BLPOP k 0"), BlockingReply::NotApplied);
+    assert_eq!(world.recall(B, 1, 0), BlockingReply::NotApplied);
+    assert_eq!(world.attempt(B, 1, 1, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!(world.receipts(B), 1);
+}
+
+#[test]
+fn a_result_without_room_is_reported_as_forgotten() {
+    let mut world = World::chain_of(&[A], 1, 1);
+    world.at_once(A, &format!("RPUSH k {} a b", "v".repeat(MAX_RECEIPT_BYTES)));
+    world.attempt(A, 0, 0, "BLPOP k 0");
+    assert_eq!(world.recall(A, 0, 0), BlockingReply::Forgotten);
+
+    let newcomer = MAX_RECEIPTS as u64;
+    (1..newcomer).for_each(|client| assert_eq!(world.recall(A, client, 0), BlockingReply::NotApplied));
+    assert_eq!(world.attempt(A, newcomer, 0, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!(world.recall(A, newcomer, 0), BlockingReply::Forgotten);
+    assert_eq!(world.receipts(A), MAX_RECEIPTS + 1);
+    world.pass_time(2 * RECEIPT_LIFETIME + Duration::from_secs(3));
+    assert_eq!(world.receipts(A), 0);
+}

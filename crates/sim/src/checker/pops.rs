@@ -1,0 +1,105 @@
+//! A job queue with blocking pops delivers each element once.
+//!
+//! An element is popped only if its push was not refused, and at most once. When the queue is empty at the end, every acknowledged
+//! element has been popped, except one for each pop that ended without a known outcome. A range that lost all its replicas starts a
+//! new generation, in which elements may be missing or be back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Checker, Fact};
+use crate::clock::Time;
+use keyval_types::Generation;
+
+/// What a client of the queue has learnt. The generations are those of the queue's range.
+#[derive(Clone, Copy, Debug)]
+pub enum QueueEvent {
+    /// The push of an element was acknowledged. It was sent in this generation.
+    Pushed(u64, Generation),
+    /// The push of an element was not applied.
+    Refused(u64),
+    /// An element was popped by a command that began and ended in these generations.
+    Popped(u64, Generation, Generation),
+    /// A pop ended in this generation without a known outcome.
+    Unknown(Generation),
+    /// The queue is empty in this generation, and no pop is running.
+    Drained(Generation),
+}
+
+/// No element is popped twice, and none is lost.
+#[derive(Debug, Default)]
+pub struct Pops {
+    pushed: BTreeMap<u64, Generation>,
+    refused: BTreeSet<u64>,
+    /// The generation in which the last pop of each element began.
+    popped: BTreeMap<u64, Generation>,
+    unknown: BTreeMap<Generation, usize>,
+}
+
+impl Checker for Pops {
+    fn name(&self) -> &'static str {
+        "pops"
+    }
+
+    fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
+        let Fact::Queue(event) = fact else { return Ok(()) };
+        match *event {
+            QueueEvent::Pushed(element, generation) => _ = self.pushed.insert(element, generation),
+            QueueEvent::Refused(element) => _ = self.refused.insert(element),
+            QueueEvent::Popped(element, start, end) => {
+                if self.popped.insert(element, start) == Some(end) && start == end {
+                    return Err(format!("element {element} was popped twice"));
+                }
+            }
+            QueueEvent::Unknown(generation) => *self.unknown.entry(generation).or_default() += 1,
+            QueueEvent::Drained(generation) => return self.check_none_lost(generation),
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> Result<(), String> {
+        let refused = self.refused.iter().find(|element| self.popped.contains_key(element));
+        refused.map_or(Ok(()), |element| Err(format!("element {element} was popped although its push was refused")))
+    }
+}
+
+impl Pops {
+    fn check_none_lost(&self, generation: Generation) -> Result<(), String> {
+        let pushed = self.pushed.iter().filter(|(_, pushed_in)| **pushed_in == generation);
+        let lost: Vec<u64> = pushed.map(|(element, _)| *element).filter(|it| !self.popped.contains_key(it)).collect();
+        match self.unknown.get(&generation).copied().unwrap_or_default() {
+            unknown if lost.len() <= unknown => Ok(()),
+            unknown => {
+                Err(format!("elements {lost:?} reached no client, and only {unknown} pops had no known outcome"))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::QueueEvent::{Drained, Popped, Pushed, Refused, Unknown};
+    use super::*;
+
+    const FIRST: Generation = Generation(1);
+    const SECOND: Generation = Generation(2);
+
+    fn holds(events: &[QueueEvent]) -> bool {
+        let mut pops = Pops::default();
+        events.iter().all(|event| pops.observe(Time(0), &Fact::Queue(*event)).is_ok()) && pops.finish().is_ok()
+    }
+
+    #[test]
+    fn a_duplicate_is_found_unless_the_range_was_lost_in_between() {
+        assert!(!holds(&[Popped(1, FIRST, FIRST), Popped(1, FIRST, FIRST)]));
+        assert!(holds(&[Popped(1, FIRST, FIRST), Popped(1, SECOND, SECOND)]));
+        assert!(!holds(&[Popped(1, FIRST, FIRST), Refused(1)]));
+    }
+
+    #[test]
+    fn a_loss_is_found_unless_a_pop_had_no_outcome_or_the_range_was_lost() {
+        assert!(!holds(&[Pushed(1, FIRST), Drained(FIRST)]));
+        assert!(holds(&[Pushed(1, FIRST), Unknown(FIRST), Drained(FIRST)]));
+        assert!(!holds(&[Pushed(1, FIRST), Pushed(2, FIRST), Unknown(FIRST), Drained(FIRST)]));
+        assert!(holds(&[Pushed(1, FIRST), Drained(SECOND)]));
+    }
+}

@@ -1,0 +1,303 @@
+//! A job queue of two lists: one producer, and consumers that each run the production state machine of a blocking command.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, RECALL_WINDOW, WaiterId};
+use keyval_engine::resp;
+use keyval_machines::Machine;
+use keyval_messages::client::{Reply, Request};
+use keyval_types::{Generation, Instant, RangeId};
+use rand::Rng;
+
+use super::asks::What;
+use super::{Asker, Event, Told, World};
+use crate::checker::{Came, Fact, QueueEvent};
+use crate::client::came_of;
+use crate::clock::Time;
+use crate::network::{Host, between};
+
+/// The lists of the queue.
+pub const QUEUE_KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
+
+const PUSH_PATIENCE: Duration = Duration::from_secs(4);
+const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
+
+/// A consumer stands for a session, which waits for its router however long that takes.
+const SESSION_PATIENCE: Duration = Duration::from_secs(86_400);
+
+/// The clients of the queue.
+#[derive(Debug, Default)]
+pub struct JobQueue {
+    /// Whether the producer starts another push. Afterwards the consumers wait without a timeout.
+    pub produces: bool,
+    /// How many elements the consumers have received.
+    pub delivered: u64,
+    /// How many of those came from a receipt.
+    pub recalled: u64,
+    consumes: bool,
+    consumers: Vec<Consumer>,
+    /// The element that is being pushed, and the generation in which that began.
+    push: Option<(u64, Generation)>,
+}
+
+#[derive(Debug, Default)]
+struct Consumer {
+    connection: Option<Connection>,
+    pop: Option<Pop>,
+    /// When it acts next. Events for other times are stale.
+    due: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Connection {
+    host: Host,
+    process: u64,
+    next_command: WaiterId,
+}
+
+#[derive(Debug)]
+struct Pop {
+    command: BlockingCommand,
+    start: (Instant, Generation),
+    /// The outstanding request, and whether it is a `RECALL`.
+    request: Option<(u64, bool)>,
+}
+
+impl JobQueue {
+    /// Whether it has any clients.
+    pub fn is_used(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
+    /// Whether a push is running.
+    pub fn is_pushing(&self) -> bool {
+        self.push.is_some()
+    }
+
+    /// Whether a pop is running.
+    pub fn is_popping(&self) -> bool {
+        self.consumers.iter().any(|consumer| consumer.pop.is_some())
+    }
+}
+
+impl World {
+    /// Starts the producer and this many consumers.
+    pub fn start_job_queue(&mut self, consumers: usize) {
+        let queue = &mut self.job_queue;
+        (queue.produces, queue.consumes) = (true, true);
+        queue.consumers.resize_with(consumers, Consumer::default);
+        self.asked.insert(self.queue_range());
+        self.later(Duration::ZERO, Event::Producer);
+        (0..consumers).for_each(|index| self.think(index));
+    }
+
+    /// Closes the connections of the consumers.
+    pub fn stop_consumers(&mut self) {
+        self.job_queue.consumes = false;
+        (0..self.job_queue.consumers.len())
+            .for_each(|index| self.step_pop(index, Input::Interrupt(Interruption::Close)));
+    }
+
+    /// Shows the checkers an event of the queue, which is made from the present generation of its range.
+    pub fn report_queue_event(&mut self, event: impl FnOnce(Generation) -> QueueEvent) {
+        let event = event(self.generation(self.queue_range()));
+        self.checkers.observe(self.queue.now(), &Fact::Queue(event));
+    }
+
+    fn queue_range(&self) -> RangeId {
+        self.key_map().range_of(QUEUE_KEYS[0].as_bytes())
+    }
+
+    pub(super) fn on_producer(&mut self) {
+        if !self.job_queue.produces {
+            return;
+        }
+        let (element, host) = (self.next(), Host(self.random.gen_range(0..self.places.len())));
+        let line = format!("RPUSH {} {element}", QUEUE_KEYS[self.random.gen_range(0..2)]);
+        self.job_queue.push = Some((element, self.generation(self.queue_range())));
+        self.ask(host, arguments(&line), Asker::Producer, PUSH_PATIENCE);
+    }
+
+    pub(super) fn producer_told(&mut self, told: &Told) {
+        let (element, start) = self.job_queue.push.take().expect("a push is running");
+        match came_of(told) {
+            Came::Answer(_) => self.report_queue_event(|_| QueueEvent::Pushed(element, start)),
+            Came::Refused => self.report_queue_event(|_| QueueEvent::Refused(element)),
+            Came::Unknown => {}
+        }
+        // Bursts keep several elements in the queue.
+        let pause = if self.random.gen_ratio(1, 2) { Duration::ZERO } else { between(&mut self.random, THINK) };
+        self.later(pause, Event::Producer);
+    }
+
+    pub(super) fn on_consumer(&mut self, index: usize) {
+        let now = self.now();
+        let consumer = &mut self.job_queue.consumers[index];
+        if consumer.due.take_if(|due| *due == now).is_none() {
+            return;
+        }
+        if consumer.pop.is_none() && self.job_queue.consumes {
+            self.start_pop(index);
+        }
+        self.step_pop(index, Input::Timer);
+    }
+
+    fn start_pop(&mut self, index: usize) {
+        let kept = self.job_queue.consumers[index].connection.filter(|it| self.is_open(*it));
+        let Some(connection) = kept.filter(|_| self.random.gen_ratio(9, 10)).or_else(|| self.connect()) else {
+            return self.think(index);
+        };
+        let ([a, b], seconds) = (QUEUE_KEYS, if self.job_queue.produces { self.random.gen_range(0..3) } else { 0 });
+        let line = match self.random.gen_ratio(1, 2) {
+            true => format!("BLPOP {a} {b} {seconds}"),
+            false => format!("BRPOP {b} {a} {seconds}"),
+        };
+        let (range, now) = (self.queue_range(), self.clock(connection.host).instant);
+        let config = Config {
+            id: connection.next_command,
+            request: Request { range, words: arguments(&line).into(), write: true, session: 0 },
+            timeout: Duration::from_secs(seconds),
+            park: self.places[connection.host.0].spec.park,
+        };
+        let pop =
+            Pop { command: BlockingCommand::new(config, now), start: (now, self.generation(range)), request: None };
+        self.job_queue.consumers[index] = Consumer { connection: Some(connection), pop: Some(pop), due: None };
+    }
+
+    fn connect(&mut self) -> Option<Connection> {
+        let host = Host(self.random.gen_range(0..self.places.len()));
+        let (_, incarnation) = self.places[host.0].node.as_ref()?.me();
+        let next_command = WaiterId { incarnation, client: self.next(), first_attempt: 0 };
+        Some(Connection { host, process: self.places[host.0].process, next_command })
+    }
+
+    fn is_open(&self, Connection { host, process, .. }: Connection) -> bool {
+        self.places[host.0].process == process && self.places[host.0].node.is_some()
+    }
+
+    pub(super) fn consumer_told(&mut self, index: usize, name: u64, told: Told) {
+        let Some(pop) = &mut self.job_queue.consumers[index].pop else { return };
+        let Some((_, is_recall)) = pop.request.take_if(|(request, _)| *request == name) else { return };
+        let Told::Reply(reply) = told else { return self.lose_pop(index) };
+        self.job_queue.recalled += u64::from(is_recall && matches!(reply, Reply::Array(_)));
+        self.step_pop(index, Input::Reply(reply));
+    }
+
+    fn step_pop(&mut self, index: usize, input: Input) {
+        let Consumer { connection: Some(connection), pop: Some(_), .. } = self.job_queue.consumers[index] else {
+            return;
+        };
+        if !self.is_open(connection) {
+            return self.lose_pop(index);
+        }
+        let (host, now, mut effects) = (connection.host, self.clock(connection.host), Vec::new());
+        let command = &mut self.pop(index).command;
+        command.step(now, input, &mut effects);
+        let (deadline, first_attempt) = (command.deadline(), command.next_attempt());
+        let next_command = WaiterId { first_attempt, ..connection.next_command };
+        self.job_queue.consumers[index].connection = Some(Connection { next_command, ..connection });
+        if let Some(deadline) = deadline {
+            self.wake_consumer(index, self.places[host.0].clock.when(deadline, self.now()).since(self.now()));
+        }
+        for effect in effects {
+            match effect {
+                Effect::Send { request, .. } => {
+                    let is_recall = request.words[0] == "RECALL";
+                    let name = self.ask_for(host, What::InSession(request), Asker::Consumer(index), SESSION_PATIENCE);
+                    self.pop(index).request = Some((name, is_recall));
+                }
+                Effect::Notify(request) => {
+                    _ = self.ask_for(host, What::InSession(request), Asker::Consumer(index), SESSION_PATIENCE)
+                }
+                Effect::Withdraw => {
+                    self.later(Duration::ZERO, Event::Withdraw(host, connection.process, next_command.client))
+                }
+                Effect::Finish(reply) => self.finish_pop(index, reply, now.instant),
+            }
+        }
+    }
+
+    fn finish_pop(&mut self, index: usize, reply: Option<Reply>, now: Instant) {
+        let (began_at, start) = self.pop(index).start;
+        self.job_queue.consumers[index].pop = None;
+        self.think(index);
+        match reply {
+            Some(Reply::Array(items)) => {
+                let [_, Reply::Bulk(element)] = &items[..] else { panic!("a pop returned {items:?}") };
+                let element = resp::integer(element).expect("an element is a number").unsigned_abs();
+                self.job_queue.delivered += 1;
+                self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
+            }
+            Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") && now >= began_at + RECALL_WINDOW => {
+                self.report_queue_event(QueueEvent::Unknown);
+            }
+            Some(Reply::Error(text)) if text.starts_with("TRYAGAIN") || text.starts_with("CLUSTERDOWN") => {}
+            Some(Reply::NullArray) | None => {}
+            Some(other) => self.checkers.violate(self.queue.now(), "pops", format!("a pop returned {other:?}")),
+        }
+    }
+
+    /// The consumer's node has stopped.
+    fn lose_pop(&mut self, index: usize) {
+        if self.job_queue.consumers[index].pop.take().is_some_and(|pop| pop.command.is_in_doubt()) {
+            self.report_queue_event(QueueEvent::Unknown);
+        }
+        self.think(index);
+    }
+
+    fn pop(&mut self, index: usize) -> &mut Pop {
+        self.job_queue.consumers[index].pop.as_mut().expect("a pop is running")
+    }
+
+    fn think(&mut self, index: usize) {
+        let pause = between(&mut self.random, THINK);
+        self.wake_consumer(index, pause);
+    }
+
+    fn wake_consumer(&mut self, index: usize, pause: Duration) {
+        self.job_queue.consumers[index].due = Some(self.now() + pause);
+        self.later(pause, Event::Consumer(index));
+    }
+}
+
+fn arguments(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| Bytes::from(word.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_messages::ownership::MeshSettings;
+
+    use super::*;
+    use crate::world::Spec;
+
+    #[test]
+    fn an_element_that_was_popped_just_before_the_head_died_reaches_its_consumer() {
+        let mut world = World::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
+        for index in 0..3 {
+            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
+            let host = world.add_place(Spec { join, ..Spec::default() });
+            world.start(host);
+        }
+        world.advance(Duration::from_secs(20));
+        let (range, chain) = (world.queue_range(), world.newest_chain(world.queue_range()).expect("a chain").clone());
+        let [head, tail] = [0, 1].map(|place| world.host(&world.name(chain.holders[place].node)).expect("a host"));
+        let receipts = |world: &World| {
+            let store = world.places[tail.0].node.as_ref().expect("it runs").store_of(range);
+            store.keyspace(range).expect("a replica").receipt_count()
+        };
+        world.start_job_queue(1);
+        // A new receipt at the tail is a pop that is replicated and not acknowledged yet.
+        loop {
+            let before = receipts(&world);
+            assert!(world.until_event(Duration::from_secs(600), |world| receipts(world) > before));
+            if world.job_queue.consumers[0].connection.is_some_and(|connection| connection.host != head) {
+                break;
+            }
+        }
+        world.kill(head, false);
+        world.advance(Duration::from_secs(5));
+        assert_eq!((world.job_queue.recalled, world.checkers.violation()), (1, None));
+    }
+}

@@ -1,0 +1,170 @@
+//! Drives the connection's [`BlockingCommand`]. The session is suspended meanwhile, and reads only to notice that the client has gone.
+
+use std::time::Duration;
+
+use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
+use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
+
+use super::Session;
+use super::scripting::Suspension;
+use crate::actors::client::router::{BlockingAnswer, SubmitBlocking};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::Unblock;
+use crate::commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
+use crate::commands::{Flags, Plan, Reach, Spec, plan_in};
+use crate::machines::{Machine, door};
+use crate::messages::client::{Reply, WordList};
+use crate::types::{FeatureLevel, Instant};
+
+/// A session's state for blocking commands.
+#[derive(Default)]
+pub(super) struct Blocking {
+    command: Option<Box<BlockingCommand>>,
+    timer: Option<(Instant, SpawnHandle)>,
+    next_attempt: u64,
+}
+
+impl Blocking {
+    #[inline]
+    pub fn is_running(&self) -> bool {
+        self.command.is_some()
+    }
+}
+
+/// The command's deadline has come. It is a message, so that the session goes on reading afterwards.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct Tick;
+
+impl Session {
+    /// The timeout of a data command, if it may block.
+    #[inline]
+    pub(super) fn blocking_timeout(&self, command: &'static DataCommand, arguments: &WordList) -> Option<Duration> {
+        let timeout = || Call { command, args: Args(&arg_list(arguments)) }.timeout(self.node.now().wall_ms);
+        command.flags.has(Flags::BLOCKING).then(timeout).flatten()
+    }
+
+    /// Starts a blocking command, once the commands before it are answered.
+    pub(super) fn on_blocking(
+        &mut self,
+        spec: &Spec,
+        arguments: WordList,
+        timeout: Duration,
+        context: &mut Context<Self>,
+    ) {
+        if let Some(published) = &self.connection.published
+            && let Err(why) = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS)
+        {
+            return self.reply(Reply::error(format!("ERR '{}' with BLOCK {why}", spec.name)));
+        }
+        if !self.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        let layout = self.connection.layout(&self.node);
+        self.connection.note_use_of(layout.map);
+        let request = match plan_in(spec, arguments, layout, Reach::Mesh) {
+            Ok(Plan::One(request)) => request,
+            Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
+            Err(reply) => return self.reply(reply),
+        };
+        let (incarnation, first_attempt) = (self.node.me.incarnation, self.blocking.next_attempt);
+        let id = WaiterId { incarnation, client: self.client.id, first_attempt };
+        let config = Config { id, request, timeout, park: self.node.settings.client.park };
+        self.blocking.command = Some(Box::new(BlockingCommand::new(config, self.node.now().instant)));
+        self.suspension = Suspension::Waiting;
+        self.step_blocking(Input::Timer, context);
+        self.interrupt_if_closing(context);
+    }
+
+    /// Ends the command of a closing connection without a reply, unless an attempt that is under way brings a result.
+    #[inline]
+    pub(super) fn interrupt_if_closing(&mut self, context: &mut Context<Self>) {
+        if self.closing {
+            self.step_blocking(Input::Interrupt(Interruption::Close), context);
+        }
+    }
+
+    /// Takes the command out of line, because the session has stopped.
+    pub(super) fn abandon_blocking(&mut self, context: &mut Context<Self>) {
+        let Some(command) = self.blocking.command.take() else { return };
+        self.node.clients.set_blocked(&self.client, false);
+        command.abandon().into_iter().for_each(|effect| self.perform_blocking(command.id(), effect, context));
+    }
+
+    fn step_blocking(&mut self, input: Input, context: &mut Context<Self>) {
+        let Some(command) = &mut self.blocking.command else { return };
+        let (id, was_blocked, mut effects) = (command.id(), command.is_blocked(), Vec::new());
+        command.step(self.node.now(), input, &mut effects);
+        self.blocking.next_attempt = command.next_attempt();
+        if command.is_blocked() != was_blocked {
+            self.node.clients.set_blocked(&self.client, !was_blocked);
+        }
+        effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
+        self.arm_blocking_timer(context);
+    }
+
+    fn perform_blocking(&mut self, id: WaiterId, effect: Effect, context: &mut Context<Self>) {
+        // The router's mailbox is bounded by the number of clients, each of which has one command and its last `LEAVE`.
+        match effect {
+            Effect::Send { request, may_redirect } => {
+                let (passes_on, reply_to) =
+                    (self.connection.forwards() || !may_redirect, Some((context.address(), id)));
+                deliver(&self.router, SubmitBlocking { request, passes_on, reply_to });
+            }
+            Effect::Notify(request) => {
+                deliver(&self.router, SubmitBlocking { request, passes_on: true, reply_to: None })
+            }
+            Effect::Withdraw => deliver(&self.router, door::Input::Withdraw(self.client.id)),
+            Effect::Finish(reply) => {
+                (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
+                self.node.clients.set_blocked(&self.client, false);
+                let is_mute = std::mem::take(&mut self.is_suspended_mute);
+                reply.into_iter().filter(|_| !is_mute).for_each(|reply| self.reply(reply));
+            }
+        }
+    }
+
+    fn arm_blocking_timer(&mut self, context: &mut Context<Self>) {
+        let deadline = self.blocking.command.as_ref().and_then(|command| command.deadline());
+        if let Some((_, handle)) = self.blocking.timer.take_if(|(at, _)| Some(*at) != deadline) {
+            context.cancel_future(handle);
+        }
+        if let (None, Some(at)) = (self.blocking.timer, deadline) {
+            let delay = at.since(self.node.now().instant);
+            self.blocking.timer = Some((at, context.run_later(delay, |_, context| deliver(&context.address(), Tick))));
+        }
+    }
+}
+
+impl Handler<BlockingAnswer> for Session {
+    type Result = ();
+
+    fn handle(&mut self, BlockingAnswer(id, reply): BlockingAnswer, context: &mut Context<Self>) {
+        if self.blocking.command.as_ref().is_some_and(|command| command.id() == id) {
+            self.step_blocking(Input::Reply(reply), context);
+        }
+    }
+}
+
+impl Handler<Tick> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: Tick, context: &mut Context<Self>) {
+        // The timer may have fired a little before the deadline, and must then be armed again.
+        if let Some((_, handle)) = self.blocking.timer.take() {
+            context.cancel_future(handle);
+        }
+        self.step_blocking(Input::Timer, context);
+    }
+}
+
+impl Handler<Unblock> for Session {
+    type Result = ();
+
+    fn handle(&mut self, unblock: Unblock, context: &mut Context<Self>) {
+        if self.blocking.command.as_ref().is_some_and(|command| command.is_blocked()) {
+            self.step_blocking(Input::Interrupt(unblock.interruption), context);
+        }
+    }
+}
