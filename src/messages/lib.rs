@@ -17,6 +17,7 @@ pub mod orders;
 pub mod ownership;
 pub mod peer;
 pub mod pool;
+pub mod pubsub;
 pub mod scripts;
 pub mod status;
 pub mod writes;

@@ -9,6 +9,7 @@ use crate::client::RelayMessage;
 use crate::election::ElectionMessage;
 use crate::heartbeat::HeartbeatMessage;
 use crate::ownership::OwnershipMessage;
+use crate::pubsub::PubSubMessage;
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 
 /// The first bytes of every peer connection.
@@ -41,6 +42,8 @@ pub enum PeerMessage {
     Chain(ChainFrame),
     /// Clients' commands that another node must carry out, and the outcomes.
     Relay(RelayMessage),
+    /// Subscriptions, published messages and invalidations.
+    PubSub(PubSubMessage),
 }
 
 impl PeerMessage {
@@ -50,7 +53,7 @@ impl PeerMessage {
             Self::Election(message) if message.is_bulk() => Lane::Bulk,
             Self::Election(_) | Self::Heartbeat(_) | Self::Ownership(_) => Lane::Control,
             Self::Chain(frame) if frame.is_bulk() => Lane::Bulk,
-            Self::Chain(_) | Self::Relay(_) => Lane::Data,
+            Self::Chain(_) | Self::Relay(_) | Self::PubSub(_) => Lane::Data,
         }
     }
 }

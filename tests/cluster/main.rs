@@ -42,6 +42,7 @@ mod pipelines;
 mod places;
 #[path = "../../src/archive/postgres/server.rs"]
 mod postgres;
+mod pubsub;
 mod recovery;
 mod refusals;
 mod rejoin;

@@ -6,6 +6,7 @@ mod blocking;
 mod compare;
 mod generator;
 mod mesh;
+mod pubsub;
 mod resp;
 mod runner;
 mod scripts;

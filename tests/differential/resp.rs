@@ -13,7 +13,7 @@ pub enum Value {
     Scalar(u8, Vec<u8>),
     /// One of the three nulls, by its type byte.
     Null(u8),
-    /// An array, set or map, by its type byte. A map's names and values alternate.
+    /// An array, set, map or push, by its type byte. A map's names and values alternate.
     List(u8, Vec<Value>),
 }
 
@@ -58,7 +58,7 @@ impl Value {
                 input.read_exact(&mut bytes)?;
                 Self::Scalar(*kind, bytes.strip_suffix(b"\r\n").ok_or_else(invalid)?.to_vec())
             }
-            (b'*' | b'~' | b'%', _) => {
+            (b'*' | b'~' | b'%' | b'>', _) => {
                 let count = length()? * if *kind == b'%' { 2 } else { 1 };
                 Self::List(*kind, (0..count).map(|_| Self::read(input)).collect::<io::Result<_>>()?)
             }

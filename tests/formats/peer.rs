@@ -9,6 +9,7 @@ use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
 use keyval::messages::ownership::{Order, OwnershipMessage};
 use keyval::messages::peer::PeerMessage;
+use keyval::messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
 use keyval::messages::writes::{WriteRef, Writes, put_write};
 use keyval::types::{Epoch, Incarnation, Sequence};
 use keyval::wire::codec;
@@ -67,6 +68,7 @@ fn envelopes_keep_their_bytes() {
         Ownership(OwnershipMessage::Park { range: RANGE, epoch: EPOCH }),
         Chain(chain(ChainMessage::Released)),
         Relay(RelayMessage::Carry { id: 1, requests: Vec::new() }),
+        PubSub(PubSubMessage::Confirmed { version: 7 }),
     );
     check_frames("envelope.txt", cases);
 }
@@ -244,6 +246,30 @@ fn relay_messages_keep_their_bytes() {
         wrap(outcomes.concat(), |outcome| RelayMessage::Carried { id: 9, from: 2, outcomes: vec![outcome] }),
     ];
     check_frames("relay.txt", wrap(cases.concat(), PeerMessage::Relay));
+}
+
+#[test]
+fn pubsub_messages_keep_their_bytes() {
+    let interests = |topic| PubSubMessage::Interests {
+        version: 7,
+        is_complete: false,
+        interests: vec![Interest { topic, name: KEY, clients: 2 }],
+    };
+    let announcements = variants!(Announcement:
+        Published(Publication { is_sharded: true, channel: KEY, message: DATA }),
+        Changed { keys: vec![KEY], writer: Some((keyval::types::NodeId(3), 17)) },
+        Flushed,
+    );
+    let cases = [
+        variants!(PubSubMessage:
+            Interests { version: 7, is_complete: true, interests: Vec::new() },
+            Confirmed { version: 7 },
+            Announce(Vec::new()),
+        ),
+        wrap(variants!(Topic: Channel, Pattern, ShardChannel, Prefix, ReadKeys), interests),
+        wrap(announcements, |announcement| PubSubMessage::Announce(vec![announcement])),
+    ];
+    check_frames("pubsub.txt", wrap(cases.concat(), PeerMessage::PubSub));
 }
 
 #[test]

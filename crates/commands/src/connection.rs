@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 use super::client_control::{self, Action};
 use super::client_filter::ClientFilter;
 use super::errors;
+use super::pubsub::tracking::{self, Mode};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ClientInfo, ConnectionState, Door, REDIS_VERSION, View};
 use keyval_engine::resp::{self, Protocol};
@@ -201,6 +202,10 @@ const SUBCOMMANDS: &[Spec] = &[
     client_control::NO_EVICT,
     client_control::NO_TOUCH,
     client_control::CAPA,
+    tracking::TRACKING,
+    tracking::CACHING,
+    tracking::GET_REDIRECTION,
+    tracking::INFO,
     Spec {
         name: "client|help",
         arity: 2,
@@ -270,8 +275,11 @@ pub(super) fn ran(result: Result<Reply, Reply>) -> Ran {
     result.unwrap_or_else(|error| error).into()
 }
 
-fn ping(_: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
+fn ping(state: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
     match &words[1..] {
+        [] | [_] if state.only_listens() => {
+            Reply::Array(vec![Reply::text("pong"), Reply::Bulk(words.get(1).cloned().unwrap_or_default())]).into()
+        }
         [] => Reply::Simple("PONG".into()).into(),
         [text] => Reply::Bulk(text.clone()).into(),
         _ => errors::wrong_number("ping").into(),
@@ -441,9 +449,9 @@ fn line(client: &ClientInfo, view: &View) -> String {
     let state = &client.state;
     let seconds = |since: u64| view.now.wall_ms.saturating_sub(since) / 1000;
     format!(
-        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub=0 psub=0 ssub=0 multi={} watch={} qbuf={} \
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} watch={} qbuf={} \
          qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default \
-         redir=-1 resp={} lib-name={} lib-ver={}\n",
+         redir={} resp={} lib-name={} lib-ver={}\n",
         state.id,
         client.address,
         client.door_address,
@@ -452,12 +460,16 @@ fn line(client: &ClientInfo, view: &View) -> String {
         seconds(client.active_ms),
         flags(state),
         state.database,
+        state.subscriptions.channels,
+        state.subscriptions.patterns,
+        state.subscriptions.shard_channels,
         state.queued_commands.map_or(-1, |count| count as i64),
         state.watched_keys,
         client.input_bytes,
         client.output_bytes,
         client.input_bytes + client.output_bytes,
         if client.command.is_empty() { "NULL" } else { &client.command },
+        tracking::redirection(state),
         state.protocol.number(),
         state.library,
         state.library_version,
@@ -466,9 +478,14 @@ fn line(client: &ClientInfo, view: &View) -> String {
 
 /// The `flags` field of `CLIENT LIST`.
 pub(super) fn flags(state: &ConnectionState) -> String {
+    let tracking = state.tracking.as_deref();
     let all = [
+        (state.subscriptions.any(), 'P'),
         (state.queued_commands.is_some(), 'x'),
         (state.is_blocked, 'b'),
+        (tracking.is_some(), 't'),
+        (tracking.is_some_and(|it| it.is_redirect_broken), 'R'),
+        (tracking.is_some_and(|it| it.mode == Mode::Broadcast), 'B'),
         (state.readonly, 'r'),
         (state.no_evict, 'e'),
         (state.no_touch, 'T'),

@@ -8,6 +8,7 @@ use super::connection::Ran;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ConnectionState, Door, Facts, KEYVAL_VERSION, REDIS_VERSION, View};
 use keyval_messages::client::Reply;
+use keyval_messages::pubsub::Topic;
 
 const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
 
@@ -116,7 +117,8 @@ fn clients(_: &View, facts: &Facts, text: &mut String) {
         "cluster_connections": 0,
         "maxclients": facts.max_clients,
         "blocked_clients": facts.blocked_clients,
-        "tracking_clients": 0,
+        "tracking_clients": facts.pubsub.trackers,
+        "pubsub_clients": facts.pubsub.subscribers,
     );
 }
 
@@ -172,8 +174,13 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
         "expired_keys": facts.expired,
         "evicted_keys": facts.evicted,
         "evicted_clients": facts.clients_evicted,
-        "pubsub_channels": 0,
-        "pubsub_patterns": 0,
+        "pubsub_channels": facts.pubsub.names[Topic::Channel as usize],
+        "pubsub_patterns": facts.pubsub.names[Topic::Pattern as usize],
+        "pubsubshard_channels": facts.pubsub.names[Topic::ShardChannel as usize],
+        "tracking_total_keys": facts.pubsub.tracked_keys,
+        "tracking_total_items": facts.pubsub.tracked_items,
+        "tracking_total_prefixes": facts.pubsub.names[Topic::Prefix as usize],
+        "client_output_buffer_limit_disconnections": facts.push_overflows,
         "total_error_replies": facts.errors.values().sum::<u64>(),
     );
 }

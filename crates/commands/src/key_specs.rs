@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::commands::MovableKeys;
 use keyval_messages::client::Reply;
 
-use super::spec::{KeyPlaces, Spec, movable_keys};
+use super::spec::{KeyPlaces, Spec, movable_keys, names_channels};
 use super::table::{keys, lookup};
 
 type KeyFlags = &'static [&'static str];
@@ -115,7 +115,7 @@ fn with_keys(command: &[Bytes]) -> Result<&'static Spec, Reply> {
         !matches!(movable, MovableKeys::SortPatterns | MovableKeys::SortStore | MovableKeys::GeoStore { .. })
             && movable.places(command).len() == 0
     };
-    if spec.keys == KeyPlaces::NONE && movable_keys(spec).is_none() {
+    if spec.keys == KeyPlaces::NONE && movable_keys(spec).is_none() || names_channels(spec) {
         Err(Reply::error("ERR The command has no key arguments"))
     } else if !spec.takes(command.len()) {
         Err(Reply::error("ERR Invalid number of arguments specified for command"))

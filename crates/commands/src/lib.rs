@@ -22,6 +22,7 @@ mod key_specs;
 pub mod key_walk;
 pub mod mesh;
 mod plan;
+pub mod pubsub;
 pub mod scripting;
 mod spec;
 mod streams;

@@ -89,7 +89,7 @@ enum How {
 /// What the client is told when nothing can be done.
 pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let (route, max_arguments) = match spec.work {
-        Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) => {
+        Work::Connection(_) | Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) | Work::PubSub(_) => {
             return Ok(Plan::Connection);
         }
         Work::Mesh => return Ok(Plan::Mesh),

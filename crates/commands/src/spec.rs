@@ -31,6 +31,8 @@ pub enum Work {
     Transaction(Control),
     /// The session, with the commander if the scripts change.
     Scripting(super::scripting::Handler),
+    /// The session, with the node's broker.
+    PubSub(super::pubsub::Command),
 }
 
 /// The defaults of an entry.
@@ -75,6 +77,11 @@ pub(super) const fn data_subcommands<const N: usize>(parent: &str, help: Spec) -
 
 const fn is_subcommand_of(name: &str, parent: &str) -> bool {
     matches!(name.as_bytes().split_at_checked(parent.len()), Some((start, [b'|', ..])) if start.eq_ignore_ascii_case(parent.as_bytes()))
+}
+
+/// Whether the arguments at the key positions are shard channels, which only cluster clients route like keys.
+pub(super) fn names_channels(spec: &Spec) -> bool {
+    matches!(spec.work, Work::PubSub(_))
 }
 
 /// Where a command has keys besides those at fixed positions.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_engine::commands::{self, NameIndex, concat, count};
 use keyval_messages::client::Reply;
 
-use super::spec::{DEFAULTS, Flags, Spec, Work, data_command, movable_keys};
+use super::spec::{DEFAULTS, Flags, Spec, Work, data_command, movable_keys, names_channels};
 use super::view::ConnectionState;
 use super::{
     cluster, configuration, connection, errors, info, introspection, key_walk, mesh, streams, transaction, usage, wait,
@@ -24,6 +24,7 @@ const FAMILIES: &[&[Spec]] = &[
     wait::COMMANDS,
     transaction::COMMANDS,
     super::scripting::COMMANDS,
+    super::pubsub::COMMANDS,
     DATA_COMMANDS,
 ];
 
@@ -63,14 +64,18 @@ pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
 /// Like [`resolve`], and checks that this connection may run the command.
 ///
 /// # Errors
-/// The error reply, as for [`resolve`] or when the client has not authenticated.
+/// The error reply, as for [`resolve`] or when the client has not authenticated or only listens.
 pub fn admit(state: &ConnectionState, arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
     let spec = resolve(arguments)?;
+    super::pubsub::check_subscriber(state, spec)?;
     if state.authenticated || spec.flags.has(Flags::NO_AUTH) { Ok(spec) } else { Err(errors::no_auth()) }
 }
 
 /// The keys among the arguments of a command.
 pub fn keys<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
     let movable = movable_keys(spec).into_iter().flat_map(|keys| keys.places(arguments));
-    spec.keys.places(arguments.len()).chain(movable).map(|place| &arguments[place])
+    spec.keys
+        .places(if names_channels(spec) { 0 } else { arguments.len() })
+        .chain(movable)
+        .map(|place| &arguments[place])
 }

@@ -69,8 +69,8 @@ fn the_table_is_consistent() {
         let has_keys = spec.keys != KeyPlaces::NONE || spec::movable_keys(spec).is_some();
         assert_eq!(has_keys, !spec.key_flags.is_empty(), "{}", spec.name);
         let needs_keys = matches!(spec.work, Work::Data(Route::Keys | Route::Split(_), _));
-        assert_eq!(has_keys, needs_keys || spec.name == "watch", "{}", spec.name);
-        let is_replicated = matches!(spec.work, Work::Data(..) | Work::Scripting(_));
+        assert_eq!(has_keys, needs_keys || spec.name == "watch" || spec.key_flags == ["not_key"], "{}", spec.name);
+        let is_replicated = matches!(spec.work, Work::Data(..) | Work::Scripting(_) | Work::PubSub(_));
         assert!(is_replicated || !spec.writes(), "{} writes, so a head or the commander must do it", spec.name);
         for sub in spec.subcommands {
             assert!(sub.name.starts_with(&format!("{}|", spec.name)), "{}", sub.name);

@@ -105,6 +105,11 @@ impl Transaction {
         self.queue.as_ref().map(Queue::len)
     }
 
+    /// The queued commands.
+    pub fn commands(&self) -> impl Iterator<Item = (&Spec, &[Bytes])> {
+        self.queue.iter().flat_map(|queue| &queue.commands).map(|(spec, arguments)| (*spec, &arguments[..]))
+    }
+
     /// Whether a queued command may write.
     pub fn writes(&self) -> bool {
         self.queue.iter().flat_map(|queue| &queue.commands).any(|(spec, _)| spec.writes())

@@ -9,6 +9,8 @@ use keyval_messages::ownership::{Addresses, Member, Role, Standing};
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
 use super::client_control::ReplyMode;
+use super::pubsub::Subscriptions;
+use super::pubsub::tracking::Tracking;
 
 /// The version of Redis that we say we are, because clients' libraries decide by it what they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -57,6 +59,10 @@ pub struct ConnectionState {
     pub accepts_redirects: bool,
     /// Whether it waits in a blocking command. Set only in a [`ClientInfo`].
     pub is_blocked: bool,
+    /// What it has subscribed to.
+    pub subscriptions: Subscriptions,
+    /// Set by `CLIENT TRACKING`.
+    pub tracking: Option<Box<Tracking>>,
 }
 
 impl ConnectionState {
@@ -158,6 +164,10 @@ pub struct Facts {
     pub client_bytes: u64,
     /// Clients that were cut off because that was too much.
     pub clients_evicted: u64,
+    /// Subscriptions and tracked keys.
+    pub pubsub: keyval_machines::broker::Stats,
+    /// Clients that were disconnected because their unread pushes exceeded the output limit.
+    pub push_overflows: u64,
     /// Connections accepted since it started.
     pub connections: u64,
     /// Connections refused.

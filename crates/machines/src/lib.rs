@@ -8,6 +8,7 @@
 use keyval_types::{Instant, Now};
 
 pub mod availability;
+pub mod broker;
 pub mod chain;
 pub mod chronicle;
 pub mod dictionary;

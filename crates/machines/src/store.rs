@@ -13,6 +13,7 @@ mod config;
 mod databases;
 pub(crate) mod deprecated;
 pub(crate) mod direct;
+mod listening;
 mod recall;
 mod relief;
 mod scripts;
@@ -25,8 +26,8 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, ScriptState, Watches,
-    Window, place_in,
+    Around, Budget, Context, Expiry, Garbage, Keeping, Listening, Memory, PendingRequest, RangeReplica, ScriptState,
+    Watches, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -206,6 +207,7 @@ impl Store {
                 change_log: Some(Box::default()),
                 watches: Watches::default(),
                 waiter_bytes: 0,
+                listening: Listening::default(),
                 scripts: ScriptState::default(),
                 keeping: Keeping::default(),
                 recall_until: None,
@@ -420,6 +422,7 @@ impl Store {
                     pending.refuse_not_head(replica.chain().epoch, &mut ctx);
                     refused.extend((!is_refused).then_some(session));
                 }
+                self.touched.extend(replica.has_announcements().then_some(range));
             } else if replica.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
                 self.touched.push(range);
             }

@@ -414,6 +414,7 @@ impl Node {
                 let worker = self.worker(frame.range);
                 Mail::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
             }
+            PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.ask_stores(Asker::Peer { node: peer, connection, id }, requests);
                 return self.deliver(now, out);

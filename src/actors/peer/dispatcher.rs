@@ -68,6 +68,10 @@ impl Dispatcher {
             }
             PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
             PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
+            PeerMessage::PubSub(message) => {
+                self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
+                true
+            }
         }
     }
 

@@ -6,11 +6,13 @@
 //!
 //! Stores and routers learn of every break and reconnection of the data lane, in order.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
+use keyval_machines::broker::Broker;
 use tokio::sync::Notify;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
@@ -301,6 +303,7 @@ impl LinkTask {
         self.dispatcher.notify_stores(|| store::Input::LinkUp(self.peer));
         if self.lane == Lane::Data {
             self.node.lost_peers.link_up(self.peer);
+            self.node.pubsub.link_up(self.node.now().instant, self.peer, &self.outbox);
             for router in &self.node.actors().routers {
                 deliver(router, door::Input::LinkUp(self.peer));
             }
@@ -309,10 +312,16 @@ impl LinkTask {
 
     fn report_down(&self) {
         if self.lane == Lane::Control {
+            // An idle data link may never notice a partition, while this one carries heartbeats.
+            if self.node.pubsub.has_trackers.load(Ordering::Relaxed) {
+                let pubsub = self.node.pubsub.clone();
+                self.node.actors().threads[0].spawn(async move { pubsub.with(Broker::flush_caches) });
+            }
             return;
         }
         if self.lane == Lane::Data {
             self.node.lost_peers.link_down(self.peer, self.node.now().instant);
+            self.node.pubsub.link_down(self.peer);
             for router in &self.node.actors().routers {
                 deliver(router, door::Input::LinkDown(self.peer));
             }

@@ -171,6 +171,9 @@ async fn serve(node: Arc<Node>, dispatcher: Dispatcher, remote: Remote, stream: 
         () = superseded => CloseReason::Superseded,
     };
     replies.set_state(LinkState::Down);
+    if remote.lane == Lane::Data {
+        node.pubsub.inbound_closed(node.now().instant, remote.node, &replies);
+    }
     let peer = node.name_of(remote.node);
     match reason {
         CloseReason::Closed | CloseReason::Io(_) | CloseReason::Superseded => {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::client_memory::ClientMemory;
 use crate::actors::state::client_pause::ClientPause;
+use crate::actors::state::pushes::PushQueue;
 use crate::commands::view::{ClientInfo, ConnectionState, Door};
 use crate::types::Instant;
 
@@ -26,6 +27,7 @@ pub struct Client {
     pub local: SocketAddr,
     /// The port to which the client connected.
     pub door: Door,
+    pub pushes: PushQueue,
     since_ms: u64,
     active_ms: AtomicU64,
     /// When the session times out, or zero for never.
@@ -87,6 +89,7 @@ impl Client {
             since_ms: self.since_ms,
             active_ms: self.active_ms.load(Ordering::Relaxed),
             command: command.into(),
+            output_bytes: self.pushes.bytes(),
             ..ClientInfo::default()
         }
     }
@@ -100,7 +103,19 @@ impl Clients {
         let latest = Mutex::new((ConnectionState::new(id, false), ""));
         let (active_ms, deadline) = (AtomicU64::new(since_ms), AtomicU64::new(0));
         let (killed, blocked) = (AtomicBool::new(false), AtomicBool::new(false));
-        let client = Arc::new(Client { id, from, local, door, since_ms, active_ms, deadline, killed, blocked, latest });
+        let client = Arc::new(Client {
+            id,
+            from,
+            local,
+            door,
+            pushes: PushQueue::default(),
+            since_ms,
+            active_ms,
+            deadline,
+            killed,
+            blocked,
+            latest,
+        });
         lock(&self.all).insert(id, client.clone());
         self.count.fetch_add(1, Ordering::Relaxed);
         client
@@ -111,6 +126,10 @@ impl Clients {
         if lock(&self.all).remove(&id).is_some() {
             self.count.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+
+    pub fn find(&self, id: u64) -> Option<Arc<Client>> {
+        lock(&self.all).get(&id).cloned()
     }
 
     /// Marks a client as killed, which hides it from the list.

@@ -193,7 +193,8 @@ fn kind(message: &PeerMessage) -> FrameKind {
         PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => FrameKind::Control,
         PeerMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
         PeerMessage::Relay(RelayMessage::Carried { .. }) => FrameKind::Reply,
-        PeerMessage::Chain(_) => FrameKind::Chain,
+        // Like a chain frame, a broker's message is valid on one connection and must not be lost unnoticed.
+        PeerMessage::Chain(_) | PeerMessage::PubSub(_) => FrameKind::Chain,
     }
 }
 

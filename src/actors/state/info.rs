@@ -26,6 +26,8 @@ pub fn facts(node: &Node) -> Facts {
         connections_refused,
         client_bytes: node.clients.buffers.bytes() as u64,
         clients_evicted: node.clients.evicted(),
+        pubsub: node.pubsub.with(|broker, _| broker.stats()),
+        push_overflows: node.pubsub.overflows.load(Relaxed),
         commands,
         commands_per_second: node.clients.rate(),
         bytes_in,

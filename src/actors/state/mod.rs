@@ -17,5 +17,7 @@ pub mod lost_peers;
 pub mod messages;
 pub mod node;
 pub mod outbox;
+pub mod pubsub;
+pub mod pushes;
 pub mod scripts;
 pub mod stats;

@@ -111,6 +111,7 @@ impl Worker {
     /// The one of this thread that has this number, with its machine.
     pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
+        store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
@@ -292,6 +293,7 @@ impl Worker {
                 }
                 self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records });
             }
+            Effect::Announce(all) => self.node.pubsub.with(|broker, effects| broker.announce(&all, effects)),
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
             Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
             Effect::Counted { asker, id, counted } => {

@@ -21,6 +21,7 @@ use crate::actors::runtime::machine_actor::Start;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::addresses::Actors;
 use crate::actors::state::node::Node;
+use crate::actors::state::pubsub;
 use crate::actors::store::actor::Store;
 use crate::actors::store::addresses::Stores;
 use crate::archive::Archive;
@@ -61,6 +62,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         writer::start(node, archive);
         monitor::start(node);
     }
+    node.actors().threads[0].spawn(pubsub::follow_dictionary(node.clone()));
     deliver(&heartbeat, Start);
     deliver(&ownership, Start);
     store_addresses.iter().for_each(|store| deliver(store, Start));

@@ -8,6 +8,7 @@ use keyval_messages::ownership::Standing;
 use keyval_types::{Database, RangeId, Slot};
 
 use super::Routing;
+use crate::pubsub::Command;
 use crate::spec::{Route, Spec, Work};
 use crate::{errors, keys};
 
@@ -54,7 +55,7 @@ impl Queue {
 
 /// Whether the session runs a queued command itself.
 pub(super) fn is_local(spec: &Spec) -> bool {
-    matches!(spec.work, Work::Connection(_) | Work::Transaction(_))
+    matches!(spec.work, Work::Connection(_) | Work::Transaction(_) | Work::PubSub(Command::Query(_)))
 }
 
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
@@ -63,6 +64,7 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
         // It spans all databases.
         _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
         _ if is_local(spec) => Ok(()),
+        Work::PubSub(Command::Publish { .. }) => Ok(()),
         Work::Data(Route::Keys | Route::Split(_), _) => check_keys(spec, arguments, routing),
         Work::Data(..) | Work::Walk(_) if routing.key_map.is_pinned() => Ok(()),
         Work::Data(..) | Work::Walk(_) => Err(errors::needs_pinned_database(spec.name)),

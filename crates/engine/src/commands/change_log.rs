@@ -10,6 +10,7 @@ use keyval_messages::chain::{COPIED, Change, ChangeRef, DataRef, RecordKind};
 use keyval_messages::changes::{LARGE, put_change};
 use keyval_messages::writes::WriteRef;
 
+use super::outbox::{Mark, Outbox};
 use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Element, Hint, Keyspace};
 
@@ -31,6 +32,8 @@ pub struct ChangeLog {
     pub(super) expired: u64,
     /// The buffer in which a packed collection is edited.
     pub(super) scratch: Vec<u8>,
+    /// The messages of the transaction. A caller that commits takes them first.
+    pub outbox: Outbox,
 }
 
 /// A state of a [`ChangeLog`] that the transaction can return to.
@@ -39,6 +42,7 @@ pub struct Savepoint {
     changes: usize,
     bytes: usize,
     expired: u64,
+    outbox: Mark,
 }
 
 #[derive(Clone, Debug)]
@@ -157,13 +161,19 @@ impl ChangeLog {
     /// Marks the present state. The changes so far are applied, so that no later change replaces one of them.
     pub(super) fn savepoint(&mut self, keyspace: &mut Keyspace) -> Savepoint {
         self.apply_early(keyspace);
-        Savepoint { changes: self.staged.len(), bytes: self.bytes.len(), expired: self.expired }
+        Savepoint {
+            changes: self.staged.len(),
+            bytes: self.bytes.len(),
+            expired: self.expired,
+            outbox: self.outbox.mark(),
+        }
     }
 
     pub(super) fn bytes_since(&self, savepoint: Savepoint) -> usize {
         /// What a change takes besides its key and value, in memory or on the wire.
         const OVERHEAD: usize = 64;
-        self.staged[savepoint.changes..].iter().map(|staged| OVERHEAD + self.change(staged).data_bytes()).sum()
+        let changes = self.staged[savepoint.changes..].iter().map(|staged| OVERHEAD + self.change(staged).data_bytes());
+        changes.sum::<usize>() + self.outbox.bytes_since(savepoint.outbox)
     }
 
     /// Restores the keyspace and the log to a savepoint.
@@ -172,6 +182,7 @@ impl ChangeLog {
         self.staged.truncate(savepoint.changes);
         self.bytes.truncate(savepoint.bytes);
         self.expired = savepoint.expired;
+        self.outbox.roll_back_to(savepoint.outbox);
     }
 
     /// Undoes the applied changes except for the first `kept`.
@@ -196,6 +207,7 @@ impl ChangeLog {
         self.staged.clear();
         self.bytes.clear();
         self.packed.clear();
+        self.outbox.clear();
         self.expired = 0;
     }
 

@@ -134,14 +134,17 @@ impl Flags {
     pub const SKIP_MONITOR: Self = Self(1 << 24);
     /// May be called without keys.
     pub const NO_MANDATORY_KEYS: Self = Self(1 << 25);
-    /// Runs a script, which may change keys. `COMMAND INFO` does not report it.
+    /// Runs a script, which may change keys, or publishes. `COMMAND INFO` does not report it.
     pub const MAY_WRITE: Self = Self(1 << 26);
+    /// Belongs to pub/sub.
+    pub const PUBSUB: Self = Self(1 << 29);
 
-    const NAMES: [(Self, &'static str); 16] = [
+    const NAMES: [(Self, &'static str); 17] = [
         (Self::WRITE, "write"),
         (Self::READONLY, "readonly"),
         (Self::DENYOOM, "denyoom"),
         (Self::ADMIN, "admin"),
+        (Self::PUBSUB, "pubsub"),
         (Self::NOSCRIPT, "noscript"),
         (Self::BLOCKING, "blocking"),
         (Self::LOADING, "loading"),
@@ -257,7 +260,7 @@ impl<W> CommandSpec<W> {
 }
 
 /// ACL categories, and the flag that implies them.
-const CATEGORIES: [(&str, Option<Flags>); 20] = [
+const CATEGORIES: [(&str, Option<Flags>); 21] = [
     ("keyspace", None),
     ("read", Some(Flags::READONLY)),
     ("write", Some(Flags::WRITE)),
@@ -270,6 +273,7 @@ const CATEGORIES: [(&str, Option<Flags>); 20] = [
     ("hyperloglog", None),
     ("geo", None),
     ("stream", None),
+    ("pubsub", Some(Flags::PUBSUB)),
     ("admin", Some(Flags::ADMIN)),
     ("fast", Some(Flags::FAST)),
     ("slow", None),

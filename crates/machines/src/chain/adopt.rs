@@ -161,6 +161,7 @@ impl RangeReplica {
         self.drop_stream(ctx);
         ctx.around.watches.forget(self.range);
         self.dismiss_waiters(ctx);
+        self.drop_announcements(ctx);
         self.queue.dismiss_all(self.epoch, ctx);
     }
 
@@ -175,6 +176,7 @@ impl RangeReplica {
         {
             ctx.around.watches.forget(self.range);
             self.dismiss_waiters(ctx);
+            self.drop_announcements(ctx);
         }
         if !self.heads() {
             self.queue.dismiss_all(self.epoch, ctx);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, ScriptState, Watches, Window};
+use super::{Archiving, Budget, Expiry, Garbage, Keeping, Listening, Memory, ScriptState, Watches, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
@@ -182,6 +182,7 @@ pub struct Around {
     pub watches: Watches,
     /// The memory of the waiters in all ranges.
     pub waiter_bytes: usize,
+    pub(crate) listening: Listening,
     pub scripts: ScriptState,
     /// What the archive has still to be told.
     pub keeping: Keeping,

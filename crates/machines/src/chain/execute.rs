@@ -62,7 +62,7 @@ pub(crate) enum Operation<'a> {
 pub(crate) enum Status {
     /// The reply is in the writer and may be sent.
     Replied,
-    /// As `Replied`, and the command set an expiry, left orphans or changed a key with waiters, so the range must be settled.
+    /// As `Replied`, and the command set an expiry, left orphans or announcements, or changed a key with waiters, so the range must be settled.
     RepliedWithExpiry,
     /// The reply waits in the range's queue. The range must be settled.
     Waiting,
@@ -106,10 +106,12 @@ impl RangeReplica {
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
+            ctx.around.listening.requester = Some((pending.from, request.session));
             let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
                 Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
                 None => self.execute(&invocation, &mut reply, ctx),
             };
+            ctx.around.listening.requester = None;
             if command.is_none() && status != Status::Blocked {
                 self.update_watches(Args(&args), ctx);
             }
@@ -158,6 +160,7 @@ impl RangeReplica {
         run(self, reply, ctx);
         let status = match () {
             () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
+            () if !ctx.around.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
             () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
             () => self.finish_write(invocation, admission, reply, ctx),
         };
@@ -227,10 +230,11 @@ impl RangeReplica {
         let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
         let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.around.scripting(invocation.is_direct));
         let nesting = call.command.work.is_compound.then(nest);
-        let log = ctx.around.change_log();
+        let log = ctx.around.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         if let Some((scope, out_of_memory, scripting)) = &nesting {
             txn.set_scripting(scripting);
+            txn.set_audience(ctx.around.listening.audience.as_deref());
             txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
@@ -312,11 +316,44 @@ impl RangeReplica {
         // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
         if admission.is_alone || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
             let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
-            return if is_covered && !self.may_wake() { Status::Replied } else { Status::RepliedWithExpiry };
+            return if is_covered && !self.has_announcements() && !self.may_wake() {
+                Status::Replied
+            } else {
+                Status::RepliedWithExpiry
+            };
         }
         let fate = if writes { Fate::Numbered } else { Fate::Read };
         self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, fate, ctx);
         Status::Waiting
+    }
+
+    /// Finishes a command that has published or notified, with or without changes.
+    #[inline(never)]
+    fn finish_messages(
+        &mut self,
+        invocation: &Invocation<'_>,
+        admission: Admission,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let log = ctx.around.change_log();
+        let (is_read, publishes, messages) = (log.is_empty(), log.outbox.publishes(), log.outbox.take());
+        let status = match (is_read, publishes) {
+            // The reply must not leave before the messages do, in a step.
+            (_, true) if invocation.is_direct && (is_read || admission.is_alone) => Status::Blocked,
+            (false, _) => self.finish_write(invocation, admission, reply, ctx),
+            (true, false) => self.finish_read(invocation, admission, reply, ctx),
+            (true, true) if admission.may_reply && self.clean == self.applied.sequence => Status::Replied,
+            (true, true) if !self.queue.has_room(ctx) => Status::Blocked,
+            (true, true) => {
+                self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, Fate::Numbered, ctx);
+                Status::Waiting
+            }
+        };
+        if status != Status::Blocked && (publishes || !is_read || self.has_room_to_announce(ctx)) {
+            self.hold_messages(messages);
+        }
+        if status == Status::Replied { Status::RepliedWithExpiry } else { status }
     }
 
     /// Makes the changes in the log the range's next write.
@@ -324,6 +361,10 @@ impl RangeReplica {
     fn commit(&mut self, invocation: &Invocation<'_>, admission: Admission, ctx: &mut Context) {
         let mut log: Box<ChangeLog> = ctx.around.change_log.take().expect("one command runs at a time");
         ctx.around.memory.gone.expired += log.expired();
+        if log.expired() > 0 {
+            // `NOLOOP` must not hide an expiry from the client that came across it.
+            ctx.around.listening.requester = None;
+        }
         let recipe = match invocation.operation {
             Operation::Data(call, _) => self.recipe(call, &log, ctx),
             Operation::Other(_) => None,

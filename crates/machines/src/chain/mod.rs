@@ -16,6 +16,7 @@
 //! holds the state that the ranges of a store share. `blocking` wakes blocked clients.
 
 mod adopt;
+mod announce;
 mod anywhere;
 mod around;
 mod backlog;
@@ -58,6 +59,8 @@ use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId
 #[allow(deprecated)]
 pub use crate::store::deprecated::{Told, Written};
 pub use adopt::place_in;
+pub(super) use announce::Listening;
+use announce::Unannounced;
 pub(super) use around::{Around, Context};
 pub use around::{Limits, Transfers};
 use backlog::{Backlog, Dirty};
@@ -138,6 +141,8 @@ pub(super) struct RangeReplica {
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
     waiters: Option<Box<Waiters>>,
+    /// Present while announcements wait for their writes.
+    unannounced: Option<Box<Unannounced>>,
     keyspace: Keyspace,
     queue: Queue,
     /// That of the chain, which each write and each frame asks for: the chain lies far away.
@@ -244,6 +249,7 @@ impl RangeReplica {
             sole: false,
             loan: None,
             waiters: None,
+            unannounced: None,
             keyspace: Keyspace::new(),
             weight: 0,
             whole: false,
@@ -324,9 +330,9 @@ impl RangeReplica {
         self.keyspace.digest()
     }
 
-    /// Whether a command or an answer waits here.
+    /// Whether a command, an answer or an announcement waits here.
     pub fn has_waiting(&self) -> bool {
-        !self.queue.is_empty()
+        !self.queue.is_empty() || self.has_announcements()
     }
 
     /// Whether leases, or the end of the quiet time, would change anything here: somebody waits, or all that keeps writes
@@ -482,6 +488,7 @@ impl RangeReplica {
             self.stream(ctx);
         }
         self.forward(ctx);
+        self.announce(ctx);
         // What has waited for too long may be all that keeps a parked head from being at rest.
         if self.deadlines_suspended_until(ctx).is_none() {
             self.queue.give_up(ctx);

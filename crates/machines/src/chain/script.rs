@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_engine::commands::scripting::{Clock, Retry, Scripting};
 use keyval_engine::commands::transaction::exec_call;
-use keyval_engine::commands::{Args, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list};
+use keyval_engine::commands::{
+    Args, Audience, Call, CallRules, ChangeLog, KeyScope, Options, ReplyWriter, Txn, arg_list,
+};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::client::{Reply, Request, Words};
 use keyval_messages::scripts::Scripts;
@@ -84,6 +86,7 @@ pub struct ScriptJob {
     scope: KeyScope,
     out_of_memory: Option<Reply>,
     scripts: Arc<Scripts>,
+    audience: Option<Arc<dyn Audience>>,
     clock: Clock,
     stop: Arc<AtomicBool>,
     /// None until the job has run.
@@ -102,6 +105,7 @@ impl ScriptJob {
         txn.count_reads(self.counts_reads);
         txn.set_rules(CallRules { scope: self.scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
         txn.set_scripting(&scripting);
+        txn.set_audience(self.audience.as_deref());
         if let Err(error) = call.run(&mut txn, &mut reply) {
             self.log.roll_back(&mut self.keyspace);
             reply.replace(error.into());
@@ -162,6 +166,7 @@ impl RangeReplica {
             scope: self.key_scope(ctx),
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.around.stored_scripts(),
+            audience: ctx.around.listening.audience.clone(),
             keyspace: std::mem::take(&mut self.keyspace),
             log: ChangeLog::default(),
             clock,

@@ -46,7 +46,9 @@ impl RangeReplica {
 
     /// Commits changes that the head makes by itself, such as expiries and evictions.
     pub(super) fn number(&mut self, changes: Vec<Change>, ctx: &mut Context) {
+        let requester = ctx.around.listening.requester.take();
         self.record(self.next_stamp(), WriteRef::Apart(&Write { changes, recipe: None }), ctx);
+        ctx.around.listening.requester = requester;
         self.advance(ctx);
     }
 
@@ -63,7 +65,7 @@ impl RangeReplica {
     }
 
     /// The commit hook. Every write passes through here on every replica, and from here to the memory accounting, the archive, the
-    /// watched keys, the waiters, the dirty keys and the backlog. `change` applies the write to the keyspace.
+    /// watched and tracked keys, the waiters, the dirty keys and the backlog. `change` applies the write to the keyspace.
     #[inline]
     pub(super) fn record_by<'a>(
         &mut self,
@@ -86,6 +88,9 @@ impl RangeReplica {
             waiters.note_write(write);
         }
         self.applied = stamp;
+        if ctx.around.listening.has_trackers() && self.heads() {
+            self.hold_invalidation(write, ctx.around.listening.requester);
+        }
         if alone {
             return self.forget_alone();
         }

@@ -14,6 +14,7 @@ use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::{ChainFrame, Counted};
 use keyval_messages::client::{Outcome, Request};
 use keyval_messages::heartbeat::Full;
+use keyval_messages::pubsub::Announcement;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
 /// What became of commands that follow each other in a batch. Writes that waited for their chain come one by one, and take no memory of their own.
@@ -216,4 +217,6 @@ pub enum Effect {
     },
     /// This store's pinned ranges take this many bytes (to the other stores of this node).
     PinnedBytes(usize),
+    /// These may reach their listeners (to the broker).
+    Announce(Vec<Announcement>),
 }

@@ -147,6 +147,7 @@ impl Node {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Recollected { id, copies }));
             }
             store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
+            store::Effect::Announce(_) => {}
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {
@@ -189,7 +190,9 @@ impl Node {
             PeerMessage::Ownership(message) => {
                 Mail::Ownership(ownership::Input::Peer { from: me, incarnation, message })
             }
-            PeerMessage::Chain(_) | PeerMessage::Relay(_) => panic!("{me:?} forwards to itself: {message:?}"),
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => {
+                panic!("{me:?} forwards to itself: {message:?}")
+            }
         };
         self.mail.push_back(mail);
     }

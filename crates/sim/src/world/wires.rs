@@ -40,7 +40,9 @@ impl World {
         let kind = match &message {
             PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => Kind::Word,
             PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
-            PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Chain(_) => Kind::InOrder,
+            PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Chain(_) | PeerMessage::PubSub(_) => {
+                Kind::InOrder
+            }
         };
         let frame = (self.parcel(message), kind);
         match self.host_of(from, to) {

@@ -24,7 +24,11 @@ impl Session {
     /// Whether every command must go through [`Session::start`], and none may take a faster route.
     #[inline]
     pub(super) fn is_controlled(&self, now: Instant) -> bool {
-        self.connection.state.reply_mode != ReplyMode::On || self.node.clients.pause.mode(now).is_some()
+        let state = &self.connection.state;
+        state.reply_mode != ReplyMode::On
+            || state.tracking.is_some()
+            || state.only_listens()
+            || self.node.clients.pause.mode(now).is_some()
     }
 
     /// Dispatches a command unless a pause holds it, and drops its reply if the client wants none.

@@ -84,7 +84,8 @@ impl Connection {
 
     /// Whether a replica that is not the head may serve its reads. A cluster client must opt in, or it would never learn of a new head.
     pub fn accepts_replica_reads(&self) -> bool {
-        self.forwards() || self.state.readonly
+        // A write that began before tracking did is not announced, and only the head is sure to have it.
+        (self.forwards() || self.state.readonly) && self.state.tracking.is_none()
     }
 
     fn view(&self, node: &Node, spec: &Spec) -> View {
@@ -170,6 +171,7 @@ impl Session {
             _ => Some(arguments),
         };
         let Some(arguments) = arguments else { return };
+        self.track_reads(spec, &arguments);
         if let Work::Data(_, command) = spec.work
             && let Some(timeout) = self.blocking_timeout(command, &arguments)
             && !self.transaction.queues(spec)
@@ -185,6 +187,7 @@ impl Session {
             }
             Work::Walk(_) => self.on_data(spec, true, arguments),
             Work::Mesh => self.on_mesh(&arguments, context),
+            Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
             Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
             Work::Connection(_) if connection_commands::awaits_earlier_commands(spec) && !self.batch.is_done() => {
                 self.batch.defer(self.connection.protocol(), spec, arguments);
@@ -199,6 +202,7 @@ impl Session {
         }
         if spec.name == "reset" {
             self.reset_transaction();
+            self.stop_listening();
         }
         let reply = self.run_locally(spec, arguments);
         self.reply(reply);
@@ -206,6 +210,11 @@ impl Session {
 
     /// Runs a connection command, and returns its reply.
     pub(super) fn run_locally(&mut self, spec: &'static Spec, arguments: &[Bytes]) -> Reply {
+        if let Work::PubSub(command) = spec.work
+            && let Some(reply) = self.query_pubsub(command, arguments)
+        {
+            return reply;
+        }
         if connection_commands::need(spec) == Some(Need::Facts) {
             self.worker.count_now();
         }

@@ -15,6 +15,7 @@ mod draining;
 mod large_reply;
 mod large_value;
 mod pipeline;
+mod pubsub;
 mod read_ahead;
 mod reading;
 mod reply_cache;
@@ -52,6 +53,7 @@ use blocking::Blocking;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
+use pubsub::Listening;
 use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
@@ -131,6 +133,7 @@ pub struct Session {
     held: usize,
     connection: Connection,
     transaction: Transaction,
+    listening: Listening,
     /// The command that `CLIENT PAUSE` holds.
     held_command: Option<WordList>,
     suspension: Suspension,
@@ -196,6 +199,7 @@ impl Session {
             held: 0,
             connection,
             transaction: Transaction::default(),
+            listening: Listening::default(),
             held_command: None,
             suspension: Suspension::None,
             blocking: Blocking::default(),
@@ -292,7 +296,8 @@ impl Session {
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                     || self.run_deferred()
                     || self.resume_transaction()
-                    || self.resume_scripting(context);
+                    || self.resume_scripting(context)
+                    || self.write_pushes();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
@@ -323,6 +328,7 @@ impl Session {
             // It waits for us.
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
+            () if self.connection.state.subscriptions.any() => None,
             () => settings.idle_timeout,
         }
     }
@@ -335,7 +341,7 @@ impl Session {
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
-        let held = said + self.transaction.memory() + self.batch.held() + self.longest;
+        let held = said + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -432,6 +438,7 @@ impl Actor for Session {
 
     fn started(&mut self, context: &mut Context<Self>) {
         let reader = self.reader.take().expect("started once");
+        self.client.pushes.set_session(context.address().recipient());
         context.spawn(Settling);
         context.spawn(Reading(reader));
     }
@@ -439,6 +446,7 @@ impl Actor for Session {
     fn stopped(&mut self, context: &mut Context<Self>) {
         self.abandon_blocking(context);
         self.reset_transaction();
+        self.stop_listening();
         deliver(&self.gateway, Ended(self.client.id));
     }
 }

@@ -149,7 +149,7 @@ impl Session {
         self.suspend(caught_up, context);
     }
 
-    fn suspend(&mut self, work: impl Future<Output = Resume> + 'static, context: &mut Context<Self>) {
+    pub(super) fn suspend(&mut self, work: impl Future<Output = Resume> + 'static, context: &mut Context<Self>) {
         self.suspension = Suspension::Waiting;
         let session = context.address();
         actix_rt::spawn(async move { deliver(&session, work.await) });

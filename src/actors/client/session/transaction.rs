@@ -61,6 +61,7 @@ impl Session {
         let mut transaction = std::mem::take(&mut self.transaction);
         let reply = transaction.resume(continuation, reply, |spec, arguments| self.run_locally(spec, arguments));
         self.transaction = transaction;
+        self.end_caching_exception();
         reply
     }
 

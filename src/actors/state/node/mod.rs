@@ -26,6 +26,7 @@ use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown, Unblock};
+use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Identity;
@@ -56,6 +57,7 @@ pub struct Node {
     pub steps: Vec<StepCounter>,
     pub clients: Clients,
     pub scripts: NodeScripts,
+    pub pubsub: Arc<PubSub>,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
     pub health: Health,
@@ -79,6 +81,7 @@ impl Node {
         Self {
             identity: Arc::new(identity(&settings, &me)),
             scripts: NodeScripts::default(),
+            pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),

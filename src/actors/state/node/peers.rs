@@ -37,7 +37,9 @@ impl Node {
             PeerMessage::Ownership(message) => {
                 offer(&self.actors().ownership, ownership::Input::Peer { from, incarnation, message })
             }
-            PeerMessage::Chain(_) | PeerMessage::Relay(_) => unreachable!("not a control plane message"),
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => {
+                unreachable!("not a control plane message")
+            }
         }
     }
 

@@ -100,7 +100,7 @@ impl Host for TxnHost<'_, '_> {
         let reply = self.txn.run(call);
         let changed = self.txn.changed_bytes_since(start);
         self.room = self.room.checked_sub(changed).ok_or(Stop::Memory)?;
-        if changed > 0 && call.command.writes() {
+        if changed > 0 && call.command.flags.has(Flags::WRITE) {
             // Refusing a later write would leave the script half applied.
             self.txn.set_rules(CallRules { out_of_memory: None, ..self.txn.rules() });
         }

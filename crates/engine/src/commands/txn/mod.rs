@@ -9,12 +9,13 @@ use bytes::Bytes;
 use keyval_messages::chain::{COPIED, DataRef, RecordKind};
 use keyval_types::{Database, FeatureLevel, Now};
 
-use super::ChangeLog;
 use super::scripting::Scripting;
+use super::{Audience, ChangeLog};
 use crate::keyspace::{Entry, Hint, Keyspace};
 
 mod collections;
 mod editor;
+mod messages;
 mod nested;
 #[cfg(test)]
 mod tests;
@@ -49,6 +50,7 @@ pub struct Txn<'a> {
     options: Options,
     rules: CallRules<'a>,
     scripting: Option<&'a Scripting>,
+    audience: Option<&'a dyn Audience>,
     /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
@@ -58,7 +60,17 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn new(keyspace: &'a mut Keyspace, log: &'a mut ChangeLog, now: Now) -> Self {
         let (options, rules) = (Options::default(), CallRules::default());
-        Self { keyspace, log, now, counts_reads: false, options, rules, scripting: None, prefetched: None }
+        Self {
+            keyspace,
+            log,
+            now,
+            counts_reads: false,
+            options,
+            rules,
+            scripting: None,
+            audience: None,
+            prefetched: None,
+        }
     }
 
     /// Replaces the default options.

@@ -7,7 +7,7 @@ use keyval_messages::client::Reply;
 use keyval_types::RangeId;
 
 use super::Txn;
-use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, nested_only, table};
+use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, nested_only, publish, table};
 use crate::resp::ProtocolError;
 
 /// What the nested commands of a transaction may do.
@@ -112,7 +112,10 @@ impl<'a> Txn<'a> {
     /// # Errors
     /// If the command may not run in this transaction.
     pub fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Refusal> {
-        let command = table::lookup(args).or_else(|| nested_only::lookup(args)).ok_or(Refusal::Unknown)?;
+        let command = table::lookup(args)
+            .or_else(|| nested_only::lookup(args))
+            .or_else(|| publish::lookup(args))
+            .ok_or(Refusal::Unknown)?;
         let (call, rules) = (Call { command, args }, self.rules);
         let out_of_memory = rules.out_of_memory.filter(|_| command.flags.has(Flags::DENYOOM));
         Err(match () {

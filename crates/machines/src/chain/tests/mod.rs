@@ -218,7 +218,7 @@ impl World {
                     self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
                 }
                 // Who has to know of it is told by hand.
-                Effect::Filled(_) | Effect::PinnedBytes(_) => {}
+                Effect::Filled(_) | Effect::PinnedBytes(_) | Effect::Announce(_) => {}
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::Salvage(_) => {}
             }

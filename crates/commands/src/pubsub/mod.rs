@@ -1,0 +1,100 @@
+//! The pub/sub commands and `CLIENT TRACKING`, on the side of the connection. The node's [`Broker`] has the subscriptions.
+
+mod pushes;
+mod table;
+pub mod tracking;
+
+use bytes::Bytes;
+use keyval_engine::commands::glob;
+use keyval_engine::resp::Protocol;
+use keyval_machines::broker::{Broker, Scope};
+use keyval_messages::client::Reply;
+use keyval_messages::pubsub::Topic;
+
+use super::spec::{Spec, Work};
+use super::view::ConnectionState;
+pub use pushes::{encode_push, encode_redirect_broken};
+pub(super) use table::COMMANDS;
+
+/// What a session asks of the broker.
+#[derive(Clone, Copy, Debug)]
+pub enum Command {
+    /// `SUBSCRIBE`, `PSUBSCRIBE` or `SSUBSCRIBE`.
+    Subscribe(Topic),
+    /// Their opposites.
+    Unsubscribe(Topic),
+    /// `PUBLISH` or `SPUBLISH`.
+    Publish {
+        /// `SPUBLISH`.
+        is_sharded: bool,
+    },
+    /// A subcommand of `PUBSUB`.
+    Query(fn(&Broker, Scope, &[Bytes]) -> Reply),
+    /// `CLIENT TRACKING`.
+    Tracking,
+}
+
+/// The numbers of a connection's subscriptions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Subscriptions {
+    /// Channels.
+    pub channels: u32,
+    /// Patterns.
+    pub patterns: u32,
+    /// Shard channels.
+    pub shard_channels: u32,
+}
+
+impl Subscriptions {
+    /// Those of a client.
+    pub fn of(broker: &Broker, client: u64) -> Self {
+        let [channels, patterns, shard_channels] =
+            [Topic::Channel, Topic::Pattern, Topic::ShardChannel].map(|topic| broker.count_of(client, topic) as u32);
+        Self { channels, patterns, shard_channels }
+    }
+
+    /// Whether there are any.
+    #[inline]
+    pub fn any(self) -> bool {
+        self.channels | self.patterns | self.shard_channels != 0
+    }
+}
+
+impl ConnectionState {
+    /// Whether the connection is a RESP2 subscriber, which could not tell most replies from messages.
+    #[inline]
+    pub fn only_listens(&self) -> bool {
+        self.subscriptions.any() && self.protocol == Protocol::Resp2
+    }
+}
+
+/// Refuses a command that a RESP2 subscriber may not send.
+pub(super) fn check_subscriber(state: &ConnectionState, spec: &Spec) -> Result<(), Reply> {
+    let is_subscription = matches!(spec.work, Work::PubSub(Command::Subscribe(_) | Command::Unsubscribe(_)));
+    if !state.only_listens() || is_subscription || matches!(spec.name, "ping" | "quit" | "reset") {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        spec.name
+    )))
+}
+
+/// `PUBSUB CHANNELS [pattern]`
+fn channels(broker: &Broker, topic: Topic, scope: Scope, arguments: &[Bytes]) -> Reply {
+    match &arguments[2..] {
+        [] => Reply::Array(broker.names(topic, scope).cloned().map(Reply::Bulk).collect()),
+        [pattern] if pattern.len() > glob::LONGEST => glob::too_long().into(),
+        [pattern] => Reply::Array(broker.names_matching(topic, scope, pattern).into_iter().map(Reply::Bulk).collect()),
+        _ => Reply::error(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
+            String::from_utf8_lossy(&arguments[1])
+        )),
+    }
+}
+
+/// `PUBSUB NUMSUB [channel ...]`
+fn subscribers(broker: &Broker, topic: Topic, scope: Scope, arguments: &[Bytes]) -> Reply {
+    let pair = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::Integer(broker.listeners(topic, name, scope) as i64)];
+    Reply::Array(arguments[2..].iter().flat_map(pair).collect())
+}

@@ -1,0 +1,172 @@
+//! Finds the clients and nodes that an announcement concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keyval_engine::commands::glob;
+use keyval_messages::pubsub::{Announcement, PubSubMessage, Publication, Topic};
+use keyval_types::NodeId;
+
+use super::{Broker, Effect, Listeners, Push, Scope, TRACKING};
+
+/// The limit on the steps for matching one name against many patterns, or many names against one. Beyond it nothing matches.
+const MAX_MATCH_STEPS: usize = 16 << 20;
+
+/// Announcements share a frame up to this size.
+const MAX_FRAME_BYTES: usize = 256 << 10;
+
+/// Matches glob patterns within a shared budget.
+struct Matcher {
+    steps_left: usize,
+}
+
+impl Matcher {
+    fn new() -> Self {
+        Self { steps_left: MAX_MATCH_STEPS }
+    }
+
+    fn matches(&mut self, pattern: &[u8], name: &[u8]) -> bool {
+        let (is_match, steps) = glob::matches_within(pattern, name, self.steps_left).unwrap_or((false, usize::MAX));
+        self.steps_left = self.steps_left.saturating_sub(steps);
+        is_match
+    }
+}
+
+impl Broker {
+    /// Sends a message to its subscribers on all nodes. Returns their number.
+    pub fn publish(&self, publication: Publication, effects: &mut Vec<Effect>) -> usize {
+        let (mut count, mut nodes) = (0, BTreeSet::new());
+        for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
+            count += listeners.count(Scope::Mesh);
+            nodes.extend(listeners.nodes.keys());
+            push_message(&publication, pattern, listeners, effects);
+        }
+        let message = || PubSubMessage::Announce(vec![Announcement::Published(publication.clone())]);
+        effects.extend(nodes.into_iter().map(|node| Effect::Respond(node, message())));
+        count
+    }
+
+    /// How many subscribers in the mesh a message would reach.
+    pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
+        self.subscribers(is_sharded, channel).map(|(_, listeners)| listeners.count(Scope::Mesh)).sum()
+    }
+
+    /// The names of a topic that have listeners and match a pattern.
+    pub fn names_matching(&self, topic: Topic, scope: Scope, pattern: &[u8]) -> Vec<Bytes> {
+        let mut matcher = Matcher::new();
+        self.names(topic, scope).filter(|name| matcher.matches(pattern, name)).cloned().collect()
+    }
+
+    /// Sends what a head of this node has released to its listeners on all nodes.
+    pub fn announce(&mut self, announcements: &[Announcement], effects: &mut Vec<Effect>) {
+        let mut frames: BTreeMap<NodeId, (usize, Vec<Announcement>)> = BTreeMap::new();
+        for announcement in announcements {
+            self.deliver(announcement, effects);
+            for node in self.interested_nodes(announcement) {
+                let (bytes, frame) = frames.entry(node).or_default();
+                *bytes += announcement.bytes();
+                if *bytes > MAX_FRAME_BYTES && !frame.is_empty() {
+                    effects.push(Effect::Respond(node, PubSubMessage::Announce(std::mem::take(frame))));
+                    *bytes = announcement.bytes();
+                }
+                frame.push(announcement.clone());
+            }
+        }
+        effects
+            .extend(frames.into_iter().map(|(node, (_, frame))| Effect::Respond(node, PubSubMessage::Announce(frame))));
+    }
+
+    /// Records that a tracking client is about to read keys. Other keys are invalidated if the table is full.
+    pub fn track<'a>(&mut self, client: u64, keys: impl Iterator<Item = &'a Bytes>, effects: &mut Vec<Effect>) {
+        for key in keys {
+            self.read_keys.insert(key, client);
+            while let Some(victim) = self.read_keys.victim_after(key) {
+                self.invalidate_read(&victim, None, effects);
+            }
+        }
+    }
+
+    /// Makes all tracking clients of this node drop their caches.
+    pub fn flush_caches(&mut self, effects: &mut Vec<Effect>) {
+        self.read_keys = Default::default();
+        let clients: BTreeSet<u64> = self.trackers().flat_map(|listeners| &listeners.clients).copied().collect();
+        effects.extend(clients.into_iter().map(|client| Effect::Push(client, Push::Invalidate(None))));
+    }
+
+    /// Hands an announcement to this node's clients.
+    pub(super) fn deliver(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
+        match announcement {
+            Announcement::Published(publication) => {
+                for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
+                    push_message(publication, pattern, listeners, effects);
+                }
+            }
+            Announcement::Changed { keys, writer } => {
+                let spared = writer.filter(|(node, client)| *node == self.me && self.no_loop.contains(client));
+                let spared = spared.map(|(_, client)| client);
+                keys.iter().for_each(|key| self.invalidate_read(key, spared, effects));
+                self.invalidate_prefixes(keys, spared, effects);
+            }
+            Announcement::Flushed => self.flush_caches(effects),
+        }
+    }
+
+    /// A spared client goes on tracking the key, because it may have read the key again behind its write.
+    fn invalidate_read(&mut self, key: &Bytes, spared: Option<u64>, effects: &mut Vec<Effect>) {
+        for client in self.read_keys.remove(key) {
+            if Some(client) == spared {
+                self.read_keys.insert(key, client);
+            } else if self.count_of(client, Topic::ReadKeys) > 0 {
+                effects.push(Effect::Push(client, Push::Invalidate(Some(vec![key.clone()]))));
+            }
+        }
+    }
+
+    fn invalidate_prefixes(&self, keys: &[Bytes], spared: Option<u64>, effects: &mut Vec<Effect>) {
+        for (prefix, listeners) in &self.listeners[Topic::Prefix as usize] {
+            let keys: Vec<Bytes> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+            let clients = listeners.clients.iter().filter(|client| !keys.is_empty() && Some(**client) != spared);
+            effects.extend(clients.map(|client| Effect::Push(*client, Push::Invalidate(Some(keys.clone())))));
+        }
+    }
+
+    fn interested_nodes(&self, announcement: &Announcement) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
+        let mut add = |listeners: &Listeners| nodes.extend(listeners.nodes.keys());
+        match announcement {
+            Announcement::Published(publication) => {
+                self.subscribers(publication.is_sharded, &publication.channel)
+                    .for_each(|(_, listeners)| add(listeners));
+            }
+            Announcement::Changed { keys, .. } => {
+                let prefixes = TRACKING.iter().flat_map(|topic| &self.listeners[*topic as usize]);
+                let matching = prefixes.filter(|(prefix, _)| keys.iter().any(|key| key.starts_with(prefix)));
+                matching.for_each(|(_, listeners)| add(listeners));
+            }
+            Announcement::Flushed => self.trackers().for_each(add),
+        }
+        nodes
+    }
+
+    fn trackers(&self) -> impl Iterator<Item = &Listeners> {
+        TRACKING.iter().flat_map(|topic| self.listeners[*topic as usize].values())
+    }
+
+    /// The subscribers of a channel, then those of each pattern that matches it.
+    fn subscribers<'a>(
+        &'a self,
+        is_sharded: bool,
+        channel: &'a [u8],
+    ) -> impl Iterator<Item = (Option<&'a Bytes>, &'a Listeners)> {
+        let topic = if is_sharded { Topic::ShardChannel } else { Topic::Channel };
+        let exact = self.listeners[topic as usize].get(channel).map(|listeners| (None, listeners));
+        let (patterns, mut matcher) = (self.listeners[Topic::Pattern as usize].iter(), Matcher::new());
+        let matching = patterns.take_while(move |_| !is_sharded).filter(move |(it, _)| matcher.matches(it, channel));
+        exact.into_iter().chain(matching.map(|(pattern, listeners)| (Some(pattern), listeners)))
+    }
+}
+
+fn push_message(publication: &Publication, pattern: Option<&Bytes>, listeners: &Listeners, effects: &mut Vec<Effect>) {
+    let push = |client: &u64| Effect::Push(*client, Push::Message(publication.clone(), pattern.cloned()));
+    effects.extend(listeners.clients.iter().map(push));
+}

@@ -1,0 +1,305 @@
+//! The broker of a node: which clients and nodes listen to what, and where each announcement goes.
+//!
+//! Every node sends its interests to every other, so an announcement travels straight from the node where it arises to those with
+//! listeners. It is delivered at most once. Nothing is stored or replicated.
+//!
+//! - A subscription is confirmed once every reachable node knows it.
+//! - A node publishes once it knows the interests of every node that is up. Both waits are bounded by [`Mesh::patience`].
+//! - Whenever an invalidation may have been missed, all tracking clients flush their caches.
+//!
+//! Commands need its results at once, so the broker has methods in place of one input type. It is as pure as any machine.
+
+mod delivery;
+mod peers;
+mod read_keys;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keyval_engine::commands::glob;
+use keyval_messages::client::Reply;
+use keyval_messages::pubsub::{Interest, PubSubMessage, Publication, Topic};
+use keyval_types::{Instant, NodeId};
+
+pub use peers::Mesh;
+use peers::Peers;
+use read_keys::ReadKeys;
+
+/// The limit on the length of a channel name or prefix that a client listens to.
+const MAX_NAME_BYTES: usize = 64 << 10;
+
+/// The limit on the subscriptions of a node's clients, counted as their names plus [`SUBSCRIPTION_BYTES`] each.
+const MAX_TOTAL_BYTES: usize = 256 << 20;
+const SUBSCRIPTION_BYTES: usize = 256;
+
+/// The limit on the distinct patterns, and on the distinct prefixes, that a node knows. Each is tried for every announcement.
+const MAX_PATTERNS: usize = 10_000;
+
+/// What a client receives without asking.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Push {
+    /// A message, with the pattern that matched it if there is one.
+    Message(Publication, Option<Bytes>),
+    /// The reply to subscribing or unsubscribing, which keeps its place among the messages.
+    Subscription {
+        /// What the name stands for.
+        topic: Topic,
+        /// False for unsubscribing.
+        is_added: bool,
+        /// None if the client left all of no subscriptions.
+        name: Option<Bytes>,
+        /// The client's subscriptions afterwards. Shard channels are counted apart.
+        count: usize,
+    },
+    /// These keys have changed. None stands for all keys.
+    Invalidate(Option<Vec<Bytes>>),
+    /// The same, passed on by a client that tracks with `REDIRECT`.
+    Redirected(Option<Vec<Bytes>>),
+}
+
+/// What the broker asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Queues a push for the client with this id.
+    Push(u64, Push),
+    /// Sends a message over the connection that this node has dialled.
+    Request(NodeId, PubSubMessage),
+    /// Sends a message over the connection that brought the peer's interests.
+    Respond(NodeId, PubSubMessage),
+}
+
+/// Whose subscriptions a query covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Those of all nodes.
+    Mesh,
+    /// Those of this node's clients.
+    Node,
+}
+
+/// What `INFO` reports of a node's own clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Stats {
+    /// Clients with a subscription.
+    pub subscribers: usize,
+    /// Clients with tracking on.
+    pub trackers: usize,
+    /// The distinct names of each [`Topic`].
+    pub names: [usize; Topic::ALL.len()],
+    /// The distinct keys that tracking clients have read.
+    pub tracked_keys: usize,
+    /// Those keys, counted once per client.
+    pub tracked_items: usize,
+}
+
+/// Who listens to one name. Never nobody.
+#[derive(Debug, Default)]
+struct Listeners {
+    clients: BTreeSet<u64>,
+    /// Other nodes, with the number of their clients.
+    nodes: BTreeMap<NodeId, u32>,
+}
+
+impl Listeners {
+    fn count(&self, scope: Scope) -> usize {
+        let remote = self.nodes.values().filter(|_| scope == Scope::Mesh);
+        self.clients.len() + remote.map(|clients| *clients as usize).sum::<usize>()
+    }
+}
+
+/// The names that one client listens to, by topic.
+type Names = [BTreeSet<Bytes>; Topic::ALL.len()];
+
+/// The subscriptions that one node knows.
+#[derive(Debug)]
+pub struct Broker {
+    me: NodeId,
+    /// By topic.
+    listeners: [BTreeMap<Bytes, Listeners>; Topic::ALL.len()],
+    clients: BTreeMap<u64, Names>,
+    /// What counts toward [`MAX_TOTAL_BYTES`].
+    bytes: usize,
+    /// The clients that want no invalidations for their own writes.
+    no_loop: BTreeSet<u64>,
+    read_keys: ReadKeys,
+    peers: Peers,
+}
+
+impl Broker {
+    /// A broker without clients or peers.
+    pub fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            listeners: Default::default(),
+            clients: BTreeMap::new(),
+            bytes: 0,
+            no_loop: BTreeSet::new(),
+            read_keys: ReadKeys::default(),
+            peers: Peers::default(),
+        }
+    }
+
+    /// Makes a client listen to names.
+    ///
+    /// # Errors
+    /// The error reply, if that would exceed a limit. Nothing has changed then.
+    pub fn subscribe(
+        &mut self,
+        now: Instant,
+        client: u64,
+        (topic, names): (Topic, &[Bytes]),
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Reply> {
+        self.check_limits(topic, names)?;
+        let mut changed = Vec::new();
+        for name in names {
+            // A copy, because an argument may share a large input buffer.
+            let name = Bytes::copy_from_slice(name);
+            if self.clients.entry(client).or_default()[topic as usize].insert(name.clone()) {
+                self.bytes += name.len() + SUBSCRIPTION_BYTES;
+                let clients = &mut self.listeners[topic as usize].entry(name.clone()).or_default().clients;
+                clients.insert(client);
+                changed.push(Interest { topic, name: name.clone(), clients: clients.len() as u32 });
+            }
+            self.acknowledge(client, topic, true, Some(name), effects);
+        }
+        self.peers.send_changes(now, changed, effects);
+        Ok(())
+    }
+
+    /// Makes a client stop listening to names, or to all of the topic if there are none.
+    pub fn unsubscribe(
+        &mut self,
+        now: Instant,
+        client: u64,
+        (topic, names): (Topic, &[Bytes]),
+        effects: &mut Vec<Effect>,
+    ) {
+        let names = if names.is_empty() { self.names_of(client, topic) } else { names.to_vec() };
+        if names.is_empty() {
+            self.acknowledge(client, topic, false, None, effects);
+        }
+        let mut changed = Vec::new();
+        for name in names {
+            changed.extend(self.remove(client, topic, &name));
+            self.acknowledge(client, topic, false, Some(name), effects);
+        }
+        self.peers.send_changes(now, changed, effects);
+    }
+
+    /// Ends a client's subscriptions to these topics without replies.
+    pub fn forget(&mut self, now: Instant, client: u64, topics: &[Topic], effects: &mut Vec<Effect>) {
+        let mut changed = Vec::new();
+        for topic in topics {
+            changed.extend(self.names_of(client, *topic).iter().filter_map(|name| self.remove(client, *topic, name)));
+        }
+        self.peers.send_changes(now, changed, effects);
+        self.no_loop.remove(&client);
+        if self.listeners[Topic::ReadKeys as usize].values().all(|listeners| listeners.clients.is_empty()) {
+            self.read_keys = ReadKeys::default();
+        }
+    }
+
+    /// Sets whether a tracking client is spared the invalidations of its own writes.
+    pub fn set_no_loop(&mut self, client: u64, no_loop: bool) {
+        _ = if no_loop { self.no_loop.insert(client) } else { self.no_loop.remove(&client) };
+    }
+
+    /// How many names of a topic a client listens to.
+    pub fn count_of(&self, client: u64, topic: Topic) -> usize {
+        self.clients.get(&client).map_or(0, |names| names[topic as usize].len())
+    }
+
+    /// The names of a topic that have listeners, in order.
+    pub fn names(&self, topic: Topic, scope: Scope) -> impl Iterator<Item = &Bytes> {
+        let all = self.listeners[topic as usize].iter();
+        all.filter(move |(_, listeners)| listeners.count(scope) > 0).map(|(name, _)| name)
+    }
+
+    /// How many clients listen to exactly this name.
+    pub fn listeners(&self, topic: Topic, name: &[u8], scope: Scope) -> usize {
+        self.listeners[topic as usize].get(name).map_or(0, |listeners| listeners.count(scope))
+    }
+
+    /// Whether any client of the mesh tracks keys, so that this node's heads must announce their changes.
+    pub fn has_trackers(&self) -> bool {
+        TRACKING.iter().any(|topic| !self.listeners[*topic as usize].is_empty())
+    }
+
+    /// The gauges of `INFO`.
+    pub fn stats(&self) -> Stats {
+        let clients = |topics: &[Topic]| {
+            let listens = |names: &&Names| topics.iter().any(|topic| !names[*topic as usize].is_empty());
+            self.clients.values().filter(listens).count()
+        };
+        Stats {
+            subscribers: clients(&[Topic::Channel, Topic::Pattern, Topic::ShardChannel]),
+            trackers: clients(&TRACKING),
+            names: Topic::ALL.map(|topic| self.names(topic, Scope::Node).count()),
+            tracked_keys: self.read_keys.keys(),
+            tracked_items: self.read_keys.items(),
+        }
+    }
+
+    fn check_limits(&self, topic: Topic, names: &[Bytes]) -> Result<(), Reply> {
+        let longest = if topic == Topic::Pattern { glob::LONGEST } else { MAX_NAME_BYTES };
+        let known = &self.listeners[topic as usize];
+        let new = names.iter().filter(|name| !known.contains_key(*name)).count();
+        let bytes: usize = names.iter().map(|name| name.len() + SUBSCRIPTION_BYTES).sum();
+        Err(Reply::error(if names.iter().any(|name| name.len() > longest) {
+            format!("ERR the name is too long to subscribe to: the limit is {longest} bytes")
+        } else if matches!(topic, Topic::Pattern | Topic::Prefix) && new > 0 && known.len() + new > MAX_PATTERNS {
+            format!("ERR too many distinct patterns or prefixes: the limit is {MAX_PATTERNS} in the mesh")
+        } else if self.bytes + bytes > MAX_TOTAL_BYTES {
+            format!("ERR too many subscriptions on this node: the limit is {} MiB", MAX_TOTAL_BYTES >> 20)
+        } else {
+            return Ok(());
+        }))
+    }
+
+    fn names_of(&self, client: u64, topic: Topic) -> Vec<Bytes> {
+        self.clients.get(&client).into_iter().flat_map(|names| &names[topic as usize]).cloned().collect()
+    }
+
+    /// Returns the node's new interest in the name, if the client listened to it.
+    fn remove(&mut self, client: u64, topic: Topic, name: &[u8]) -> Option<Interest> {
+        let names = self.clients.get_mut(&client)?;
+        let name = names[topic as usize].take(name)?;
+        if names.iter().all(BTreeSet::is_empty) {
+            self.clients.remove(&client);
+        }
+        self.bytes -= name.len() + SUBSCRIPTION_BYTES;
+        let clients = self.edit(topic, &name, |listeners| {
+            listeners.clients.remove(&client);
+            listeners.clients.len() as u32
+        });
+        Some(Interest { topic, name, clients })
+    }
+
+    /// Changes the listeners of a name, and drops the name if none are left.
+    fn edit<T>(&mut self, topic: Topic, name: &Bytes, change: impl FnOnce(&mut Listeners) -> T) -> T {
+        let all = &mut self.listeners[topic as usize];
+        let listeners = all.entry(name.clone()).or_default();
+        let result = change(listeners);
+        if listeners.count(Scope::Mesh) == 0 {
+            all.remove(name);
+        }
+        result
+    }
+
+    fn acknowledge(&self, client: u64, topic: Topic, is_added: bool, name: Option<Bytes>, effects: &mut Vec<Effect>) {
+        let count = match topic {
+            Topic::Channel | Topic::Pattern => {
+                self.count_of(client, Topic::Channel) + self.count_of(client, Topic::Pattern)
+            }
+            Topic::ShardChannel => self.count_of(client, topic),
+            Topic::Prefix | Topic::ReadKeys => return,
+        };
+        effects.push(Effect::Push(client, Push::Subscription { topic, is_added, name, count }));
+    }
+}
+
+/// The topics of `CLIENT TRACKING`.
+pub const TRACKING: [Topic; 2] = [Topic::Prefix, Topic::ReadKeys];

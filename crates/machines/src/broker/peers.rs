@@ -1,0 +1,205 @@
+//! Keeps the brokers of a mesh informed of each other's interests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyval_messages::ownership::Standing;
+use keyval_messages::pubsub::{Interest, PubSubMessage, Topic};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId};
+
+use super::{Broker, Effect, Scope};
+use crate::dictionary::Dictionary;
+
+/// What a broker needs to know of the dictionary.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Mesh {
+    /// The feature level allows the messages between brokers.
+    pub is_enabled: bool,
+    /// The nodes that are not suspected.
+    pub up: BTreeSet<NodeId>,
+    /// How long a silent node delays a command.
+    pub patience: Duration,
+}
+
+impl Mesh {
+    /// The state by a dictionary.
+    pub fn of(dictionary: &Dictionary) -> Self {
+        let up = dictionary.roster.iter().filter(|(_, member)| member.standing != Standing::Suspect);
+        Self {
+            is_enabled: dictionary.feature_level() >= FeatureLevel::TRANSACTIONS,
+            up: up.map(|(node, _)| *node).collect(),
+            patience: 2 * dictionary.settings.timing.failure_timeout,
+        }
+    }
+}
+
+/// A connection that this node has dialled.
+#[derive(Debug, Default)]
+struct Link {
+    /// The last version of this node's interests that was sent, and the last that the peer has confirmed. Zero for none.
+    sent: u64,
+    confirmed: u64,
+    /// Since when the peer owes a confirmation.
+    silent_since: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    mesh: Mesh,
+    /// The version of this node's interests.
+    version: u64,
+    links: BTreeMap<NodeId, Link>,
+    /// The peers whose interests are known, and as of when.
+    known: BTreeMap<NodeId, (Incarnation, u64)>,
+    /// The other peers that are up, and since when they are missed.
+    unknown: BTreeMap<NodeId, Instant>,
+}
+
+impl Peers {
+    pub fn send_changes(&mut self, now: Instant, interests: Vec<Interest>, effects: &mut Vec<Effect>) {
+        if interests.is_empty() {
+            return;
+        }
+        self.version += 1;
+        for (peer, link) in self.links.iter_mut().filter(|(_, link)| link.sent > 0) {
+            if link.confirmed == link.sent {
+                link.silent_since = now;
+            }
+            link.sent = self.version;
+            let message =
+                PubSubMessage::Interests { version: self.version, is_complete: false, interests: interests.clone() };
+            effects.push(Effect::Request(*peer, message));
+        }
+    }
+}
+
+impl Broker {
+    /// Adopts the state of the mesh.
+    pub fn set_mesh(&mut self, now: Instant, mesh: Mesh, effects: &mut Vec<Effect>) {
+        let peers = &mut self.peers;
+        peers.unknown.retain(|peer, _| mesh.up.contains(peer));
+        for peer in mesh.up.iter().filter(|peer| **peer != self.me && !peers.known.contains_key(peer)) {
+            peers.unknown.entry(*peer).or_insert(now);
+        }
+        peers.mesh = mesh;
+        self.greet_links(now, effects);
+    }
+
+    /// This node's data connection to a peer is up. Reads that were queued for it precede the interests, so caches are flushed.
+    pub fn link_up(&mut self, now: Instant, peer: NodeId, effects: &mut Vec<Effect>) {
+        self.peers.links.insert(peer, Link::default());
+        self.greet_links(now, effects);
+        self.flush_caches(effects);
+    }
+
+    /// That connection has broken.
+    pub fn link_down(&mut self, peer: NodeId, effects: &mut Vec<Effect>) {
+        if self.peers.links.remove(&peer).is_some() {
+            self.flush_caches(effects);
+        }
+    }
+
+    /// The connection that brought a peer's interests has broken.
+    pub fn forget_peer(&mut self, now: Instant, peer: NodeId) {
+        self.drop_interests(peer);
+        if self.peers.known.remove(&peer).is_some() && self.peers.mesh.up.contains(&peer) {
+            self.peers.unknown.insert(peer, now);
+        }
+    }
+
+    /// Handles a message. Returns whether its connection carries the peer's interests from now on.
+    pub fn on_peer(
+        &mut self,
+        now: Instant,
+        (peer, incarnation): (NodeId, Incarnation),
+        message: PubSubMessage,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        match message {
+            PubSubMessage::Interests { version, is_complete, interests } => {
+                // An abandoned connection may deliver its last messages after the next one has begun.
+                if !self.peers.known.get(&peer).map_or(is_complete, |known| *known < (incarnation, version)) {
+                    return false;
+                }
+                self.peers.known.insert(peer, (incarnation, version));
+                self.peers.unknown.remove(&peer);
+                self.set_interests(peer, is_complete, interests);
+                effects.push(Effect::Respond(peer, PubSubMessage::Confirmed { version }));
+                return is_complete;
+            }
+            PubSubMessage::Confirmed { version } => {
+                if let Some(link) = self.peers.links.get_mut(&peer) {
+                    (link.confirmed, link.silent_since) = (version, now);
+                }
+            }
+            PubSubMessage::Announce(all) => all.iter().for_each(|announcement| self.deliver(announcement, effects)),
+        }
+        false
+    }
+
+    /// The version of this node's interests, for [`Broker::unconfirmed_for`].
+    pub fn version(&self) -> u64 {
+        self.peers.version
+    }
+
+    /// How much longer to wait at most until the other nodes know a version of this node's interests. None if the wait is over.
+    pub fn unconfirmed_for(&self, now: Instant, version: u64) -> Option<Duration> {
+        let Peers { mesh, links, .. } = &self.peers;
+        let owing =
+            links.iter().filter(|(peer, link)| link.confirmed < version.min(link.sent) && mesh.up.contains(peer));
+        self.time_left(now, owing.map(|(_, link)| link.silent_since))
+    }
+
+    /// Whether this node knows the interests of the others, or has waited long enough for them.
+    pub fn knows_peers(&self, now: Instant) -> bool {
+        self.peers.mesh.is_enabled && self.time_left(now, self.peers.unknown.values().copied()).is_none()
+    }
+
+    fn time_left(&self, now: Instant, since: impl Iterator<Item = Instant>) -> Option<Duration> {
+        Some((since.max()? + self.peers.mesh.patience).since(now)).filter(|left| !left.is_zero())
+    }
+
+    /// Sends all interests over the links that have had none.
+    fn greet_links(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        if !self.peers.mesh.is_enabled || self.peers.links.values().all(|link| link.sent > 0) {
+            return;
+        }
+        let interests: Vec<Interest> = Topic::ALL.into_iter().flat_map(|topic| self.own_interests(topic)).collect();
+        self.peers.version += 1;
+        let version = self.peers.version;
+        for (peer, link) in self.peers.links.iter_mut().filter(|(_, link)| link.sent == 0) {
+            (link.sent, link.silent_since) = (version, now);
+            let message = PubSubMessage::Interests { version, is_complete: true, interests: interests.clone() };
+            effects.push(Effect::Request(*peer, message));
+        }
+    }
+
+    fn own_interests(&self, topic: Topic) -> impl Iterator<Item = Interest> {
+        self.names(topic, Scope::Node).map(move |name| {
+            let clients = self.listeners(topic, name, Scope::Node) as u32;
+            Interest { topic, name: name.clone(), clients }
+        })
+    }
+
+    fn set_interests(&mut self, peer: NodeId, is_complete: bool, interests: Vec<Interest>) {
+        if is_complete {
+            self.drop_interests(peer);
+        }
+        for Interest { topic, name, clients } in interests {
+            // A copy, because the name may share the buffer of its connection.
+            self.edit(topic, &bytes::Bytes::copy_from_slice(&name), |listeners| match clients {
+                0 => listeners.nodes.remove(&peer),
+                _ => listeners.nodes.insert(peer, clients),
+            });
+        }
+    }
+
+    fn drop_interests(&mut self, peer: NodeId) {
+        for all in &mut self.listeners {
+            all.retain(|_, listeners| {
+                listeners.nodes.remove(&peer);
+                listeners.count(Scope::Mesh) > 0
+            });
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The keys that the tracking clients of a node have read since each key last changed.
+//!
+//! The entries of a client that has stopped tracking stay until their keys change or are evicted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+/// The limit on the table, counted as the keys plus [`ITEM_BYTES`] for each client of a key.
+pub(super) const MAX_BYTES: usize = 128 << 20;
+const ITEM_BYTES: usize = 192;
+
+#[derive(Debug, Default)]
+pub(super) struct ReadKeys {
+    readers: BTreeMap<Bytes, BTreeSet<u64>>,
+    key_bytes: usize,
+    items: usize,
+}
+
+impl ReadKeys {
+    pub fn keys(&self) -> usize {
+        self.readers.len()
+    }
+
+    pub fn items(&self) -> usize {
+        self.items
+    }
+
+    pub fn insert(&mut self, key: &[u8], client: u64) {
+        if let Some(readers) = self.readers.get_mut(key) {
+            self.items += usize::from(readers.insert(client));
+            return;
+        }
+        self.readers.insert(Bytes::copy_from_slice(key), BTreeSet::from([client]));
+        self.key_bytes += key.len();
+        self.items += 1;
+    }
+
+    /// Removes a key and returns its readers.
+    pub fn remove(&mut self, key: &[u8]) -> BTreeSet<u64> {
+        let Some(readers) = self.readers.remove(key) else { return BTreeSet::new() };
+        self.key_bytes -= key.len();
+        self.items -= readers.len();
+        readers
+    }
+
+    /// The key to evict if the table is too large. Taking the successor of the newest key spreads evictions like the reads.
+    pub fn victim_after(&self, newest: &[u8]) -> Option<Bytes> {
+        if self.key_bytes + self.items * ITEM_BYTES <= MAX_BYTES {
+            return None;
+        }
+        let later = self.readers.range::<[u8], _>((Bound::Excluded(newest), Bound::Unbounded));
+        later.chain(&self.readers).next().map(|(key, _)| key.clone())
+    }
+}

@@ -1,0 +1,186 @@
+//! Brokers that exchange their messages without loss, unless a test holds them back.
+
+use std::time::Duration;
+
+use keyval_messages::pubsub::Announcement;
+use keyval_types::Incarnation;
+
+use super::*;
+
+const PATIENCE: Duration = Duration::from_secs(2);
+const NOW: Instant = Instant(1);
+
+struct Network {
+    brokers: Vec<Broker>,
+    pushes: Vec<(u64, Push)>,
+    /// The receivers of announcements.
+    announced_to: Vec<usize>,
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId(node as u64)
+}
+
+fn mesh(nodes: usize) -> Mesh {
+    Mesh { is_enabled: true, up: (0..nodes).map(id).collect(), patience: PATIENCE }
+}
+
+fn names(text: &'static str) -> Vec<Bytes> {
+    text.split(' ').map(Bytes::from).collect()
+}
+
+fn publication(channel: &'static str) -> Publication {
+    Publication { is_sharded: false, channel: channel.into(), message: "m".into() }
+}
+
+fn changed(keys: &'static str, writer: Option<(NodeId, u64)>) -> [Announcement; 1] {
+    [Announcement::Changed { keys: names(keys), writer }]
+}
+
+impl Network {
+    fn new(nodes: usize) -> Self {
+        let brokers = (0..nodes).map(|node| Broker::new(id(node))).collect();
+        let mut network = Self { brokers, pushes: Vec::new(), announced_to: Vec::new() };
+        for node in 0..nodes {
+            network.at(node, |broker, effects| broker.set_mesh(NOW, mesh(nodes), effects));
+            for peer in (0..nodes).filter(|peer| *peer != node) {
+                network.at(node, |broker, effects| broker.link_up(NOW, id(peer), effects));
+            }
+        }
+        network
+    }
+
+    fn at<T>(&mut self, node: usize, act: impl FnOnce(&mut Broker, &mut Vec<Effect>) -> T) -> T {
+        let mut effects = Vec::new();
+        let result = act(&mut self.brokers[node], &mut effects);
+        self.perform(node, effects);
+        result
+    }
+
+    fn perform(&mut self, node: usize, effects: Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                Effect::Push(client, push) => self.pushes.push((client, push)),
+                Effect::Request(to, message) | Effect::Respond(to, message) => {
+                    let to = to.0 as usize;
+                    self.announced_to.extend(matches!(message, PubSubMessage::Announce(_)).then_some(to));
+                    self.at(to, |broker, effects| broker.on_peer(NOW, (id(node), Incarnation(1)), message, effects));
+                }
+            }
+        }
+    }
+
+    fn subscribe(&mut self, node: usize, client: u64, topic: Topic, text: &'static str) {
+        self.at(node, |broker, effects| broker.subscribe(NOW, client, (topic, &names(text)), effects)).unwrap();
+        self.pushes.clear();
+    }
+
+    fn take_pushes(&mut self) -> Vec<(u64, Push)> {
+        std::mem::take(&mut self.pushes)
+    }
+}
+
+#[test]
+fn a_message_goes_only_to_nodes_with_subscribers_and_counts_them_all() {
+    let mut network = Network::new(3);
+    network.subscribe(1, 7, Topic::Channel, "news");
+    network.subscribe(1, 8, Topic::Pattern, "n*");
+    network.subscribe(2, 9, Topic::ShardChannel, "news");
+    assert_eq!(network.at(0, |broker, effects| broker.publish(publication("news"), effects)), 2);
+    assert_eq!(network.announced_to, [1]);
+    let message = |pattern: Option<&'static str>| Push::Message(publication("news"), pattern.map(Bytes::from));
+    assert_eq!(network.take_pushes(), [(7, message(None)), (8, message(Some("n*")))]);
+    [7, 8].into_iter().for_each(|client| network.at(1, |it, effects| it.forget(NOW, client, &Topic::ALL, effects)));
+    assert_eq!([false, true].map(|is_sharded| network.brokers[0].receivers(is_sharded, b"news")), [0, 1]);
+    assert_eq!((network.brokers[1].stats(), network.brokers[1].bytes), (Stats::default(), 0));
+}
+
+#[test]
+fn a_subscription_waits_for_each_peer_but_not_for_ever() {
+    let (mut network, mut held) = (Network::new(2), Vec::new());
+    network.brokers[0].subscribe(NOW, 1, (Topic::Channel, &names("a")), &mut held).unwrap();
+    let version = network.brokers[0].version();
+    assert_eq!(network.brokers[0].unconfirmed_for(NOW, version), Some(PATIENCE));
+    assert_eq!(network.brokers[0].unconfirmed_for(NOW + PATIENCE, version), None);
+    network.perform(0, held);
+    assert_eq!(network.brokers[0].unconfirmed_for(NOW, version), None);
+}
+
+#[test]
+fn a_new_connection_replaces_the_interests_of_the_old_one() {
+    let (mut network, mut late) = (Network::new(2), Vec::new());
+    network.subscribe(0, 1, Topic::Channel, "old");
+    network.brokers[0].subscribe(NOW, 1, (Topic::Channel, &names("late")), &mut late).unwrap();
+    network.at(0, |broker, effects| broker.link_down(id(1), effects));
+    network.brokers[1].forget_peer(NOW, id(0));
+    assert!(!network.brokers[1].knows_peers(NOW) && network.brokers[1].knows_peers(NOW + PATIENCE));
+    network.at(0, |broker, effects| broker.unsubscribe(NOW, 1, (Topic::Channel, &[]), effects));
+    network.subscribe(0, 1, Topic::Channel, "new");
+    network.at(0, |broker, effects| broker.link_up(NOW, id(1), effects));
+    network.perform(0, late);
+    assert!(network.brokers[1].knows_peers(NOW));
+    assert_eq!(network.brokers[1].names(Topic::Channel, Scope::Mesh).collect::<Vec<_>>(), ["new"]);
+}
+
+#[test]
+fn nothing_is_sent_below_the_feature_level() {
+    let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
+    broker.set_mesh(NOW, Mesh { is_enabled: false, ..mesh(2) }, &mut effects);
+    broker.link_up(NOW, id(1), &mut effects);
+    assert_eq!(effects, []);
+    broker.set_mesh(NOW, mesh(2), &mut effects);
+    assert!(matches!(effects[..], [Effect::Request(_, PubSubMessage::Interests { is_complete: true, .. })]));
+}
+
+#[test]
+fn a_read_key_is_invalidated_once_and_a_prefix_every_time() {
+    let mut network = Network::new(3);
+    network.subscribe(1, 7, Topic::ReadKeys, "");
+    network.subscribe(2, 8, Topic::Prefix, "a");
+    assert!(network.brokers[0].has_trackers());
+    network.at(1, |broker, effects| broker.track(7, names("ab").iter(), effects));
+    let invalidate = |client| (client, Push::Invalidate(Some(names("ab"))));
+    for expected in [vec![invalidate(7), invalidate(8)], vec![invalidate(8)]] {
+        network.at(0, |broker, effects| broker.announce(&changed("ab b", None), effects));
+        assert_eq!(network.take_pushes(), expected);
+    }
+    network.at(1, |broker, effects| broker.link_down(id(0), effects));
+    assert_eq!(network.take_pushes(), [(7, Push::Invalidate(None))]);
+}
+
+#[test]
+fn noloop_spares_a_writer_and_keeps_tracking_its_key() {
+    let mut network = Network::new(2);
+    network.subscribe(1, 7, Topic::ReadKeys, "");
+    network.brokers[1].set_no_loop(7, true);
+    network.at(1, |broker, effects| broker.track(7, names("k").iter(), effects));
+    for (node, pushes) in [(1, 0), (0, 1)] {
+        network.at(0, |broker, effects| broker.announce(&changed("k", Some((id(node), 7))), effects));
+        assert_eq!(network.take_pushes().len(), pushes);
+    }
+}
+
+#[test]
+fn a_full_table_invalidates_the_keys_that_it_drops() {
+    let mut network = Network::new(1);
+    network.subscribe(0, 7, Topic::ReadKeys, "");
+    let keys = [1, 2, 3].map(|byte| Bytes::from(vec![byte; read_keys::MAX_BYTES / 3]));
+    network.at(0, |broker, effects| broker.track(7, keys.iter(), effects));
+    assert!(network.take_pushes() == [(7, Push::Invalidate(Some(keys[..1].to_vec())))]);
+    assert_eq!(network.brokers[0].stats().tracked_keys, 2);
+}
+
+#[test]
+fn subscriptions_beyond_a_limit_are_refused_as_a_whole() {
+    let (mut broker, mut effects) = (Broker::new(id(0)), Vec::new());
+    let longest = Bytes::from(vec![0; MAX_NAME_BYTES]);
+    let cases = [
+        (Topic::Channel, vec!["a".into(), vec![0; MAX_NAME_BYTES + 1].into()]),
+        (Topic::Pattern, (0..=MAX_PATTERNS).map(|number| number.to_string().into()).collect()),
+        (Topic::Channel, vec![longest; MAX_TOTAL_BYTES / MAX_NAME_BYTES]),
+    ];
+    for (topic, names) in cases {
+        assert!(broker.subscribe(NOW, 1, (topic, &names), &mut effects).is_err());
+    }
+    assert_eq!((broker.stats(), effects), (Stats::default(), Vec::new()));
+}

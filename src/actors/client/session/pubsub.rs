@@ -1,0 +1,249 @@
+//! The session's part of pub/sub and client tracking.
+//!
+//! - These commands start only when the commands before them are answered, so a message never overtakes the write before it.
+//! - The key of a read is tracked before the read starts, and a push is written only while no reply is outstanding. So an
+//!   invalidation always follows the reply that it concerns.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::{ActorContext, AsyncContext, Context, Handler, Message};
+use actix_rt::time::sleep;
+use bytes::Bytes;
+use keyval_machines::broker::{Push, Scope, TRACKING};
+
+use super::scripting::{Resume, Suspension};
+use super::{MAX_UNREAD_BYTES, Session};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::pubsub::confirmation;
+use crate::actors::state::pushes::Pushed;
+use crate::commands::pubsub::tracking::{self, Mode, Tracking};
+use crate::commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
+use crate::commands::{Spec, errors};
+use crate::messages::client::{Reply, WordList};
+use crate::messages::pubsub::{Publication, Topic};
+use crate::types::FeatureLevel;
+
+/// How often a held `PUBLISH` checks whether it can go.
+const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The other nodes know of a change to the client's subscriptions.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct Confirmed;
+
+/// The session's state for pushes.
+#[derive(Debug, Default)]
+pub(super) struct Listening {
+    /// The broker knows the client.
+    is_registered: bool,
+    /// Pushes are held until a [`Confirmed`] arrives.
+    is_confirming: bool,
+}
+
+impl Session {
+    pub(super) fn on_pubsub(
+        &mut self,
+        spec: &Spec,
+        command: Command,
+        arguments: WordList,
+        context: &mut Context<Self>,
+    ) {
+        let Some(published) = &self.connection.published else { return self.reply(errors::joining()) };
+        if let Err(why) = published.dictionary.require_feature_level(FeatureLevel::TRANSACTIONS) {
+            return self.reply(Reply::error(format!("ERR '{}' {why}", spec.name)));
+        }
+        if !self.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        let result = match command {
+            Command::Subscribe(topic) => self.change_subscriptions(true, (topic, &arguments[1..]), context),
+            Command::Unsubscribe(topic) => self.change_subscriptions(false, (topic, &arguments[1..]), context),
+            Command::Publish { is_sharded } => self.publish(is_sharded, arguments, context),
+            Command::Query(_) => return self.reply(self.query_pubsub(command, &arguments).expect("it is a query")),
+            Command::Tracking => self.configure_tracking(&arguments, context),
+        };
+        result.unwrap_or_else(|error| self.reply(error));
+    }
+
+    /// The reply, if the command is a query. Cluster clients add up the replies of all nodes.
+    pub(super) fn query_pubsub(&self, command: Command, arguments: &[Bytes]) -> Option<Reply> {
+        let Command::Query(query) = command else { return None };
+        let scope = if self.connection.forwards() { Scope::Mesh } else { Scope::Node };
+        Some(self.node.pubsub.with(|broker, _| query(broker, scope, arguments)))
+    }
+
+    fn change_subscriptions(
+        &mut self,
+        adds: bool,
+        names: (Topic, &[Bytes]),
+        context: &mut Context<Self>,
+    ) -> Result<(), Reply> {
+        self.register();
+        let (now, client) = (self.node.now().instant, self.client.id);
+        self.connection.state.subscriptions = self.node.pubsub.with(|broker, effects| {
+            match adds {
+                true => broker.subscribe(now, client, names, effects)?,
+                false => broker.unsubscribe(now, client, names, effects),
+            }
+            Ok::<_, Reply>(Subscriptions::of(broker, client))
+        })?;
+        (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
+        let (node, session) = (self.node.clone(), context.address());
+        actix_rt::spawn(async move {
+            confirmation(&node).await;
+            deliver(&session, Confirmed);
+        });
+        Ok(())
+    }
+
+    fn publish(&mut self, is_sharded: bool, arguments: WordList, context: &mut Context<Self>) -> Result<(), Reply> {
+        if self.has_caught_up || self.node.pubsub.is_ready(self.node.now().instant) {
+            let publication = Publication { is_sharded, channel: arguments[1].clone(), message: arguments[2].clone() };
+            let receivers = self.node.pubsub.with(|broker, effects| broker.publish(publication, effects));
+            self.reply(Reply::Integer(receivers as i64));
+            return Ok(());
+        }
+        let node = self.node.clone();
+        let deadline = node.now().instant + node.settings.client.park + 2 * node.timing().failure_timeout;
+        let retry = async move {
+            while !node.pubsub.is_ready(node.now().instant) {
+                if node.now().instant >= deadline {
+                    return Resume::Reply(errors::busy());
+                }
+                sleep(PUBLISH_CHECK_INTERVAL).await; // not a guess: poll interval
+            }
+            Resume::CaughtUp(arguments)
+        };
+        self.suspend(retry, context);
+        Ok(())
+    }
+
+    fn configure_tracking(&mut self, arguments: &[Bytes], context: &mut Context<Self>) -> Result<(), Reply> {
+        let exists = |id| self.node.clients.find(id).is_some();
+        let tracking = tracking::configure(self.connection.state.tracking.as_deref(), arguments, exists)?;
+        self.register();
+        let (now, client) = (self.node.now().instant, self.client.id);
+        self.node.pubsub.with(|broker, effects| {
+            let Some(Tracking { mode, prefixes, no_loop, .. }) = &tracking else {
+                broker.forget(now, client, &TRACKING, effects);
+                return Ok(());
+            };
+            let (topic, names) = match mode {
+                Mode::Broadcast => (Topic::Prefix, prefixes.iter().cloned().collect()),
+                _ => (Topic::ReadKeys, vec![Bytes::new()]),
+            };
+            broker.subscribe(now, client, (topic, &names), effects).map(|()| broker.set_no_loop(client, *no_loop))
+        })?;
+        self.connection.state.tracking = tracking.map(Box::new);
+        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        let node = self.node.clone();
+        let confirmed = async move {
+            confirmation(&node).await;
+            Resume::Reply(Reply::ok())
+        };
+        self.suspend(confirmed, context);
+        Ok(())
+    }
+
+    /// Tracks the keys that a command of a tracking client is about to read.
+    pub(super) fn track_reads(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
+        let Some(tracking) = &self.connection.state.tracking else { return };
+        let keys = match self.transaction.is_open() {
+            true if spec.name == "exec" => tracking.keys_read(self.transaction.commands()),
+            true => return,
+            false => tracking.keys_read([(spec, arguments)].into_iter()),
+        };
+        if !keys.is_empty() {
+            self.node.pubsub.with(|broker, effects| broker.track(self.client.id, keys.into_iter(), effects));
+        }
+        if spec.name != "multi" && !spec.name.starts_with("client|") {
+            self.end_caching_exception();
+        }
+    }
+
+    /// `CLIENT CACHING` covers one command or transaction.
+    pub(super) fn end_caching_exception(&mut self) {
+        if let Some(tracking) = &mut self.connection.state.tracking {
+            tracking.is_exception = false;
+        }
+    }
+
+    fn register(&mut self) {
+        if !std::mem::replace(&mut self.listening.is_registered, true) {
+            self.node.pubsub.add_client(&self.client);
+        }
+    }
+
+    /// Ends all subscriptions and tracking, and drops the pushes that wait.
+    pub(super) fn stop_listening(&mut self) {
+        if std::mem::take(&mut self.listening.is_registered) {
+            self.node.pubsub.remove_client(self.node.now().instant, self.client.id);
+            self.client.pushes.take(usize::MAX);
+        }
+    }
+
+    /// Moves pushes to the output, as far as it has room. Returns whether there is more to do.
+    #[inline]
+    pub(super) fn write_pushes(&mut self) -> bool {
+        let may_write = |session: &Self| {
+            session.batch.is_done() && session.bundles.is_none() && !session.listening.is_confirming && !session.closing
+        };
+        if self.client.pushes.bytes() == 0 || !may_write(self) {
+            return false;
+        }
+        // Only half, so that commands are still accepted while messages keep coming.
+        let room = (MAX_UNREAD_BYTES / 2).saturating_sub(self.output.len());
+        self.encode_pushes(room);
+        true
+    }
+
+    fn encode_pushes(&mut self, enough: usize) {
+        self.prepare_output();
+        for push in self.client.pushes.take(enough) {
+            match (push, self.connection.state.tracking.as_ref().map(|tracking| tracking.redirect)) {
+                (Push::Invalidate(_), None) => {}
+                (Push::Invalidate(keys), Some(Some(target))) => self.redirect(target, keys),
+                (push, _) => encode_push(push, &self.connection.state, &mut self.output),
+            }
+        }
+    }
+
+    fn redirect(&mut self, target: u64, keys: Option<Vec<Bytes>>) {
+        if let Some(target) = self.node.clients.find(target) {
+            return target.pushes.push(Push::Redirected(keys), self.node.settings.client.output_limit);
+        }
+        if let Some(tracking) = &mut self.connection.state.tracking {
+            tracking.is_redirect_broken = true;
+        }
+        encode_redirect_broken(target, self.connection.protocol(), &mut self.output);
+    }
+}
+
+impl Handler<Confirmed> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: Confirmed, _context: &mut Context<Self>) {
+        (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
+        // The replies are among the pushes, and the next command must not overtake them.
+        self.encode_pushes(usize::MAX);
+        self.connection.record_activity(&self.client, self.node.now().wall_ms);
+        self.answered = true;
+    }
+}
+
+impl Handler<Pushed> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: Pushed, context: &mut Context<Self>) {
+        if !self.client.pushes.has_overflowed() {
+            // While the output drains, only the client's progress may put off its deadline.
+            self.answered |= !self.draining;
+        } else if context.state().alive() {
+            tracing::info!(client = %self.client.from, "disconnected a subscriber whose unread messages exceed client.output_limit");
+            self.node.pubsub.overflows.fetch_add(1, Ordering::Relaxed);
+            context.stop();
+        }
+    }
+}

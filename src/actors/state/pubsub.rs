@@ -1,0 +1,201 @@
+//! The node's broker, which all threads share, and the connections and clients that its effects go to.
+//!
+//! Effects are performed under the broker's lock, so every client and peer receives them in the order in which they were decided.
+//! The control thread never takes that lock.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use actix_rt::time::timeout;
+use keyval_engine::commands::Audience;
+use keyval_machines::broker::{Broker, Effect, Mesh};
+use tokio::sync::Notify;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::clients::Client;
+use crate::actors::state::connections;
+use crate::actors::state::node::Node;
+use crate::actors::state::outbox::Outbox;
+use crate::machines::dictionary::Dictionary;
+use crate::messages::peer::PeerMessage;
+use crate::messages::pubsub::{PubSubMessage, Topic};
+use crate::types::{Incarnation, Instant, NodeId};
+
+#[derive(Debug)]
+pub struct PubSub {
+    state: Mutex<State>,
+    /// Mirrors [`Broker::has_trackers`] for the stores.
+    pub has_trackers: Arc<AtomicBool>,
+    /// How many clients were disconnected because their pushes exceeded the limit.
+    pub overflows: AtomicU64,
+    /// Notified when a wait for confirmations may be over.
+    peers_changed: Notify,
+    output_limit: usize,
+}
+
+#[derive(Debug)]
+struct State {
+    broker: Broker,
+    effects: Vec<Effect>,
+    /// The clients that have used the broker.
+    clients: BTreeMap<u64, Arc<Client>>,
+    /// The data connections that this node has dialled.
+    links: BTreeMap<NodeId, Arc<Outbox>>,
+    /// The connections that have brought the interests of peers.
+    listeners: BTreeMap<NodeId, Arc<Outbox>>,
+}
+
+impl PubSub {
+    pub fn new(me: NodeId, output_limit: usize) -> Self {
+        let state = State {
+            broker: Broker::new(me),
+            effects: Vec::new(),
+            clients: BTreeMap::new(),
+            links: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+        };
+        Self {
+            state: Mutex::new(state),
+            has_trackers: Arc::default(),
+            overflows: AtomicU64::new(0),
+            peers_changed: Notify::new(),
+            output_limit,
+        }
+    }
+
+    /// Calls the broker and performs its effects.
+    pub fn with<T>(&self, act: impl FnOnce(&mut Broker, &mut Vec<Effect>) -> T) -> T {
+        self.change(|state| act(&mut state.broker, &mut state.effects))
+    }
+
+    fn change<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = act(&mut state);
+        // Before any confirmation leaves. Every write reads the flag, so it is stored only when it changes.
+        if self.has_trackers.load(Ordering::Relaxed) != state.broker.has_trackers() {
+            self.has_trackers.store(state.broker.has_trackers(), Ordering::Release);
+        }
+        for effect in std::mem::take(&mut state.effects) {
+            match effect {
+                Effect::Push(client, push) => {
+                    if let Some(client) = state.clients.get(&client) {
+                        client.pushes.push(push, self.output_limit);
+                    }
+                }
+                Effect::Request(peer, message) => send(state.links.get(&peer), message),
+                Effect::Respond(peer, message) => send(state.listeners.get(&peer), message),
+            }
+        }
+        result
+    }
+
+    /// Lets a client receive pushes.
+    pub fn add_client(&self, client: &Arc<Client>) {
+        lock(&self.state).clients.insert(client.id, client.clone());
+    }
+
+    /// Ends a client's subscriptions and tracking.
+    pub fn remove_client(&self, now: Instant, client: u64) {
+        self.change(|state| {
+            state.clients.remove(&client);
+            state.broker.forget(now, client, &Topic::ALL, &mut state.effects);
+        });
+    }
+
+    /// Whether a message would reach all subscribers: their nodes are known, and keep up with what is sent to them.
+    pub fn is_ready(&self, now: Instant) -> bool {
+        let state = lock(&self.state);
+        state.broker.knows_peers(now) && state.listeners.values().all(|outbox| outbox.has_room())
+    }
+
+    pub fn link_up(&self, now: Instant, peer: NodeId, outbox: &Arc<Outbox>) {
+        self.change(|state| {
+            state.links.insert(peer, outbox.clone());
+            state.broker.link_up(now, peer, &mut state.effects);
+        });
+    }
+
+    pub fn link_down(&self, peer: NodeId) {
+        self.change(|state| {
+            state.links.remove(&peer);
+            state.broker.link_down(peer, &mut state.effects);
+        });
+        self.peers_changed.notify_waiters();
+    }
+
+    /// A data connection that a peer had dialled has closed.
+    pub fn inbound_closed(&self, now: Instant, peer: NodeId, outbox: &Arc<Outbox>) {
+        self.change(|state| {
+            if state.listeners.get(&peer).is_some_and(|known| Arc::ptr_eq(known, outbox)) {
+                state.listeners.remove(&peer);
+                state.broker.forget_peer(now, peer);
+            }
+        });
+    }
+
+    pub fn on_peer(&self, now: Instant, from: (NodeId, Incarnation), message: PubSubMessage, replies: &Arc<Outbox>) {
+        let is_confirmation = matches!(message, PubSubMessage::Confirmed { .. });
+        self.change(|state| {
+            if state.broker.on_peer(now, from, message, &mut state.effects) {
+                state.listeners.insert(from.0, replies.clone());
+            }
+        });
+        if is_confirmation {
+            self.peers_changed.notify_waiters();
+        }
+    }
+}
+
+/// A failure needs no handling: the connection is broken then, and both brokers learn of that.
+fn send(outbox: Option<&Arc<Outbox>>, message: PubSubMessage) {
+    if let Some(outbox) = outbox {
+        let _ = connections::push(outbox, &PeerMessage::PubSub(message));
+    }
+}
+
+impl Audience for PubSub {
+    fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
+        lock(&self.state).broker.receivers(is_sharded, channel)
+    }
+}
+
+/// Waits until the other nodes know this node's present interests, as far as they respond.
+pub async fn confirmation(node: &Node) {
+    let version = node.pubsub.with(|broker, _| broker.version());
+    loop {
+        let changed = node.pubsub.peers_changed.notified();
+        let Some(left) = node.pubsub.with(|broker, _| broker.unconfirmed_for(node.now().instant, version)) else {
+            return;
+        };
+        let _ = timeout(left, changed).await;
+    }
+}
+
+/// Keeps the broker informed of the dictionary, for the life of the node.
+pub async fn follow_dictionary(node: Arc<Node>) {
+    let mut last = None;
+    loop {
+        let changed = node.changed();
+        if let Some(dictionary) = node.adopted().map(|published| published.dictionary.clone()) {
+            let before = last.replace(dictionary.clone());
+            node.pubsub.with(|broker, effects| {
+                broker.set_mesh(node.now().instant, Mesh::of(&dictionary), effects);
+                if broker.has_trackers() && before.is_some_and(|before| has_new_head(&before, &dictionary)) {
+                    broker.flush_caches(effects);
+                }
+            });
+            node.pubsub.peers_changed.notify_waiters();
+        }
+        changed.await;
+    }
+}
+
+/// Whether any range has another head, or has begun again from another copy.
+fn has_new_head(before: &Dictionary, after: &Dictionary) -> bool {
+    before.chains.iter().zip(after.chains.iter()).any(|(before, after)| {
+        let [before, after] =
+            [before, after].map(|chain| (chain.generation, chain.head().map(|head| (head.node, head.incarnation))));
+        before != after
+    })
+}

@@ -1,0 +1,91 @@
+//! The pushes that wait for one client. Any thread fills the queue, and the client's session drains it.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, OnceLock};
+
+use actix::{Message, Recipient};
+use bytes::Bytes;
+use keyval_machines::broker::Push;
+
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+
+/// The value of [`PushQueue::bytes`] from an overflow on.
+const OVERFLOWED: usize = usize::MAX;
+
+/// Tells a session that its queue is no longer empty, or has overflowed.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Pushed;
+
+#[derive(Debug, Default)]
+pub struct PushQueue {
+    pushes: Mutex<VecDeque<Push>>,
+    /// Changes only under the lock. The session reads it without.
+    bytes: AtomicUsize,
+    session: OnceLock<Recipient<Pushed>>,
+}
+
+impl PushQueue {
+    pub fn set_session(&self, session: Recipient<Pushed>) {
+        assert!(self.session.set(session).is_ok(), "a session starts once");
+    }
+
+    /// Adds a push. Beyond `limit` bytes the queue is dropped, and the session must disconnect its client.
+    pub fn push(&self, push: Push, limit: usize) {
+        let mut pushes = lock(&self.pushes);
+        let is_flush = matches!(push, Push::Invalidate(None) | Push::Redirected(None));
+        if self.has_overflowed() || is_flush && pushes.back() == Some(&push) {
+            return;
+        }
+        let (was_empty, bytes) = (pushes.is_empty(), self.bytes() + size(&push));
+        if bytes > limit {
+            *pushes = VecDeque::new();
+            self.bytes.store(OVERFLOWED, Ordering::Release);
+        } else {
+            pushes.push_back(push);
+            self.bytes.store(bytes, Ordering::Release);
+        }
+        if let Some(session) = self.session.get().filter(|_| was_empty || bytes > limit) {
+            deliver(session, Pushed);
+        }
+    }
+
+    /// Removes the oldest pushes, until they take `enough` bytes.
+    pub fn take(&self, enough: usize) -> Vec<Push> {
+        let (mut pushes, mut taken, mut bytes) = (lock(&self.pushes), Vec::new(), 0);
+        while bytes < enough
+            && let Some(push) = pushes.pop_front()
+        {
+            bytes += size(&push);
+            taken.push(push);
+        }
+        self.bytes.fetch_sub(bytes, Ordering::Release);
+        if pushes.is_empty() {
+            *pushes = VecDeque::new();
+        }
+        taken
+    }
+
+    /// About how much memory the pushes take. Zero if there are none.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        Some(self.bytes.load(Ordering::Acquire)).filter(|bytes| *bytes != OVERFLOWED).unwrap_or(0)
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.bytes.load(Ordering::Acquire) == OVERFLOWED
+    }
+}
+
+fn size(push: &Push) -> usize {
+    let contents = match push {
+        Push::Message(publication, _) => publication.channel.len() + publication.message.len(),
+        Push::Subscription { name, .. } => name.as_ref().map_or(0, Bytes::len),
+        Push::Invalidate(keys) | Push::Redirected(keys) => {
+            keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()
+        }
+    };
+    size_of::<Push>() + contents
+}
