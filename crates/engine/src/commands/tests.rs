@@ -163,7 +163,14 @@ fn integers_keep_their_extremes() {
 fn every_command_is_found_by_its_name_and_has_a_handler() {
     for command in COMMANDS.into_iter().chain(SUBCOMMANDS) {
         let mut arguments = arguments(&command.name.to_uppercase().replace('|', " "));
-        arguments.extend((command.name == "bitop").then(|| "OR".into()));
+        let keywords: &[&'static str] = match command.name {
+            "bitop" => &["OR"],
+            "blmove" => &["a", "b", "LEFT", "LEFT"],
+            "blmpop" => &["0", "1", "a", "LEFT"],
+            "bzmpop" => &["0", "1", "a", "MIN"],
+            _ => &[],
+        };
+        arguments.extend(keywords.iter().copied().map(Bytes::from));
         arguments.resize(command.arity.unsigned_abs() as usize, "1".into());
         assert_eq!(resolve(Args(&arg_list(&arguments))).map(|found| found.name), Some(command.name));
         let reply = execute(&mut Keyspace::new(), at(0), &arguments).reply;
