@@ -31,9 +31,12 @@ impl FeatureLevel {
     /// Adds transactions, scripts, blocking commands, pub/sub and pinned databases.
     pub const TRANSACTIONS: Self = Self(5);
 
+    /// Adds users and ACL rules, and the stored key with which peers authenticate each other.
+    pub const SECURITY: Self = Self(6);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::TRANSACTIONS;
+    pub const HIGHEST: Self = Self::SECURITY;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {
