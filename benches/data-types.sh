@@ -66,7 +66,8 @@ cost() {
   local server=$1 before
   shift
   before=$(cpu_ns "${pids[$server]}")
-  taskset -c 0 valkey-benchmark -p $((port + server)) -c 50 -P 16 -n "$requests" -r 100000 -q "$@" >/dev/null 2>&1
+  taskset -c 0 valkey-benchmark -p $((port + server)) -c 50 -P 16 -n "$requests" -r 100000 -q "$@" >/dev/null 2>&1 ||
+    echo "the benchmark failed: $*" >&2
   echo $((($(cpu_ns "${pids[$server]}") - before) / requests))
 }
 
@@ -98,7 +99,7 @@ zscore zset member:N
 zrange zset 0 9
 xadd stream * field value
 xrange stream - + count 10
-setbit bits N 1
+setbit bits:N 7 1
 pfadd visitors N
 geoadd places 13.3 38.1 place:N
 COMMANDS

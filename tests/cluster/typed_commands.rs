@@ -112,12 +112,13 @@ fn a_replica_serves_typed_reads_with_read_any() {
 fn short_commands_that_run_for_long_do_not_time_out() {
     let mesh = settled(Plan::of(2, 1));
     let (key, mut client) = (tag_where(&mesh, |replicas| replicas[0] == 1), connect(&mesh.nodes[0].client));
-    call(&mut client, &format!("SET {key} {}", "x".repeat(4_000)));
+    add_members(&mut client, &key, 0, 1);
+    let intersection = format!("ZINTERCARD 8{}\r\n", format!(" {key}").repeat(8));
     // The head runs a pipeline in one step. It grows until that step outlasts the 2.5 s of a forwarded command.
     for commands in (0..=12).map(|power| 1 << power) {
         let start = Instant::now();
-        client.raw(format!("LCS {key} {key} LEN\r\n").repeat(commands).as_bytes()).expect("sent");
-        (0..commands).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Integer(4_000)));
+        client.raw(intersection.repeat(commands).as_bytes()).expect("sent");
+        (0..commands).for_each(|_| assert_eq!(client.reply().expect("a reply"), Reply::Integer(MAX_ELEMENTS as i64)));
         if start.elapsed() > Duration::from_secs(4) {
             return;
         }
