@@ -82,7 +82,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        (self.around.read_bytes, self.around.aggregate_bytes) = (0, 0);
+        (self.around.read_bytes, self.around.copied_bytes) = (0, 0);
         self.around.refused.clear();
         match input {
             Input::Timer => {}
@@ -176,7 +176,7 @@ impl Store {
                 expiry: Expiry::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
-                aggregate_bytes: 0,
+                copied_bytes: 0,
                 refused: BTreeSet::new(),
                 memory: Memory::default(),
                 dictionary: None,

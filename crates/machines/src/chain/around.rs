@@ -149,8 +149,8 @@ pub struct Around {
     pub waiting: (usize, usize),
     /// Bytes of values that were read for replies, given or waiting, in this step.
     pub read_bytes: usize,
-    /// Bytes of memory that the aggregates among those replies take.
-    pub aggregate_bytes: usize,
+    /// Bytes of memory that those replies do not share with the keyspace.
+    pub copied_bytes: usize,
     /// Of which sessions a command for which range was refused in this step because there was no room.
     pub refused: BTreeSet<(Session, RangeId)>,
     pub memory: Memory,

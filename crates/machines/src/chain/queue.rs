@@ -81,11 +81,11 @@ impl PendingRequest {
     }
 
     /// Whether it has to be sent again: it must not overtake one that has to, or enough was read in this step. A local read shares
-    /// long values with their keys, so only the aggregates that it builds count against it.
+    /// long values with their keys, so only what it copies counts against it.
     pub fn is_too_much(&self, around: &Around) -> bool {
         let copies = self.from != around.me || self.request.write;
         copies && around.read_bytes > around.limits.read_a_step
-            || around.aggregate_bytes > around.limits.read_a_step
+            || around.copied_bytes > around.limits.read_a_step
             || around.refused.contains(&(self.session(), self.request.range))
     }
 
@@ -131,9 +131,14 @@ impl Around {
     #[inline]
     fn count_reply(&mut self, reply: &Reply) {
         self.read_bytes += reply.weight();
-        if matches!(reply, Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_)) {
-            self.aggregate_bytes += reply.footprint();
-        }
+        self.copied_bytes += match reply {
+            Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
+                reply.footprint()
+            }
+            // A string that was assembled from blocks, or a DUMP payload.
+            Reply::Bulk(data) if data.len() > self.limits.packed_bytes && data.is_unique() => data.len(),
+            _ => 0,
+        };
     }
 
     /// How long the client of a numbered write waits: as commands are held, and two failure timeouts more.

@@ -541,3 +541,14 @@ fn a_step_builds_a_bounded_amount_of_aggregate_replies_even_for_its_own_node() {
     assert!(matches!(world.outcome(ticket), Some(Outcome::Replied(Reply::Array(_)))));
     assert_eq!(world.outcome(ticket + 1), Some(&Outcome::NotApplied(NotApplied::Busy)));
 }
+
+#[test]
+fn a_step_assembles_a_bounded_amount_of_block_strings_and_shares_plain_ones() {
+    let mut world = World::with_limits(1, 1, Limits { read_a_step: 200, ..unhurried() }).chained(&[A]);
+    for (write, is_shared) in [(format!("SET k {}", "v".repeat(50_000)), true), ("APPEND k v".into(), false)] {
+        world.ask(A, &write);
+        let ticket = world.ask_batch(A, &["GET k"; 2]);
+        assert!(matches!(world.outcome(ticket), Some(Outcome::Replied(Reply::Bulk(_)))));
+        assert_eq!(world.outcome(ticket + 1) != Some(&Outcome::NotApplied(NotApplied::Busy)), is_shared);
+    }
+}
