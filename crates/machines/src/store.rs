@@ -90,7 +90,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        (self.around.read_bytes, self.around.aggregate_bytes) = (0, 0);
+        (self.around.read_bytes, self.around.copied_bytes) = (0, 0);
         self.around.refused.clear();
         let input = if self.around.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
@@ -191,7 +191,7 @@ impl Store {
                 expiry: Expiry::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
-                aggregate_bytes: 0,
+                copied_bytes: 0,
                 refused: BTreeSet::new(),
                 memory: Memory::of_worker(config.worker, config.workers),
                 sharded_ranges: usize::MAX,
