@@ -13,17 +13,12 @@ use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::state::node::Node;
+use crate::actors::state::server::client_capacity;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor};
 use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
 use crate::io::{allocator, sockets};
 use crate::settings::Settings;
-
-/// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
-const MIN_RESERVED_FILES: u64 = 256;
-
-/// A worker's runtime has file descriptors of its own.
-const FILES_PER_WORKER: u64 = 4;
 
 /// Runs a node until it is stopped or fails.
 pub fn run(mut settings: Settings) -> ExitCode {
@@ -87,9 +82,7 @@ fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {
 /// Raises the open file limit as far as allowed, and lowers `client.max_clients` if that is not enough.
 fn fit_clients_to_file_limit(settings: &mut Settings) {
     let (files, wanted) = (sockets::allow_many(), settings.client.max_clients);
-    // A higher limit leaves room for a larger mesh. A tiny one is split evenly.
-    let reserved = MIN_RESERVED_FILES.max(files / 16) + FILES_PER_WORKER * settings.workers() as u64;
-    let available = usize::try_from(files - reserved.min(files / 2)).unwrap_or(usize::MAX);
+    let available = client_capacity(files, settings);
     if available < wanted {
         tracing::warn!(
             "client.max_clients is reduced from {wanted} to {available}, because the open file limit is {files}; raise it \

@@ -27,6 +27,11 @@ pub struct Request {
     pub session: u64,
 }
 
+impl Request {
+    /// A bit of [`Request::session`] that marks the requests of a client in `CLIENT NO-TOUCH` mode. An older head ignores it.
+    pub const NO_TOUCH: u64 = 1 << 62;
+}
+
 /// The words of a command. Copies share them: a door keeps what it sends on, and they may be a million. No words take no memory.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(from = "Vec<Bytes>")]

@@ -20,4 +20,5 @@ pub mod pool;
 pub mod pubsub;
 pub mod scripts;
 pub mod status;
+pub mod tasks;
 pub mod writes;

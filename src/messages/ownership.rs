@@ -9,6 +9,7 @@ use crate::chain::Counted;
 use crate::config::ConfigChange;
 pub use crate::orders::Order;
 use crate::scripts::ScriptChange;
+use crate::tasks::Task;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, NodeId, RangeId, Stamp, Timing, Version};
 
 /// What all nodes of a mesh must agree on. Set by the founder's settings, travels in the dictionary.
@@ -621,4 +622,18 @@ pub enum OwnershipMessage {
     },
     /// To the commander: commands wait for this pinned range, which does not exist. Needs feature level 5.
     CreateRange(RangeId),
+    /// To any node: do this for a client of the sender. Needs feature level 5.
+    Task {
+        /// Names the task at the sender.
+        id: u64,
+        /// What to do.
+        task: Task,
+    },
+    /// The outcome of a task.
+    TaskDone {
+        /// Which task.
+        id: u64,
+        /// Why it failed, if it did.
+        result: Result<(), String>,
+    },
 }

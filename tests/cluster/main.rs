@@ -6,6 +6,7 @@
 //! `KEYVAL_SECONDS` and `KEYVAL_SEED` set the length and the faults of `bad_days`. `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` set how much
 //! data is repaired or moved, and `KEYVAL_RATE` the writes per second meanwhile.
 
+mod admin;
 mod archive;
 mod backup;
 mod bad_days;

@@ -43,7 +43,7 @@ fn show(reply: Reply) -> String {
 }
 
 #[track_caller]
-fn expect(client: &mut Client, exchanges: &[(&str, &str)]) {
+pub fn expect(client: &mut Client, exchanges: &[(&str, &str)]) {
     for (line, expected) in exchanges {
         assert_eq!(ask(client, line), *expected, "{line}");
     }

@@ -4,6 +4,7 @@
 
 mod blocking;
 mod compare;
+mod config;
 mod generator;
 mod mesh;
 mod pubsub;

@@ -10,6 +10,7 @@ use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels
 use keyval::messages::ownership::{Order, OwnershipMessage};
 use keyval::messages::peer::PeerMessage;
 use keyval::messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
+use keyval::messages::tasks::Task;
 use keyval::messages::writes::{WriteRef, Writes, put_write};
 use keyval::types::{Epoch, Incarnation, Sequence};
 use keyval::wire::codec;
@@ -148,6 +149,8 @@ fn ownership_messages_keep_their_bytes() {
         Count { id, range, epoch, from: 55 },
         Counted { id, counted: Counted { range, epoch, applied: STAMP, to: Some(66), contents } },
         CreateRange(range),
+        Task { id, task: Task::Adopt(VERSION) },
+        TaskDone { id, result: Err("no".into()) },
     );
     let orders = variants!(Order:
         StepDown { to: Some(node) },
@@ -170,7 +173,8 @@ fn ownership_messages_keep_their_bytes() {
         Config(Vec::new()),
     );
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
-    let cases = [messages, refused, wrap(orders, |order| OwnershipMessage::Order { id, order })];
+    let tasks = wrap(variants!(Task: Adopt(VERSION), Save, Compact), |task| OwnershipMessage::Task { id, task });
+    let cases = [messages, refused, tasks, wrap(orders, |order| OwnershipMessage::Order { id, order })];
     check_frames("ownership.txt", wrap(cases.concat(), PeerMessage::Ownership));
 }
 

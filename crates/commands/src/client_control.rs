@@ -10,10 +10,11 @@ use super::blocking::Interruption;
 use super::client_filter::ClientFilter;
 use super::connection::{Ran, ran};
 use super::errors;
+use super::server::ServerAction;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ConnectionState, View};
 
-/// What a command asks of the node's other connections.
+/// What a command asks of the node or of its other connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Closes the connections with these ids.
@@ -24,6 +25,8 @@ pub enum Action {
     Unpause,
     /// Ends the blocking command of the connection with this id.
     Unblock(u64, Interruption),
+    /// Acts on the node or the mesh.
+    Server(ServerAction),
 }
 
 /// Which commands a pause holds.
@@ -135,8 +138,20 @@ pub(super) const NO_TOUCH: Spec = Spec {
     name: "client|no-touch",
     flags: FLAGS.and(Flags::ALLOW_BUSY),
     since: "7.2.0",
-    summary: "Sets the connection's T flag. Its commands still count as accesses for eviction.",
+    summary: "Keeps the connection's reads from counting as accesses for eviction.",
     work: Work::Connection(|state, _, args| ran(switch(&mut state.no_touch, &args[2]))),
+    ..CLIENT
+};
+
+pub(super) const IMPORT_SOURCE: Spec = Spec {
+    name: "client|import-source",
+    flags: FLAGS,
+    since: "8.1.0",
+    summary: "Accepts only OFF, because there is no import mode.",
+    work: Work::Connection(|_, _, args| match args[2].eq_ignore_ascii_case(b"OFF") {
+        true => Reply::ok().into(),
+        false => Reply::error("ERR Server is not in import mode").into(),
+    }),
     ..CLIENT
 };
 

@@ -100,6 +100,7 @@ const SUBCOMMANDS: &[Spec] = &[
     },
     data_subcommand("cluster|countkeysinslot"),
     data_subcommand("cluster|getkeysinslot"),
+    data_subcommand("cluster|slot-stats"),
     Spec {
         name: "cluster|myshardid",
         since: "7.2.0",

@@ -1,16 +1,31 @@
-//! `CONFIG`: what is set, for people and for clients that ask. Settings are changed in the file and by `keyval ctl`.
+//! `CONFIG`: reads keyval's settings and Valkey's parameters, and changes some of the latter for the whole mesh.
 
-use std::collections::BTreeMap;
+mod parameters;
+mod values;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_messages::config::ConfigChange;
 
 use super::connection::Ran;
-use super::glob;
+use super::server::{ServerAction, require_feature_level};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
-use super::view::{ConnectionState, Door, View};
-use keyval_messages::client::Reply;
+use super::view::{ConnectionState, View};
+use super::{errors, glob};
+use parameters::{PARAMETERS, Parameter};
+
+/// An error quotes at most this much of a name.
+const MAX_QUOTED_BYTES: usize = 128;
 
 const CONFIG: Spec = Spec { since: "2.0.0", ..DEFAULTS };
+const ADMIN: Spec = Spec {
+    arity: 2,
+    flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+    tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+    ..CONFIG
+};
 
 /// This family's part of the table.
 pub(super) const COMMANDS: &[Spec] = &[Spec {
@@ -22,53 +37,88 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "config|get",
             arity: -3,
-            flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::LOADING).and(Flags::STALE),
+            tips: &[],
             summary: "Returns the settings whose names match one of the patterns.",
             complexity: "O(N) in the number of settings",
             work: Work::Connection(get),
-            ..CONFIG
+            ..ADMIN
         },
         Spec {
-            name: "config|help",
-            arity: 2,
-            flags: Flags::LOADING.and(Flags::STALE),
-            since: "5.0.0",
-            summary: "Lists the subcommands.",
-            work: Work::Connection(super::introspection::help),
-            ..CONFIG
+            name: "config|set",
+            arity: -4,
+            summary: "Sets parameters for the whole mesh, all of them or none.",
+            complexity: "O(N) in the number of parameters",
+            work: Work::Connection(|_, view, args| set(view, &args[2..]).unwrap_or_else(Ran::from)),
+            ..ADMIN
         },
+        Spec {
+            name: "config|resetstat",
+            summary: "Resets the counters in this node's INFO.",
+            work: Work::Connection(|_, _, _| ServerAction::ResetStats.then(Reply::ok())),
+            ..ADMIN
+        },
+        Spec {
+            name: "config|rewrite",
+            since: "2.8.0",
+            summary: "Has no effect: CONFIG SET is already durable.",
+            work: Work::Connection(|_, _, _| Reply::ok().into()),
+            ..ADMIN
+        },
+        Spec { name: "config|help", since: "5.0.0", ..super::introspection::HELP },
     ],
     ..CONFIG
 }];
 
-/// What clients and tools of Redis ask for, as far as it has an answer here that is true.
-const OF_REDIS: [(&str, &str); 9] = [
-    ("appendfsync", "no"),
-    ("appendonly", "no"),
-    ("databases", "16"),
-    ("lazyfree-lazy-expire", "no"),
-    ("maxmemory-samples", "16"),
-    ("notify-keyspace-events", ""),
-    ("proto-max-bulk-len", "536870912"),
-    ("save", ""),
-    ("timeout", "0"),
-];
-
-fn get(_: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
-    if words[2..].iter().map(|pattern| pattern.len().max(1)).sum::<usize>() > glob::LONGEST {
+/// CONFIG GET pattern...
+fn get(_: &mut ConnectionState, view: &View, args: &[Bytes]) -> Ran {
+    if args[2..].iter().map(|pattern| pattern.len().max(1)).sum::<usize>() > glob::LONGEST {
         return Reply::from(glob::too_long()).into();
     }
-    let patterns: Vec<Vec<u8>> = words[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-    let is_asked = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
-    let enabled = if view.door == Door::Cluster { "yes" } else { "no" };
-    let memory = view.me.max_memory.to_string();
-    let own = [("cluster-enabled", enabled), ("maxmemory", &memory), ("maxmemory-policy", view.me.eviction.name())];
-    let mut all: BTreeMap<&str, &str> = OF_REDIS.into_iter().chain(own).collect();
-    all.extend(view.me.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    let told = all.into_iter().filter(|(name, _)| is_asked(name) && !is_secret(name));
-    Reply::Map(told.map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()).into()
+    let patterns: Vec<Vec<u8>> = args[2..].iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
+    let mut all: BTreeMap<String, String> = view.me.settings.clone();
+    for parameter in PARAMETERS {
+        all.extend(parameter.names().map(|name| (name, parameter.value(view))));
+    }
+    all.retain(|name, _| !is_secret(name) && patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes())));
+    Reply::Map(all.into_iter().map(|(name, value)| (Reply::text(name), Reply::text(value))).collect()).into()
 }
 
 fn is_secret(name: &str) -> bool {
     name.ends_with("password") || name.ends_with("secret")
+}
+
+/// CONFIG SET (name value)...
+fn set(view: &View, pairs: &[Bytes]) -> Result<Ran, Reply> {
+    if !pairs.len().is_multiple_of(2) {
+        return Err(errors::syntax());
+    }
+    // As in Valkey, an error in any name is reported before an error in a value.
+    let mut seen = BTreeSet::new();
+    let find = |pair: &[Bytes]| find(view, &pair[0], &mut seen);
+    let found: Vec<(String, &Parameter)> = pairs.chunks(2).map(find).collect::<Result<_, _>>()?;
+    let mut changes: Vec<ConfigChange> = Vec::new();
+    for ((name, parameter), pair) in found.into_iter().zip(pairs.chunks(2)) {
+        changes.extend(parameter.change(view, &pair[1]).map_err(|why| failed(&name, &why))?);
+    }
+    if changes.is_empty() {
+        return Ok(Reply::ok().into());
+    }
+    require_feature_level(view, "config|set")?;
+    Ok(ServerAction::Configure(changes).then(Reply::ok()))
+}
+
+/// The parameter with this name, and the name in lower case.
+fn find(view: &View, name: &[u8], seen: &mut BTreeSet<String>) -> Result<(String, &'static Parameter), Reply> {
+    let given = String::from_utf8_lossy(&name[..name.len().min(MAX_QUOTED_BYTES)]).replace(['\r', '\n'], " ");
+    let name = given.to_ascii_lowercase();
+    match PARAMETERS.iter().find(|parameter| parameter.names().any(|known| known == name)) {
+        Some(_) if !seen.insert(name.clone()) => Err(failed(&given, "duplicate parameter")),
+        Some(parameter) => Ok((name, parameter)),
+        None if view.me.settings.contains_key(&name) => Err(failed(&given, parameters::IMMUTABLE)),
+        None => Err(Reply::error(format!("ERR Unknown option or number of arguments for CONFIG SET - '{given}'"))),
+    }
+}
+
+fn failed(name: &str, why: &str) -> Reply {
+    Reply::error(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"))
 }

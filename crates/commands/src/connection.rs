@@ -206,6 +206,7 @@ const SUBCOMMANDS: &[Spec] = &[
     tracking::CACHING,
     tracking::GET_REDIRECTION,
     tracking::INFO,
+    client_control::IMPORT_SOURCE,
     Spec {
         name: "client|help",
         arity: 2,
@@ -243,7 +244,7 @@ pub enum Need {
     Client,
     /// `View::facts`.
     Facts,
-    /// `Identity::settings`, with what holds in the whole mesh as it is now.
+    /// `Identity::settings`, with the values that are in effect now, and `View::facts`.
     Settings,
 }
 
@@ -253,7 +254,8 @@ pub fn need(spec: &Spec) -> Option<Need> {
         "client|list" | "client|kill" | "client|unblock" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
         "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
-        "config|get" | "waitaof" => Some(Need::Settings),
+        "lastsave" | "bgsave" | "bgrewriteaof" | "shutdown" => Some(Need::Facts),
+        "config|get" | "config|set" | "waitaof" => Some(Need::Settings),
         _ => None,
     }
 }

@@ -79,7 +79,7 @@ fn plan_pinned(spec: &Spec, arguments: WordList, range: RangeId, reach: Reach<'_
             return Err(ProtocolError::Words(command.work.max_arguments).reply());
         }
         Work::Data(Route::Keys, _) => return Ok(one(spec, arguments, range)),
-        Work::Data(Route::Slot, _) => return Err(Reply::error("ERR a pinned database has no slots")),
+        Work::Data(..) if spec.group == "cluster" => return Err(Reply::error("ERR a pinned database has no slots")),
         Work::Data(Route::Every(_) | Route::Scan, _) if covered == 0 => Reach::Node(&[]),
         Work::Data(..) => Reach::Mesh,
         _ => return plan(spec, arguments, 1, Reach::Node(&[range][..covered])),

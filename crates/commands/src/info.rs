@@ -105,7 +105,7 @@ fn server(view: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn port(view: &View) -> u16 {
+pub(super) fn port(view: &View) -> u16 {
     let addresses = &view.me.addresses;
     let address = if view.door == Door::Plain { &addresses.client } else { &addresses.cluster };
     super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
@@ -129,9 +129,9 @@ fn memory(view: &View, facts: &Facts, text: &mut String) {
         "used_memory_rss": facts.rss_bytes,
         "used_memory_rss_human": human(facts.rss_bytes),
         "used_memory_dataset": facts.dataset_bytes,
-        "maxmemory": view.me.max_memory,
-        "maxmemory_human": human(view.me.max_memory),
-        "maxmemory_policy": view.me.eviction.name(),
+        "maxmemory": view.max_memory(),
+        "maxmemory_human": human(view.max_memory()),
+        "maxmemory_policy": view.eviction().name(),
         // Recent writes that are kept for other holders, and what is being freed.
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
         "mem_clients_normal": facts.client_bytes,
@@ -154,10 +154,11 @@ fn persistence(view: &View, facts: &Facts, text: &mut String) {
         "loading": u8::from(view.published.is_none()),
         "async_loading": 0,
         "rdb_changes_since_last_save": facts.unarchived_changes,
-        "rdb_bgsave_in_progress": 0,
-        "rdb_last_bgsave_status": status,
+        "rdb_bgsave_in_progress": u8::from(facts.is_saving),
+        "rdb_last_save_time": facts.last_save_s,
+        "rdb_last_bgsave_status": if facts.has_background_save_failed { "err" } else { status },
         "aof_enabled": 0,
-        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_in_progress": u8::from(facts.is_compacting),
         "aof_last_write_status": status,
         "archive_behind_bytes": facts.unarchived_bytes,
     );

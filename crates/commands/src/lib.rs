@@ -24,6 +24,7 @@ pub mod mesh;
 mod plan;
 pub mod pubsub;
 pub mod scripting;
+pub mod server;
 mod spec;
 mod streams;
 mod table;

@@ -8,6 +8,7 @@
 //! first step in a range looks into the next ones as well, because most meshes have more ranges than a step wants keys.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use smallvec::smallvec;
@@ -16,6 +17,7 @@ use super::key_walk::KeyWalk;
 use super::spec::{Flags, Join, Route, Spec, Work};
 use super::{errors, keys};
 use keyval_engine::commands::scan::{self, Scan};
+use keyval_engine::commands::slot_stats::Query;
 use keyval_engine::commands::{Args, arg_list, execute, flush, slot};
 use keyval_engine::keyspace::{Keyspace, PLACE_BITS};
 use keyval_engine::resp::{Limits, ProtocolError};
@@ -75,6 +77,8 @@ enum How {
     Each,
     /// The first success, or else `NOTBUSY` if any range replied so.
     AnySuccess,
+    /// The slots of each range that was asked.
+    SlotStats(Query, Vec<RangeInclusive<u16>>),
     /// Ranges asked, the one after the last, and how many keys are wanted.
     Scan {
         ranges: Vec<RangeId>,
@@ -111,6 +115,7 @@ pub fn plan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Re
             Ok(one(spec, words, slot.range(ranges)))
         }
         Route::Split(join) => split(spec, words, ranges, reach, join),
+        Route::Every(_) if spec.name == "cluster|slot-stats" => slot_stats(&words.into(), ranges, reach),
         Route::Every(join) => every(spec, &words.into(), ranges, reach, join),
         Route::Scan => scan(spec, words, ranges, reach),
         Route::Slot => {
@@ -192,6 +197,17 @@ fn every(spec: &Spec, words: &Words, ranges: usize, reach: Reach<'_>, join: Join
     Ok(Plan::Many(requests, Merge { how, writes: spec.writes(), skips_moved: matches!(reach, Reach::Node(_)) }))
 }
 
+fn slot_stats(words: &Words, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
+    let query = Query::parse(Args(&arg_list(words)))?;
+    let [first, last] = [query.slots.start(), query.slots.end()].map(|slot| Slot(*slot).range(ranges).0);
+    let is_covered = |range: &RangeId| !matches!(reach, Reach::Node(headed) if !headed.contains(range));
+    let asked = (first..=last).map(RangeId).filter(is_covered);
+    let slots = asked.clone().map(|range| range.slots(ranges)).map(|(first, last)| first.0..=last.0).collect();
+    let requests = asked.map(|range| Request { range, words: words.clone(), write: false, session: 0 }).collect();
+    let skips_moved = matches!(reach, Reach::Node(_));
+    Ok(Plan::Many(requests, Merge { how: How::SlotStats(query, slots), writes: false, skips_moved }))
+}
+
 fn scan(spec: &Spec, words: WordList, ranges: usize, reach: Reach<'_>) -> Result<Plan, Reply> {
     let args = arg_list(&words);
     let whole @ Scan { cursor, count, .. } = Scan::parse(Args(&args))?;
@@ -239,6 +255,11 @@ impl Merge {
         if let How::Scan { ranges, next, count } = self.how {
             let steps = ranges.into_iter().zip(replies).filter(|(_, reply)| !moved(reply)).collect();
             return scanned(steps, next, count);
+        }
+        if let How::SlotStats(query, slots) = self.how {
+            let (slots, replies): (Vec<_>, Vec<_>) =
+                slots.into_iter().zip(replies).filter(|(_, it)| !moved(it)).unzip();
+            return failure(&replies, false).unwrap_or_else(|| query.select(slots.into_iter().zip(replies)));
         }
         // The next node may have been asked before the range was its own.
         if writes && replies.iter().any(moved) {

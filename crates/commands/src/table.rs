@@ -16,6 +16,7 @@ const FAMILIES: &[&[Spec]] = &[
     introspection::COMMANDS,
     configuration::COMMANDS,
     info::COMMANDS,
+    super::server::COMMANDS,
     cluster::COMMANDS,
     mesh::COMMANDS,
     usage::COMMANDS,

@@ -61,7 +61,7 @@ fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
         number("keys.bytes-per-key", facts.held_bytes.checked_div(facts.held_keys).unwrap_or(0)),
         number("dataset.bytes", facts.dataset_bytes),
         part("dataset.percentage", facts.dataset_bytes as f64 * 100.0 / used.max(1) as f64),
-        number("maxmemory", view.me.max_memory),
+        number("maxmemory", view.max_memory()),
         number("allocator.resident", rss),
         part("fragmentation", rss as f64 / used.max(1) as f64),
         number("fragmentation.bytes", rss.saturating_sub(used)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
+use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, Role, Standing};
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
@@ -160,6 +161,10 @@ pub struct Facts {
     pub blocked_clients: u64,
     /// How many clients there may be.
     pub max_clients: u64,
+    /// How many the open file limit allows.
+    pub client_capacity: u64,
+    /// After how many seconds an idle client is disconnected, rounded up. Zero for never.
+    pub idle_timeout_s: u64,
     /// Bytes of commands and replies that are held for them.
     pub client_bytes: u64,
     /// Clients that were cut off because that was too much.
@@ -196,6 +201,16 @@ pub struct Facts {
     pub unarchived_changes: u64,
     /// Whether the archive is failing or stalled.
     pub archive_failing: bool,
+    /// When a `SAVE` or `BGSAVE` last succeeded, or else when the process started, in Unix seconds.
+    pub last_save_s: u64,
+    /// Whether a `BGSAVE` is under way.
+    pub is_saving: bool,
+    /// Whether a `BGSAVE` has failed, and no save has succeeded since.
+    pub has_background_save_failed: bool,
+    /// Whether a `BGREWRITEAOF` is under way.
+    pub is_compacting: bool,
+    /// Whether the process is shutting down.
+    pub is_stopping: bool,
     /// Keys sent whole to joiners.
     pub entries_streamed: u64,
     /// Bytes of keys and values among them.
@@ -216,7 +231,45 @@ pub struct Facts {
     pub per_command: BTreeMap<String, (u64, u64)>,
 }
 
+impl Facts {
+    /// These facts with the counters that `CONFIG RESETSTAT` resets reduced by their values in `earlier`.
+    pub fn since(mut self, earlier: &Self) -> Self {
+        for (counter, before) in [
+            (&mut self.connections, earlier.connections),
+            (&mut self.connections_refused, earlier.connections_refused),
+            (&mut self.clients_evicted, earlier.clients_evicted),
+            (&mut self.commands, earlier.commands),
+            (&mut self.bytes_in, earlier.bytes_in),
+            (&mut self.bytes_out, earlier.bytes_out),
+            (&mut self.expired, earlier.expired),
+            (&mut self.evicted, earlier.evicted),
+        ] {
+            *counter = counter.saturating_sub(before);
+        }
+        self.errors.retain(|code, count| {
+            *count = count.saturating_sub(earlier.errors.get(code).copied().unwrap_or(0));
+            *count > 0
+        });
+        self
+    }
+}
+
 impl View {
+    /// What `CONFIG SET` has set, if a mesh is known.
+    pub fn config(&self) -> Option<&RuntimeConfig> {
+        self.published.as_ref().map(|published| &published.dictionary.config)
+    }
+
+    /// The memory limit in effect, in bytes. Zero is no limit.
+    pub fn max_memory(&self) -> u64 {
+        self.config().and_then(|config| config.max_memory).unwrap_or(self.me.max_memory)
+    }
+
+    /// The eviction policy in effect.
+    pub fn eviction(&self) -> Eviction {
+        self.config().and_then(|config| config.eviction).unwrap_or(self.me.eviction)
+    }
+
     /// The mesh, if one is known.
     pub fn mesh(&self) -> Option<MeshId> {
         self.published.as_ref().map(|published| published.dictionary.mesh)

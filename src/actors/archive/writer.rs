@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::group_commit::{Group, SyncDelay};
 use super::write_rate::{self, WriteRate};
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::node::Node;
 use crate::archive::{Archive, ArchiveError};
@@ -34,6 +35,9 @@ const BYTES_PER_COMPACTION: usize = 2 << 20;
 
 /// Above this backlog, compaction takes priority over queued writes.
 const MAX_COMPACTION_BACKLOG: usize = 1 << 30;
+
+/// Under steady writes a full compaction may never finish, so one that a client asked for ends after this time.
+const MAX_REQUESTED_COMPACTION: Duration = Duration::from_secs(300);
 
 /// Gives the node its archive and starts the writer thread, which runs until the process exits.
 pub fn start(node: &Arc<Node>, archive: Arc<dyn Archive>) {
@@ -57,8 +61,33 @@ pub async fn flush(node: &Node) {
     if node.archive().is_none() {
         return;
     }
+    hand_over_and_sync(node, || store::Input::KeepNow).await;
+}
+
+/// Like [`flush`], for a node that keeps running: later writes do not wait for the archive.
+pub async fn save(node: &Node) -> Result<(), String> {
+    check_archive(node)?;
+    hand_over_and_sync(node, || store::Input::FlushArchive).await;
+    Ok(())
+}
+
+/// Has the writer compact the archive fully, whatever the load.
+pub fn start_compaction(node: &Node) -> Result<(), String> {
+    check_archive(node)?;
+    *lock(&node.server.compact_until) = Some(node.now().instant + MAX_REQUESTED_COMPACTION);
+    // Wakes the thread.
+    node.send_to_archive(WriterMessage::Flush(oneshot::channel().0));
+    Ok(())
+}
+
+fn check_archive(node: &Node) -> Result<(), String> {
+    node.archive().ok_or("its archive.mode is off")?;
+    node.archive_problem().map_or(Ok(()), Err)
+}
+
+async fn hand_over_and_sync(node: &Node, input: fn() -> store::Input) {
     for store in &node.actors().stores {
-        let _ = store.send(store::Input::KeepNow).await;
+        let _ = store.send(input()).await;
     }
     let (reply, flushed) = oneshot::channel();
     node.send_to_archive(WriterMessage::Flush(reply));
@@ -131,13 +160,16 @@ impl Writer {
     fn compact_by_load(&mut self) -> bool {
         // While ranges are being loaded, memory does not show how much of the archive is live.
         let is_being_read = self.node.archive().is_some_and(|handle| handle.readers.load(Ordering::SeqCst) > 0);
-        if !self.rate.allows_full_compaction(self.node.now().instant) || is_being_read {
+        let now = self.node.now().instant;
+        let is_due = self.rate.allows_full_compaction(now) || self.node.server.is_compacting(now);
+        if !is_due || is_being_read {
             return self.compact(true);
         }
         self.archive.set_live_bytes(self.node.sum(|stats| &stats.dataset));
         self.is_compacted = !self.compact(false);
         if self.is_compacted {
             self.rate.finish_compaction();
+            *lock(&self.node.server.compact_until) = None;
         }
         !self.is_compacted
     }

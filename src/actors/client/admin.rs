@@ -53,7 +53,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         ailing: &node.health.problems.get(),
         progress: node.health.progress.get(),
         full: &node.health.full.get(),
-        evicts: node.settings.memory.policy.evicts(),
+        evicts: node.effective_settings().memory.policy.evicts(),
         asking,
         idle_meshes: &node.health.idle_meshes.get(),
         chronicle: &chronicle,

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::actors::client::router::Router;
-use crate::actors::client::session::{Overdue, Part, ReplyCache, Session};
+use crate::actors::client::session::{IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
 use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -64,6 +64,8 @@ pub struct Gateway {
     router: Addr<Router>,
     sessions: BTreeMap<u64, (Arc<Client>, Addr<Session>)>,
     sweeping: bool,
+    /// The idle timeout at the last sweep.
+    idle_timeout: Option<Duration>,
     /// Shared by the sessions of this worker.
     reply_cache: Rc<RefCell<ReplyCache>>,
 }
@@ -79,6 +81,7 @@ impl Gateway {
         let start = |(worker, thread): (usize, &Thread)| {
             let (node, router) = (node.clone(), routers[worker].clone());
             thread.start(move |_| Self {
+                idle_timeout: node.server.idle_timeout(),
                 node,
                 worker,
                 router,
@@ -101,8 +104,12 @@ impl Gateway {
 
     fn sweep(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
+        let idle_timeout = self.node.server.idle_timeout();
+        let has_changed = std::mem::replace(&mut self.idle_timeout, idle_timeout) != idle_timeout;
         for (client, session) in self.sessions.values() {
-            if client.deadline().is_some_and(|deadline| deadline <= now) {
+            if has_changed {
+                deliver(session, IdleTimeoutChanged);
+            } else if client.deadline().is_some_and(|deadline| deadline <= now) {
                 offer(session, Overdue);
             }
         }
@@ -144,7 +151,7 @@ async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<A
 /// The error with which to reject a new connection, if any.
 fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     let settings = &node.settings.client;
-    if node.clients.count() >= settings.max_clients {
+    if node.clients.count() >= node.server.max_clients() {
         node.clients.record_refusal();
         return Some(errors::max_clients());
     }

@@ -6,5 +6,6 @@ pub mod gateway;
 mod pin_zero;
 pub mod router;
 mod script_orders;
+mod server_actions;
 mod session;
 mod slot_map_delay;

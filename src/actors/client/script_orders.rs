@@ -74,19 +74,24 @@ fn next_batch(node: &Node) -> Option<(ScriptChange, usize)> {
 }
 
 async fn order(node: &Node, change: Option<ScriptChange>) -> Result<(), Reply> {
+    let revision = send_order(node, Order::Scripts(change)).await?;
+    node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.scripts.revision >= revision)).await;
+    Ok(())
+}
+
+/// Sends a client's order to the commander, and returns the number in the answer.
+pub(super) async fn send_order(node: &Node, order: Order) -> Result<u64, Reply> {
     let (_permit, (answer, result)) = (node.scripts.orders.acquire().await, oneshot::channel());
-    if !offer(&node.actors().orders, OrderRequest { order: Order::Scripts(change), answer }) {
+    if !offer(&node.actors().orders, OrderRequest { order, answer }) {
         return Err(Reply::error("TRYAGAIN this node is overloaded"));
     }
     let lines = result.await.map_err(|_| uncertain("this node is shutting down"))?.map_err(|why| {
         // The commander's refusals are error replies. The other texts say why it was not reached.
         if why.starts_with("ERR ") || why.starts_with("TRYAGAIN ") { Reply::error(why) } else { uncertain(&why) }
     })?;
-    let revision: u64 = lines.first().and_then(|line| line.parse().ok()).unwrap_or_default();
-    node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.scripts.revision >= revision)).await;
-    Ok(())
+    Ok(lines.first().and_then(|line| line.parse().ok()).unwrap_or_default())
 }
 
-fn uncertain(why: &str) -> Reply {
+pub(super) fn uncertain(why: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {why}"))
 }

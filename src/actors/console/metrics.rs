@@ -52,7 +52,7 @@ pub fn render(node: &Node) -> String {
         "memory_max_bytes",
         "gauge",
         "Memory limit for keys and values; 0 means no limit.",
-        node.settings.memory.max as f64,
+        node.effective_settings().memory.max as f64,
     );
     metric("keys_expired_total", "counter", "Expired keys deleted by this node.", facts.expired as f64);
     metric("keys_evicted_total", "counter", "Keys evicted by this node.", facts.evicted as f64);

@@ -9,4 +9,5 @@ pub mod joining;
 mod journal_writer;
 pub mod ownership;
 pub mod recovery;
+pub mod tasks;
 pub mod transfer_notices;

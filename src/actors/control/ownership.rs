@@ -10,6 +10,7 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler};
 use tokio::sync::oneshot;
 
+use crate::actors::control::tasks;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
@@ -19,6 +20,7 @@ use crate::actors::state::node::Node;
 use crate::machines::ownership::{self, Effect, Input};
 use crate::machines::{election, heartbeat, store};
 use crate::messages::joining::JoinAnswer;
+use crate::messages::ownership::OwnershipMessage;
 use crate::messages::peer::PeerMessage;
 use crate::messages::status::Verification;
 use crate::types::RangeId;
@@ -84,6 +86,12 @@ impl Handler<Input> for Ownership {
     fn handle(&mut self, input: Input, _context: &mut Context<Self>) {
         match input {
             Input::Vouched { id, ranges } => self.on_vouched(id, ranges),
+            Input::Peer { from, message: OwnershipMessage::Task { id, task }, .. } => {
+                tasks::on_task(&self.node, from, id, task);
+            }
+            Input::Peer { message: OwnershipMessage::TaskDone { id, result }, .. } => {
+                tasks::on_task_done(&self.node, id, result);
+            }
             input => self.inputs.push(input),
         }
     }

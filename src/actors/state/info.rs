@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use keyval_machines::availability::commander_lease_expired;
 
+use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Facts;
@@ -12,7 +13,7 @@ use crate::commands::view::Facts;
 pub fn facts(node: &Node) -> Facts {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();
     let (connections, connections_refused) = node.clients.connection_counts();
-    let process = process_usage();
+    let (process, server) = (process_usage(), &node.server);
     let sum = |counter: fn(&WorkerStats) -> &AtomicU64| node.sum(counter);
     Facts {
         uptime_s: node.now().instant.since(node.started).as_secs(),
@@ -21,7 +22,9 @@ pub fn facts(node: &Node) -> Facts {
         cpu_system_s: process.system_s,
         clients: node.clients.count() as u64,
         blocked_clients: node.clients.blocked() as u64,
-        max_clients: node.settings.client.max_clients as u64,
+        max_clients: server.max_clients() as u64,
+        client_capacity: server.client_capacity as u64,
+        idle_timeout_s: server.idle_timeout().map_or(0, |timeout| timeout.as_millis().div_ceil(1000) as u64),
         connections,
         connections_refused,
         client_bytes: node.clients.buffers.bytes() as u64,
@@ -44,6 +47,11 @@ pub fn facts(node: &Node) -> Facts {
         unarchived_bytes: sum(|stats| &stats.unarchived),
         unarchived_changes: sum(|stats| &stats.unarchived_changes),
         archive_failing: node.archive_problem().is_some(),
+        last_save_s: server.last_save_s.load(Relaxed),
+        is_saving: server.is_saving.load(Relaxed),
+        has_background_save_failed: server.has_background_save_failed.load(Relaxed),
+        is_compacting: server.is_requesting_compaction.load(Relaxed) || server.is_compacting(node.now().instant),
+        is_stopping: node.is_stopping(),
         entries_streamed: sum(|stats| &stats.entries_streamed),
         bytes_streamed: sum(|stats| &stats.bytes_streamed),
         writes_repaired: sum(|stats| &stats.writes_repaired),
@@ -54,6 +62,11 @@ pub fn facts(node: &Node) -> Facts {
         commander_lease_expired: commander_lease_expired(&node.health.leases.get(), node.now().instant),
         ..Facts::default()
     }
+}
+
+/// The facts for `INFO`, whose counters start at the last `CONFIG RESETSTAT`. Metrics never go back.
+pub fn facts_since_reset(node: &Node) -> Facts {
+    facts(node).since(&lock(&node.server.stats_at_reset))
 }
 
 fn keys_of_database(node: &Node, number: usize) -> (u64, u64) {

@@ -20,4 +20,5 @@ pub mod outbox;
 pub mod pubsub;
 pub mod pushes;
 pub mod scripts;
+pub mod server;
 pub mod stats;

@@ -47,17 +47,27 @@ pub async fn close_when_drained(node: Arc<Node>) {
     }
 }
 
-/// Shuts down gracefully on SIGTERM or SIGINT, and immediately on a second signal.
+/// Shuts down gracefully on SIGTERM, SIGINT or `SHUTDOWN`, and immediately on a second signal.
 pub async fn handle_signals(node: Arc<Node>) {
     let Ok(mut signals) = node.environment.signals() else {
         return tracing::error!("cannot install signal handlers; this process will not shut down gracefully");
     };
-    let name = signals.next().await;
+    let (name, is_signal) = tokio::select! {
+        biased;
+        name = signals.next() => (name, true),
+        () = node.server.shutdown_requested.notified() => ("SHUTDOWN", false),
+    };
     node.mark_stopping();
     tracing::info!("received {name}, shutting down");
+    let second_signal = async {
+        if !is_signal {
+            signals.next().await;
+        }
+        signals.next().await;
+    };
     let exit = tokio::select! {
         biased;
-        _ = signals.next() => exit_at_once(&node),
+        () = second_signal => exit_at_once(&node),
         exit = shut_down(&node) => exit,
     };
     node.exit(name, exit);

@@ -63,6 +63,8 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
         _ if spec.name == "select" => check_select(&arguments[1], routing.database),
         // It spans all databases.
         _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
+        // Its reply waits for the commander.
+        _ if spec.name == "config|set" => Err(errors::not_in_transaction(spec.name)),
         _ if is_local(spec) => Ok(()),
         Work::PubSub(Command::Publish { .. }) => Ok(()),
         Work::Data(Route::Keys | Route::Split(_), _) => check_keys(spec, arguments, routing),

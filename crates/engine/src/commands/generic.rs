@@ -19,7 +19,7 @@ fn exists(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 
 /// TOUCH key [key ...]
 fn touch(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    args[1..].iter().for_each(|key| txn.touch(key));
+    args[1..].iter().for_each(|key| txn.force_touch(key));
     exists(txn, args, reply)
 }
 

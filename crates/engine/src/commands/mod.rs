@@ -46,6 +46,7 @@ pub mod scripting;
 mod set_algebra;
 mod sets;
 pub mod slot;
+pub mod slot_stats;
 mod sort;
 mod sorted_sets;
 mod spec;

@@ -39,8 +39,13 @@ const FAMILIES: &[&[DataCommand]] = &[
 ];
 
 /// The families of subcommands. Their parents are in `keyval-commands`, beside the subcommands that need no data.
-const SUBCOMMAND_FAMILIES: &[&[DataCommand]] =
-    &[usage::SUBCOMMANDS, slot::SUBCOMMANDS, streams::groups::SUBCOMMANDS, streams::info::SUBCOMMANDS];
+const SUBCOMMAND_FAMILIES: &[&[DataCommand]] = &[
+    usage::SUBCOMMANDS,
+    slot::SUBCOMMANDS,
+    super::slot_stats::SUBCOMMANDS,
+    streams::groups::SUBCOMMANDS,
+    streams::info::SUBCOMMANDS,
+];
 
 /// Every top-level data command.
 pub const COMMANDS: [&DataCommand; count(FAMILIES)] = concat(FAMILIES);

@@ -164,6 +164,8 @@ pub struct Around {
     pub sharded_ranges: usize,
     /// Whether database 0 is pinned.
     pub pin_zero: bool,
+    /// Whether the reads of the running command leave idle times and access frequencies alone.
+    pub is_no_touch: bool,
     /// The value of `notify-keyspace-events`.
     pub keyspace_events: KeyspaceEvents,
     /// The ranges that database 0 would use otherwise. They refuse commands on keys.

@@ -94,6 +94,7 @@ impl RangeReplica {
     /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
     pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let mut reply = ReplyWriter::building();
+        ctx.around.is_no_touch = pending.request.session & Request::NO_TOUCH != 0;
         let status = {
             let (request, args) = (&pending.request, arg_list(&pending.request.words));
             let command = Call::new(Args(&args));
@@ -106,7 +107,7 @@ impl RangeReplica {
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
-            ctx.around.listening.requester = Some((pending.from, request.session));
+            ctx.around.listening.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
             let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
                 Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
                 None => self.execute(&invocation, &mut reply, ctx),
@@ -117,6 +118,7 @@ impl RangeReplica {
             }
             status
         };
+        ctx.around.is_no_touch = false;
         match status {
             Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
             Status::Waiting => {}
@@ -230,6 +232,7 @@ impl RangeReplica {
         let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
         let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.around.scripting(invocation.is_direct));
         let nesting = call.command.work.is_compound.then(nest);
+        let is_no_touch = ctx.around.is_no_touch;
         let log = ctx.around.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         if let Some((scope, out_of_memory, scripting)) = &nesting {
@@ -238,6 +241,7 @@ impl RangeReplica {
             txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
+        txn.set_no_touch(is_no_touch);
         txn.configure(options);
         if let Some((key, hint)) = call.first_key().zip(hint) {
             txn.use_hint(key, hint);

@@ -83,6 +83,7 @@ pub struct ScriptJob {
     now: Now,
     options: Options,
     counts_reads: bool,
+    is_no_touch: bool,
     scope: KeyScope,
     out_of_memory: Option<Reply>,
     scripts: Arc<Scripts>,
@@ -103,6 +104,7 @@ impl ScriptJob {
         let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
         txn.configure(self.options);
         txn.count_reads(self.counts_reads);
+        txn.set_no_touch(self.is_no_touch);
         txn.set_rules(CallRules { scope: self.scope, read_only: false, out_of_memory: self.out_of_memory.as_ref() });
         txn.set_scripting(&scripting);
         txn.set_audience(self.audience.as_deref());
@@ -163,6 +165,7 @@ impl RangeReplica {
             now: ctx.now,
             options: ctx.around.options(self.range),
             counts_reads: ctx.around.limits.eviction.evicts(),
+            is_no_touch: pending.request.session & Request::NO_TOUCH != 0,
             scope: self.key_scope(ctx),
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.around.stored_scripts(),

@@ -249,6 +249,8 @@ impl Ownership {
             }
             OwnershipMessage::Counted { id, counted } => self.on_counted(from, id, &counted),
             OwnershipMessage::CreateRange(range) => self.on_create_range(now, range, false, effects),
+            // The actor runs tasks, because they are all I/O.
+            OwnershipMessage::Task { .. } | OwnershipMessage::TaskDone { .. } => {}
         }
     }
 

@@ -136,6 +136,8 @@ pub enum Input {
     },
     /// A job from [`Store::take_script_job`](super::Store::take_script_job) has run.
     ScriptFinished(Box<ScriptJob>),
+    /// Hand the archive all changes now, without waiting for the window to end.
+    FlushArchive,
 }
 
 /// What a store machine can ask for.

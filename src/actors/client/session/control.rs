@@ -5,6 +5,7 @@ use std::time::Duration;
 use actix::{AsyncContext, Context, Handler, Message};
 
 use super::Session;
+use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::Unblock;
 use crate::commands::client_control::{Action, ReplyMode};
@@ -27,6 +28,7 @@ impl Session {
         let state = &self.connection.state;
         state.reply_mode != ReplyMode::On
             || state.tracking.is_some()
+            || state.no_touch
             || state.only_listens()
             || self.node.clients.pause.mode(now).is_some()
     }
@@ -62,6 +64,8 @@ impl Session {
         match action {
             Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
             Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
+            // A transaction refuses the commands whose replies would have to wait.
+            Action::Server(action) => drop(server_actions::start(&self.node, action)),
             Action::Unpause => self.node.clients.pause.end(),
             Action::Unblock(client, interruption) => self.node.unblock_client(Unblock { client, interruption }),
         }

@@ -15,6 +15,7 @@ use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
+use crate::commands::server::runs_alone;
 use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
 use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use crate::machines::election::Published;
@@ -88,7 +89,7 @@ impl Connection {
         (self.forwards() || self.state.readonly) && self.state.tracking.is_none()
     }
 
-    fn view(&self, node: &Node, spec: &Spec) -> View {
+    pub(super) fn view(&self, node: &Node, spec: &Spec) -> View {
         let need = connection_commands::need(spec);
         View {
             me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
@@ -100,13 +101,16 @@ impl Connection {
                 Some(Need::Client) => node.clients.list(self.state.id..=self.state.id),
                 _ => Vec::new(),
             },
-            facts: (need == Some(Need::Facts)).then(|| Arc::new(info::facts(node))),
+            facts: matches!(need, Some(Need::Facts | Need::Settings)).then(|| Arc::new(info::facts_since_reset(node))),
         }
     }
 
     /// The node's identity, with the mesh-wide settings in place of its own.
     fn identity(&self, node: &Node) -> Identity {
         let mut identity = (*node.identity).clone();
+        identity
+            .settings
+            .extend(node.effective_settings().entries().into_iter().map(|(key, value)| (key.into(), value)));
         if let Some(published) = &self.published {
             let of_mesh = Settings::of_mesh(&published.dictionary.settings).into_iter();
             identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
@@ -189,6 +193,7 @@ impl Session {
             Work::Mesh => self.on_mesh(&arguments, context),
             Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
             Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
+            Work::Connection(_) if runs_alone(spec) => self.run_alone(spec, arguments, context),
             Work::Connection(_) if connection_commands::awaits_earlier_commands(spec) && !self.batch.is_done() => {
                 self.batch.defer(self.connection.protocol(), spec, arguments);
             }

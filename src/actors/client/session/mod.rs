@@ -20,6 +20,7 @@ mod read_ahead;
 mod reading;
 mod reply_cache;
 mod scripting;
+mod server;
 mod transaction;
 
 use std::cell::RefCell;
@@ -46,7 +47,7 @@ use crate::actors::store::worker::{Use, Worker};
 use crate::commands::errors;
 use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::{Reply, WordList};
+use crate::messages::client::{Reply, Request, WordList};
 use crate::resp::{self, Parser};
 use batch::Batch;
 use blocking::Blocking;
@@ -58,6 +59,7 @@ use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
+pub use server::IdleTimeoutChanged;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -278,7 +280,7 @@ impl Session {
         let Some(requests) = self.batch.take_requests() else { return };
         let submit = Submit {
             session: context.address(),
-            client: self.client.id,
+            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
             requests,
             passes_on: self.connection.forwards(),
             reads_here: self.connection.accepts_replica_reads(),
@@ -329,7 +331,7 @@ impl Session {
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () if self.connection.state.subscriptions.any() => None,
-            () => settings.idle_timeout,
+            () => self.node.server.idle_timeout(),
         }
     }
 

@@ -21,7 +21,7 @@ pub const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);
 pub(super) struct Lifecycle {
     /// The client ports are closed for good.
     closing: AtomicBool,
-    /// The process has received a stop signal.
+    /// The process has received a stop signal or `SHUTDOWN`.
     stopping: AtomicBool,
     /// This node has asked to leave the roster.
     leaving: AtomicBool,
@@ -51,6 +51,10 @@ impl Node {
     /// From now on the process does not restart in place.
     pub fn mark_stopping(&self) {
         self.lifecycle.stopping.store(true, Ordering::SeqCst);
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.lifecycle.stopping.load(Ordering::SeqCst)
     }
 
     /// From now on, removal from the roster is expected and not an error.

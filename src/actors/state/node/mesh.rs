@@ -38,6 +38,9 @@ impl Node {
         if let Some(archive) = self.archive() {
             archive.backend.set_feature_level(published.dictionary.feature_level());
         }
+        if self.published().is_none_or(|previous| previous.dictionary.config != published.dictionary.config) {
+            self.apply_config(&published.dictionary.config);
+        }
         let previous = write(&self.view.published).replace(published.clone());
         if previous.is_none() {
             for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {

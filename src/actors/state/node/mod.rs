@@ -2,6 +2,7 @@
 //!
 //! Nothing here makes protocol decisions.
 
+mod config;
 mod exit;
 mod mesh;
 mod peers;
@@ -28,6 +29,7 @@ use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown, Unblock};
 use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
+use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
@@ -58,6 +60,7 @@ pub struct Node {
     pub clients: Clients,
     pub scripts: NodeScripts,
     pub pubsub: Arc<PubSub>,
+    pub server: ServerState,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
     pub health: Health,
@@ -82,6 +85,7 @@ impl Node {
             identity: Arc::new(identity(&settings, &me)),
             scripts: NodeScripts::default(),
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
+            server: ServerState::new(&settings, environment.now()),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),

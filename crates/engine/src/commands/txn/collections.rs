@@ -22,7 +22,10 @@ impl<'a> Txn<'a> {
     pub fn read_any(&mut self, key: &[u8]) -> Option<(Entry<'_>, Option<Collection<'_>>)> {
         self.prepare_read(key);
         let (hint, seconds) = (self.hint(key), self.now.instant.seconds());
-        let (entry, collection) = self.keyspace.read_collection(hint, key, seconds, self.counts_reads)?;
+        let (entry, collection) = match self.is_no_touch {
+            true => self.keyspace.peek_at(hint, key).map(|entry| (entry, self.keyspace.collection(entry)))?,
+            false => self.keyspace.read_collection(hint, key, seconds, self.counts_reads)?,
+        };
         Some((unless_expired(entry, hint, self.now.wall_ms, self.log)?, collection))
     }
 

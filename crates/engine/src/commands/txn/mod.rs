@@ -47,6 +47,7 @@ pub struct Txn<'a> {
     log: &'a mut ChangeLog,
     now: Now,
     counts_reads: bool,
+    is_no_touch: bool,
     options: Options,
     rules: CallRules<'a>,
     scripting: Option<&'a Scripting>,
@@ -65,6 +66,7 @@ impl<'a> Txn<'a> {
             log,
             now,
             counts_reads: false,
+            is_no_touch: false,
             options,
             rules,
             scripting: None,
@@ -116,6 +118,12 @@ impl<'a> Txn<'a> {
         self.counts_reads = counts_reads;
     }
 
+    /// Makes reads leave the idle times and access frequencies of keys alone, for `CLIENT NO-TOUCH`.
+    #[inline]
+    pub fn set_no_touch(&mut self, is_no_touch: bool) {
+        self.is_no_touch = is_no_touch;
+    }
+
     /// Saves the search for a key that was prefetched.
     #[inline]
     pub fn use_hint(&mut self, key: &'a [u8], hint: Hint) {
@@ -138,10 +146,18 @@ impl<'a> Txn<'a> {
     /// Reads a key of any type, and counts that as an access for eviction.
     #[inline(always)]
     pub fn get(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        if self.is_no_touch {
+            return self.get_untouched(key);
+        }
         self.prepare_read(key);
         let hint = self.hint(key);
         let entry = self.keyspace.read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
         unless_expired(entry, hint, self.now.wall_ms, self.log)
+    }
+
+    #[cold]
+    fn get_untouched(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        self.peek(key)
     }
 
     /// Reads a key without counting an access: for metadata, or ahead of a write, which counts by itself.
@@ -161,8 +177,15 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Counts an access to a key under every eviction policy.
+    /// Counts an access to a key under every eviction policy, unless the client has asked for none.
     pub fn touch(&mut self, key: &[u8]) {
+        if !self.is_no_touch {
+            self.force_touch(key);
+        }
+    }
+
+    /// Counts an access to a key even in `CLIENT NO-TOUCH` mode.
+    pub fn force_touch(&mut self, key: &[u8]) {
         self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
     }
 

@@ -1,0 +1,167 @@
+//! The parameters that `CONFIG` knows under Valkey's names.
+
+use keyval_messages::config::ConfigChange;
+
+use super::values;
+use crate::view::{Door, Facts, View};
+
+pub(super) const IMMUTABLE: &str = "can't set immutable config";
+
+const INT_MAX: i64 = i32::MAX as i64;
+
+pub(super) struct Parameter {
+    name: &'static str,
+    kind: Kind,
+}
+
+type Getter = fn(&View) -> String;
+
+/// Returns a value as `CONFIG GET` reports it, or the reason why it is invalid.
+type Validator = fn(&[u8]) -> Result<String, String>;
+
+enum Kind {
+    /// It takes effect on every node.
+    Effective(Getter, fn(&View, &[u8]) -> Result<ConfigChange, String>),
+    /// It has no effect. The text is its default.
+    Remembered(&'static str, Validator),
+    /// It can only be set to the value that it has.
+    ReadOnly(Getter),
+}
+
+const fn remembered(name: &'static str, default: &'static str, validate: Validator) -> Parameter {
+    Parameter { name, kind: Kind::Remembered(default, validate) }
+}
+
+const fn read_only(name: &'static str, get: Getter) -> Parameter {
+    Parameter { name, kind: Kind::ReadOnly(get) }
+}
+
+pub(super) static PARAMETERS: &[Parameter] = &[
+    Parameter {
+        name: "maxmemory",
+        kind: Kind::Effective(
+            |view| view.max_memory().to_string(),
+            |_, text| unless_default(text, values::memory).map(ConfigChange::MaxMemory),
+        ),
+    },
+    Parameter {
+        name: "maxmemory-policy",
+        kind: Kind::Effective(
+            |view| view.eviction().name().into(),
+            |_, text| unless_default(text, values::eviction).map(ConfigChange::Eviction),
+        ),
+    },
+    Parameter {
+        name: "notify-keyspace-events",
+        kind: Kind::Effective(
+            |view| view.config().map(|config| config.keyspace_events.to_string()).unwrap_or_default(),
+            |_, text| values::keyspace_events(text).map(ConfigChange::KeyspaceEvents),
+        ),
+    },
+    Parameter {
+        name: "timeout",
+        kind: Kind::Effective(
+            |view| fact(view, |facts| facts.idle_timeout_s),
+            |_, text| {
+                unless_default(text, |text| Ok(values::integer(text, 0..=INT_MAX)? as u32))
+                    .map(ConfigChange::IdleTimeout)
+            },
+        ),
+    },
+    Parameter {
+        name: "maxclients",
+        kind: Kind::Effective(
+            |view| fact(view, |facts| facts.max_clients),
+            |view, text| unless_default(text, |text| max_clients(view, text)).map(ConfigChange::MaxClients),
+        ),
+    },
+    remembered("save", "", values::save_points),
+    remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
+    remembered("hash-max-listpack-entries", "512", count),
+    remembered("hash-max-listpack-value", "64", size),
+    remembered("hll-sparse-max-bytes", "3000", size),
+    remembered("list-compress-depth", "0", |text| Ok(values::integer(text, 0..=INT_MAX)?.to_string())),
+    remembered("list-max-listpack-size", "-2", |text| Ok(values::integer(text, -INT_MAX - 1..=INT_MAX)?.to_string())),
+    remembered("set-max-intset-entries", "512", count),
+    remembered("set-max-listpack-entries", "128", count),
+    remembered("set-max-listpack-value", "64", count),
+    remembered("stream-node-max-bytes", "4096", size),
+    remembered("stream-node-max-entries", "100", count),
+    remembered("zset-max-listpack-entries", "128", count),
+    remembered("zset-max-listpack-value", "64", size),
+    read_only("appendfsync", |_| "no".into()),
+    read_only("appendonly", |_| "no".into()),
+    read_only("cluster-enabled", |view| yes_or_no(view.door == Door::Cluster)),
+    read_only("databases", |_| keyval_types::Database::COUNT.to_string()),
+    read_only("dir", |view| setting(view, "node.data_dir").into()),
+    read_only("lazyfree-lazy-expire", |_| "no".into()),
+    read_only("maxmemory-samples", |_| "16".into()),
+    read_only("port", |view| crate::info::port(view).to_string()),
+    read_only("protected-mode", |view| yes_or_no(setting(view, "client.protected") == "true")),
+    read_only("proto-max-bulk-len", |_| "536870912".into()),
+];
+
+impl Parameter {
+    /// Its name, and the older one with `ziplist`. Sets never had that encoding.
+    pub fn names(&self) -> impl Iterator<Item = String> {
+        let has_alias = self.name.contains("listpack") && !self.name.starts_with("set-");
+        std::iter::once(self.name.to_owned()).chain(has_alias.then(|| self.name.replace("listpack", "ziplist")))
+    }
+
+    pub fn value(&self, view: &View) -> String {
+        match self.kind {
+            Kind::Effective(get, _) | Kind::ReadOnly(get) => get(view),
+            Kind::Remembered(default, _) => {
+                let stored = view.config().and_then(|config| config.remembered.get(self.name));
+                stored.map_or(default, String::as_str).into()
+            }
+        }
+    }
+
+    /// What setting this value changes, or the reason why it is refused.
+    pub fn change(&self, view: &View, text: &[u8]) -> Result<Option<ConfigChange>, String> {
+        match self.kind {
+            Kind::Effective(_, parse) => parse(view, text).map(Some),
+            Kind::Remembered(_, validate) => {
+                Ok(Some(ConfigChange::Remember { name: self.name.into(), value: validate(text)? }))
+            }
+            Kind::ReadOnly(get) if text.eq_ignore_ascii_case(get(view).as_bytes()) => Ok(None),
+            Kind::ReadOnly(_) => Err(IMMUTABLE.into()),
+        }
+    }
+}
+
+/// None for `default`, which returns each node to its own setting.
+fn unless_default<T>(text: &[u8], parse: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<Option<T>, String> {
+    (!text.eq_ignore_ascii_case(b"default")).then(|| parse(text)).transpose()
+}
+
+fn max_clients(view: &View, text: &[u8]) -> Result<u32, String> {
+    let count = values::integer(text, 1..=u32::MAX.into())? as u32;
+    match view.facts.as_ref().map(|facts| facts.client_capacity) {
+        Some(capacity) if u64::from(count) > capacity => Err(format!(
+            "The operating system is not able to handle the specified number of clients, try with {capacity}"
+        )),
+        _ => Ok(count),
+    }
+}
+
+fn count(text: &[u8]) -> Result<String, String> {
+    Ok(values::integer(text, 0..=i64::MAX)?.to_string())
+}
+
+fn size(text: &[u8]) -> Result<String, String> {
+    Ok(values::within(values::memory(text)?.into(), 0..=i64::MAX)?.to_string())
+}
+
+fn fact(view: &View, read: fn(&Facts) -> u64) -> String {
+    view.facts.as_deref().map_or(0, read).to_string()
+}
+
+fn setting<'a>(view: &'a View, key: &str) -> &'a str {
+    view.me.settings.get(key).map_or("", String::as_str)
+}
+
+fn yes_or_no(is_set: bool) -> String {
+    if is_set { "yes" } else { "no" }.into()
+}

@@ -1,0 +1,96 @@
+//! Performs the [`ServerAction`] of a `CONFIG`, `SAVE` or `SHUTDOWN` command.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_rt::time::timeout;
+
+use super::script_orders::{send_order, uncertain};
+use crate::actors::control::tasks;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+use crate::commands::server::ServerAction;
+use crate::messages::client::Reply;
+use crate::messages::config::ConfigChange;
+use crate::messages::ownership::Order;
+use crate::messages::tasks::Task;
+use crate::types::{NodeId, Version};
+
+/// The ownership machine gives up on an order before this.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The part of an action that the reply waits for.
+pub type Pending = Pin<Box<dyn Future<Output = Result<(), Reply>>>>;
+
+pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
+    let node = node.clone();
+    match action {
+        ServerAction::Configure(changes) => return Some(Box::pin(configure(node, changes))),
+        ServerAction::ResetStats => *lock(&node.server.stats_at_reset) = info::facts(&node),
+        ServerAction::Save(targets) => {
+            let refusal = |why| Reply::error(format!("ERR SAVE failed on {why}"));
+            return Some(Box::pin(async move { save(&node, targets).await.map_err(refusal) }));
+        }
+        ServerAction::SaveInBackground(targets) => {
+            if !node.server.is_saving.swap(true, Ordering::SeqCst) {
+                actix_rt::spawn(save_in_background(node, targets));
+            }
+        }
+        ServerAction::Compact(targets) => compact(node, targets),
+        ServerAction::ShutDown => {
+            node.server.shutdown_requested.notify_one();
+            // The connection closes when the process exits.
+            return Some(Box::pin(std::future::pending()));
+        }
+    }
+    None
+}
+
+async fn configure(node: Arc<Node>, changes: Vec<ConfigChange>) -> Result<(), Reply> {
+    let committed = async {
+        let version = Version(send_order(&node, Order::Config(changes)).await?);
+        tasks::adopt(&node, version).await;
+        Ok(version)
+    };
+    let version = timeout(COMMIT_TIMEOUT, committed).await;
+    let version = version.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))?;
+    // The client's next command may run on any node. One that does not answer in time applies the change when it catches up.
+    let _ = tasks::run_on(&node, serving_peers(&node), Task::Adopt(version)).await;
+    Ok(())
+}
+
+fn serving_peers(node: &Node) -> Vec<NodeId> {
+    let observed = node.observed();
+    let members = observed.iter().flat_map(|observed| observed.dictionary.roster.values());
+    members.filter(|member| member.serves()).map(|member| member.node.id).filter(|id| *id != node.me.id).collect()
+}
+
+async fn save(node: &Arc<Node>, targets: Vec<NodeId>) -> Result<(), String> {
+    tasks::run_on(node, targets, Task::Save).await?;
+    tasks::record_save(node);
+    node.server.has_background_save_failed.store(false, Ordering::SeqCst);
+    Ok(())
+}
+
+async fn save_in_background(node: Arc<Node>, targets: Vec<NodeId>) {
+    if let Err(why) = save(&node, targets).await {
+        tracing::warn!("BGSAVE failed on {why}");
+        node.server.has_background_save_failed.store(true, Ordering::SeqCst);
+    }
+    node.server.is_saving.store(false, Ordering::SeqCst);
+}
+
+fn compact(node: Arc<Node>, targets: Vec<NodeId>) {
+    if node.server.is_requesting_compaction.swap(true, Ordering::SeqCst) {
+        return;
+    }
+    actix_rt::spawn(async move {
+        if let Err(why) = tasks::run_on(&node, targets, Task::Compact).await {
+            tracing::warn!("BGREWRITEAOF failed on {why}");
+        }
+        node.server.is_requesting_compaction.store(false, Ordering::SeqCst);
+    });
+}

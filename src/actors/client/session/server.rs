@@ -1,0 +1,45 @@
+//! The session's part of the commands that [run alone](crate::commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
+
+use actix::{Context, Handler, Message};
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::server_actions;
+use crate::commands::Spec;
+use crate::commands::client_control::Action;
+use crate::commands::connection::{self, Ran};
+use crate::messages::client::WordList;
+
+/// The idle timeout has changed, so the session must set its deadline again.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct IdleTimeoutChanged;
+
+impl Session {
+    pub(super) fn run_alone(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+        if !self.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        self.worker.count_now();
+        let view = self.connection.view(&self.node, spec);
+        let Ran { reply, action, .. } = connection::run(&mut self.connection.state, &view, spec, &arguments);
+        let Some(Action::Server(action)) = action else { return self.reply(reply) };
+        match server_actions::start(&self.node, action) {
+            Some(pending) => self.suspend(async { Resume::Reply(pending.await.err().unwrap_or(reply)) }, context),
+            None => self.reply(reply),
+        }
+    }
+}
+
+impl Handler<IdleTimeoutChanged> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: IdleTimeoutChanged, _context: &mut Context<Self>) {
+        let is_idle = self.is_answered() && self.input.is_empty() && self.output.is_empty();
+        // A connection that has sent nothing keeps the deadline for its first command.
+        if is_idle && !self.connection.command.is_empty() {
+            self.wait_for(self.patience());
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Combines a node's own settings with the parameters of `CONFIG SET`.
+
+use super::Node;
+use crate::messages::config::RuntimeConfig;
+use crate::settings::Settings;
+
+impl Node {
+    /// This node's settings, with the values of `CONFIG SET` in place of its own.
+    pub fn effective_settings(&self) -> Settings {
+        self.observed().map_or_else(|| self.settings.clone(), |it| self.settings_with(&it.dictionary.config))
+    }
+
+    fn settings_with(&self, config: &RuntimeConfig) -> Settings {
+        let mut settings = self.settings.clone();
+        let max_memory = config.max_memory.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        settings.memory.max = max_memory.unwrap_or(settings.memory.max);
+        settings.memory.policy = config.eviction.unwrap_or(settings.memory.policy);
+        settings.client.max_clients = self.server.max_clients();
+        settings.client.idle_timeout = self.server.idle_timeout();
+        settings
+    }
+
+    /// Applies the client limits, and logs each of this node's settings that the mesh overrides.
+    pub(super) fn apply_config(&self, config: &RuntimeConfig) {
+        self.server.apply_client_limits(&self.settings, config);
+        let entries = self.settings.entries().into_iter().zip(self.settings_with(config).entries());
+        for ((key, own), (_, effective)) in entries.filter(|(own, effective)| own != effective) {
+            tracing::info!("{key} = {own} has no effect: CONFIG SET has made it {effective}");
+        }
+    }
+}
