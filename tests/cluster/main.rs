@@ -55,6 +55,7 @@ mod scripts;
 mod shared;
 mod shift;
 mod siege;
+mod topology;
 mod transactions;
 mod typed_commands;
 mod upgrade;

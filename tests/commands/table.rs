@@ -54,7 +54,7 @@ fn command_info_agrees_with_valkey() {
     let (mut world, mut differences) = (World::new(), String::new());
     call(&mut valkey, "HELLO 3");
     call(&mut world, "HELLO 3");
-    for spec in all().filter(|spec| !spec.name.starts_with("mesh")) {
+    for spec in all().filter(|spec| !spec.name.starts_with("mesh") && spec.name != "client|maint_notifications") {
         let [ours, theirs] = [info(&mut world, spec.name), info(&mut valkey, spec.name)].map(Option::unwrap_or_default);
         if ours != theirs {
             differences += &format!("keyval: {ours}\nvalkey: {theirs}\n");

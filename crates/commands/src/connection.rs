@@ -207,6 +207,7 @@ const SUBCOMMANDS: &[Spec] = &[
     tracking::GET_REDIRECTION,
     tracking::INFO,
     client_control::IMPORT_SOURCE,
+    super::topology::MAINT_NOTIFICATIONS,
     Spec {
         name: "client|help",
         arity: 2,

@@ -28,6 +28,7 @@ pub mod server;
 mod spec;
 mod streams;
 mod table;
+pub mod topology;
 pub mod transaction;
 mod usage;
 pub mod view;

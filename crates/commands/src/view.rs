@@ -56,6 +56,8 @@ pub struct ConnectionState {
     pub no_evict: bool,
     /// Set by `CLIENT NO-TOUCH`.
     pub no_touch: bool,
+    /// Set by `CLIENT MAINT_NOTIFICATIONS`.
+    pub wants_topology: bool,
     /// Set by `CLIENT CAPA redirect`.
     pub accepts_redirects: bool,
     /// Whether it waits in a blocking command. Set only in a [`ClientInfo`].

@@ -16,8 +16,9 @@ use actix_rt::time::sleep;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::actors::client::announcer;
 use crate::actors::client::router::Router;
-use crate::actors::client::session::{IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
+use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
 use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
@@ -188,6 +189,8 @@ impl Handler<Open> for Gateway {
         for (listener, port) in listeners {
             context.spawn(listen(self.node.clone(), listener, port, gateways.clone()).into_actor(self));
         }
+        let recipients = gateways.into_iter().map(Addr::recipient).collect();
+        context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
     }
 }
 
@@ -242,6 +245,16 @@ impl Handler<Unblock> for Gateway {
     fn handle(&mut self, unblock: Unblock, _context: &mut Context<Self>) {
         if let Some((_, session)) = self.sessions.get(&unblock.client) {
             deliver(session, unblock);
+        }
+    }
+}
+
+impl Handler<Announce> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, announce: Announce, _context: &mut Context<Self>) {
+        for (_, session) in self.sessions.values().filter(|(client, _)| client.door == Door::Cluster) {
+            deliver(session, announce.clone());
         }
     }
 }

@@ -2,6 +2,7 @@
 //! and worker that own their ranges.
 
 mod admin;
+mod announcer;
 pub mod gateway;
 mod pin_zero;
 pub mod router;

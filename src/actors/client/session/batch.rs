@@ -93,6 +93,11 @@ impl Batch {
         self.slots.is_empty()
     }
 
+    /// Whether a part of a reply has been written, and the rest has not.
+    pub fn is_in_reply(&self) -> bool {
+        self.slots.front().is_some_and(|slot| matches!(slot.state, State::Begun | State::Encoded(_)))
+    }
+
     /// How many commands are not answered.
     pub fn len(&self) -> usize {
         self.slots.len()

@@ -21,6 +21,7 @@ mod reading;
 mod reply_cache;
 mod scripting;
 mod server;
+mod topology;
 mod transaction;
 
 use std::cell::RefCell;
@@ -60,6 +61,8 @@ use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
+pub use topology::Announce;
+use topology::Notices;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -144,6 +147,7 @@ pub struct Session {
     has_caught_up: bool,
     /// The client wants no reply to the suspended command.
     is_suspended_mute: bool,
+    notices: Notices,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -207,6 +211,7 @@ impl Session {
             blocking: Blocking::default(),
             has_caught_up: false,
             is_suspended_mute: false,
+            notices: Notices::default(),
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -294,12 +299,14 @@ impl Session {
         self.interrupt_if_closing(context);
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
+            self.write_notices();
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                     || self.run_deferred()
                     || self.resume_transaction()
                     || self.resume_scripting(context)
                     || self.write_pushes();
+            self.write_notices();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);

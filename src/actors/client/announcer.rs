@@ -1,0 +1,26 @@
+//! Runs the node's [`Announcer`], and passes its notices to the gateways.
+
+use std::sync::Arc;
+
+use actix::Recipient;
+use actix_rt::time::timeout;
+
+use crate::actors::client::session::Announce;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
+use crate::commands::topology::Announcer;
+
+pub(super) async fn run(node: Arc<Node>, gateways: Vec<Recipient<Announce>>) {
+    let mut announcer = Announcer::default();
+    loop {
+        let (changed, now) = (node.changed(), node.now().instant);
+        // A client reads the slot map after a notice, so this node must already serve the new one.
+        for notice in node.adopted().map(|adopted| announcer.step(now, &adopted.dictionary)).unwrap_or_default() {
+            gateways.iter().for_each(|gateway| deliver(gateway, Announce(notice.clone())));
+        }
+        match announcer.deadline() {
+            Some(deadline) => _ = timeout(deadline.since(now), changed).await,
+            None => changed.await,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Writes the notices about moved slots to a client that has asked for them.
+
+use std::collections::VecDeque;
+
+use actix::{Context, Handler, Message};
+
+use super::{MAX_UNREAD_BYTES, Session};
+use crate::commands::topology::Notice;
+use crate::resp::Protocol;
+
+/// A client that is further behind loses the oldest notices, and learns of those moves from `MOVED`.
+const MAX_QUEUED_NOTICES: usize = 16;
+
+/// A notice for the clients of the cluster port.
+#[derive(Clone, Debug, Message)]
+#[rtype(result = "()")]
+pub struct Announce(pub Notice);
+
+#[derive(Debug, Default)]
+pub(super) struct Notices {
+    queue: VecDeque<Notice>,
+    is_migrating: bool,
+}
+
+impl Session {
+    /// Writes the queued notices ahead of the replies that are still awaited, but never into the middle of one.
+    #[inline]
+    pub(super) fn write_notices(&mut self) {
+        if self.notices.queue.is_empty() || self.batch.is_in_reply() || self.output.len() >= MAX_UNREAD_BYTES {
+            return;
+        }
+        self.prepare_output();
+        let is_wanted = self.wants_notices();
+        for notice in self.notices.queue.drain(..).filter(|_| is_wanted) {
+            self.output.extend_from_slice(notice.frame(&mut self.notices.is_migrating).unwrap_or_default());
+        }
+    }
+
+    fn wants_notices(&self) -> bool {
+        self.connection.state.wants_topology && self.connection.protocol() == Protocol::Resp3
+    }
+}
+
+impl Handler<Announce> for Session {
+    type Result = ();
+
+    fn handle(&mut self, Announce(notice): Announce, _context: &mut Context<Self>) {
+        if !self.wants_notices() {
+            return;
+        }
+        if self.notices.queue.len() == MAX_QUEUED_NOTICES {
+            self.notices.queue.pop_front();
+        }
+        self.notices.queue.push_back(notice);
+        // While the output drains, only the client's progress may put off its deadline.
+        self.answered |= !self.draining;
+    }
+}
