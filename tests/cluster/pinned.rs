@@ -251,10 +251,11 @@ fn a_backup_and_both_export_forms_of_feature_level_5_load_into_their_databases()
         (&["ctl", "import"], "export.jsonl"),
         (&["ctl", "import", "--cbor"], "export.cbor"),
     ] {
-        expect(&mut mesh.client(0), &[("FLUSHALL", "OK")]);
+        expect(&mut mesh.client(0), &[("FLUSHALL", "OK"), ("FUNCTION FLUSH", "OK")]);
         let path = folder.path().join(name);
         let options = [path.to_str().expect("text"), "--json", "--at", &mesh.nodes[0].client];
         assert_eq!(keyval(&[command, &options].concat())["keys"], 6, "{name}");
         assert_filled(&mesh);
+        expect(&mut mesh.client(0), &[("FCALL answer 0", "42")]);
     }
 }

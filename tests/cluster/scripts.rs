@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::backup::keyval;
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
 
@@ -142,4 +143,24 @@ fn a_long_script_in_a_transaction_is_applied_once_on_all_replicas() {
     assert_eq!(show(client.ask(&["EXEC"]).expect("a reply")), "1 2 3");
     mesh.kill(head);
     until("the new head has the write", PATIENCE, || ask(&mesh, survivor, &["GET", "k"]) == "3");
+}
+
+#[test]
+fn libraries_come_back_from_a_backup_and_from_both_export_forms() {
+    let (mesh, folder) = (settled(Plan::of(1, 1)), tempfile::tempdir().expect("a folder"));
+    let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
+    let run = |words: &[&str]| keyval(&[words, &["--json", "--at", &mesh.nodes[0].client]].concat());
+    assert_eq!(ask(&mesh, 0, &["FUNCTION", "LOAD", LIBRARY]), "lib");
+    for (name, save, load) in [
+        ("backup", &["ctl", "backup"][..], &["restore"][..]),
+        ("json", &["ctl", "export"], &["ctl", "import"]),
+        ("cbor", &["ctl", "export", "--cbor"], &["ctl", "import", "--cbor"]),
+    ] {
+        run(&[save, &[&path(name)]].concat());
+        assert_eq!(ask(&mesh, 0, &["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace("incr", "decr")]), "lib");
+        run(&[load, &[&path(name)]].concat());
+        assert_eq!([ask(&mesh, 0, &["FCALL", "bump", "1", "n"]), ask(&mesh, 0, &["DEL", "n"])], ["1", "1"], "{name}");
+    }
+    let manifest = std::fs::read_to_string(path("backup/manifest.json")).expect("a manifest");
+    assert!(manifest.contains(r#""format":3"#), "{manifest}");
 }

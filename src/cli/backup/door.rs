@@ -92,8 +92,8 @@ impl Door {
     ///
     /// # Errors
     /// When it is not, or the node says no.
-    pub fn call(&mut self, words: &[&str]) -> Result<Reply, ClientError> {
-        let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
+        let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         match self.try_all(&[words])?.pop() {
             Some(Reply::Error(why)) => Err(ClientError::Refused(why.into_owned())),
             reply => {
@@ -107,7 +107,7 @@ impl Door {
     ///
     /// # Errors
     /// When that lasts for long, nobody answers, or the node says no.
-    pub fn insist(&mut self, words: &[&str]) -> Result<Reply, Failure> {
+    pub fn insist(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
         loop {
             match self.call(words) {
                 Err(ClientError::Refused(why)) if is_passing(&why) => self.wait(ClientError::Refused(why))?,

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
+use super::libraries::Libraries;
 use super::value::Key;
 use super::{digest, extract};
 use crate::io::files;
@@ -25,7 +26,7 @@ use crate::wire::codec;
 const FORM: u32 = 1;
 /// The format in the manifest of a backup that has records of collections.
 const FORM_WITH_COLLECTIONS: u32 = 2;
-/// The format of a backup that has ranges of pinned databases. They follow the sharded ones.
+/// The format of a backup that has function libraries, or ranges of pinned databases, which follow the sharded ones.
 const FORM_WITH_DATABASES: u32 = 3;
 /// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
 /// and their number in `format`.
@@ -103,6 +104,9 @@ pub struct Manifest {
     pub sum: Sum,
     /// Each range as of the cut.
     ranges_held: Vec<Cut>,
+    /// The function libraries, read just after the cut.
+    #[serde(default, skip_serializing_if = "Libraries::is_empty")]
+    pub libraries: Libraries,
 }
 
 /// A range as of the cut.
@@ -281,7 +285,7 @@ impl Data {
             Ok(found)
                 if found != Some(data.origin)
                     || data.ranges() != manifest.ranges_held.len()
-                    || (data.form(), data.length) != (manifest.origin.form, manifest.length) =>
+                    || (data.form(&manifest.libraries), data.length) != (manifest.origin.form, manifest.length) =>
             {
                 Err(data.damaged("the file does not match the manifest".into()))
             }
@@ -316,9 +320,9 @@ impl Data {
         Ok(origin)
     }
 
-    /// The oldest format that covers all records.
-    fn form(&self) -> u32 {
-        if self.ranges() > self.sharded_ranges() {
+    /// The oldest format that covers all records and these libraries.
+    fn form(&self, libraries: &Libraries) -> u32 {
+        if self.ranges() > self.sharded_ranges() || !libraries.is_empty() {
             return FORM_WITH_DATABASES;
         }
         if self.ranges.iter().any(|kept| kept.has_collections) { FORM_WITH_COLLECTIONS } else { FORM }
@@ -412,7 +416,7 @@ impl Data {
     ///
     /// # Errors
     /// When it cannot be read or written.
-    pub fn finish(&self, folder: &Path, cut_ms: u64) -> Result<Manifest, FolderError> {
+    pub fn finish(&self, folder: &Path, cut_ms: u64, libraries: Libraries) -> Result<Manifest, FolderError> {
         let (mut sum, mut ranges_held) = (Sum::default(), Vec::new());
         for range in (0..self.ranges.len()).map(|range| RangeId(range as u16)) {
             let keyspace = self.read(range)?;
@@ -420,8 +424,8 @@ impl Data {
             let applied = self.place(range).map(|place| place.applied).unwrap_or_default();
             ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
         }
-        let origin = Origin { form: self.form(), ..self.origin };
-        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held };
+        let origin = Origin { form: self.form(&libraries), ..self.origin };
+        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries };
         self.file.sync_all().map_err(|error| self.failed(error))?;
         let path = folder.join(MANIFEST);
         files::replace(&path, &manifest.written(), files::PRIVATE)

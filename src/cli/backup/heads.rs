@@ -39,6 +39,10 @@ impl<'a> Heads<'a> {
         Self { door, slots, database: Database::ZERO, clients: BTreeMap::new() }
     }
 
+    pub fn door(&mut self) -> &mut Door {
+        self.door
+    }
+
     pub fn database(&self) -> Database {
         self.database
     }

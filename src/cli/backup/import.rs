@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
+use bytes::Bytes;
 use serde::Serialize;
 
 use super::assembly::Assembler;
@@ -19,7 +20,15 @@ use crate::cli::output::{complain, say_to};
 pub(super) const EARLIEST_EXPIRY_MS: u64 = 365 * 86_400_000;
 
 /// The number of a line or CBOR item, counted from 1, and its contents or what is wrong with it.
-pub(super) type Record = (u64, Result<Part, String>);
+pub(super) type Record = (u64, Result<Entry, String>);
+
+/// What a line or CBOR item holds.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Entry {
+    Key(Part),
+    /// The source of a function library.
+    Library(Bytes),
+}
 
 /// The file to import.
 pub struct ImportFile<'a> {
@@ -98,6 +107,15 @@ fn write_all(records: impl Iterator<Item = Record>, writer: &mut Writer<'_>, uni
     let mut checked = Ok(());
     for (number, record) in records {
         last = number;
+        let record = match record {
+            Ok(Entry::Library(source)) => {
+                let first = if writer.is_flushed() { key_start.unwrap_or(number) } else { batch_start };
+                writer.put_library(source).map_err(unwritten(first))?;
+                continue;
+            }
+            Ok(Entry::Key(part)) => Ok(part),
+            Err(why) => Err(why),
+        };
         let start = *key_start.get_or_insert(number);
         if writer.is_flushed() {
             batch_start = start;

@@ -2,12 +2,14 @@
 //!
 //! A string is `[key, value, expires_ms]`. A part of a collection is `[key, elements, expires_ms, type, part, parts]`, which release
 //! 0.1.0 refuses for its length. A key outside database 0 has that form whatever its type, with the database as a seventh item.
+//! A function library is `[source]`.
 
 use std::io::Read;
 
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
+use super::import::Entry;
 use super::scalars::{self, Blob};
 use super::value::{EncodedValue, Key, Part, Value};
 use crate::types::Database;
@@ -18,6 +20,9 @@ const PORTION: usize = 1 << 20;
 
 /// CBOR's major type for arrays, in the top three bits of an item.
 const ARRAY: u8 = 4;
+
+/// The first byte of an array of one item.
+const LIBRARY: u8 = ARRAY << 5 | 1;
 
 /// The first byte of an array of six items.
 const COLLECTION: u8 = ARRAY << 5 | 6;
@@ -34,6 +39,11 @@ pub fn item(Part { key, number, count, database }: &Part) -> Vec<u8> {
         Value::String(string) => codec::encode(&(&key.name, string, key.expires_ms)),
         value => codec::encode(&(&key.name, value, key.expires_ms, value.type_name(), number, count)),
     }
+}
+
+/// Encodes the source of a function library as an item.
+pub fn library_item(source: &Bytes) -> Vec<u8> {
+    codec::encode(&(source,))
 }
 
 /// The bytes of a collection's item.
@@ -59,6 +69,13 @@ fn decode_fields<K: DeserializeOwned, V: DeserializeOwned>(item: &[u8]) -> Resul
 
 fn decode<T: DeserializeOwned>(item: &[u8]) -> Result<T, String> {
     codec::decode(item).map_err(|error| error.to_string())
+}
+
+fn parse_entry(item: &[u8]) -> Result<Entry, String> {
+    match item[0] {
+        LIBRARY => decode(item).map(|(source,)| Entry::Library(source)),
+        _ => parse_item(item).map(Entry::Key),
+    }
 }
 
 fn parse_item(item: &[u8]) -> Result<Part, String> {
@@ -96,7 +113,7 @@ impl<R: Read> Items<R> {
         Ok(())
     }
 
-    fn read(&mut self) -> Result<Option<Part>, String> {
+    fn read(&mut self) -> Result<Option<Entry>, String> {
         loop {
             let left = &self.text[self.read..];
             if left.is_empty() && self.is_at_end {
@@ -108,7 +125,7 @@ impl<R: Read> Items<R> {
                 }
                 Ok((_, length)) if length <= self.max_item => {
                     self.read += length;
-                    return parse_item(&left[..length]).map(Some);
+                    return parse_entry(&left[..length]).map(Some);
                 }
                 Err(error) if self.is_at_end => error.to_string(),
                 // The item may be incomplete so far.
@@ -126,7 +143,7 @@ impl<R: Read> Items<R> {
 }
 
 impl<R: Read> Iterator for Items<R> {
-    type Item = Result<Part, String>;
+    type Item = Result<Entry, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.read().transpose()
@@ -161,7 +178,10 @@ mod tests {
             string(b"b", 1, Some(0)),
         ];
         let text: Vec<u8> = keys.iter().flat_map(item).collect();
-        assert_eq!(Items::new(&text[..], usize::MAX).collect::<Result<Vec<_>, _>>(), Ok(keys));
+        assert_eq!(
+            Items::new(&text[..], usize::MAX).collect::<Result<Vec<_>, _>>(),
+            Ok(keys.into_iter().map(Entry::Key).collect())
+        );
         let cut: Vec<_> = Items::new(&text[..text.len() - 1], usize::MAX).collect();
         assert!(cut.len() == 4 && cut[3].is_err(), "the last one is cut short");
         assert_eq!(item(&string(b"a", 1, None)), [0x83, 0x41, b'a', 0x41, 7, 0xf6]);

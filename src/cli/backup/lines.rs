@@ -1,16 +1,17 @@
 //! Keys as JSON Lines: `{"key":"color","value":"blue","expires_ms":1893456000000}`.
 //!
 //! A collection has a `type`, and its `value` is an array of elements. Release 0.1.0 refuses such a line for its unknown field. The same
-//! holds for `db`, which is left out for database 0.
+//! holds for `db`, which is left out for database 0, and for a function library: `{"library":"#!lua name=..."}`.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::import::Record;
+use super::import::{Entry, Record};
 use super::scalars::{Blob, database, message, parse_bytes, parse_expiry};
 use super::value::{EncodedValue, Key, Part, Value};
 use crate::cli::output::escape_controls;
@@ -51,6 +52,12 @@ struct InputLine<'a> {
     db: Option<i64>,
 }
 
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct LibraryLine {
+    library: Blob,
+}
+
 impl EncodedValue for &RawValue {
     fn decode<T: DeserializeOwned>(&self) -> Result<T, String> {
         serde_json::from_str(self.get()).map_err(|error| format!("field `value`: {}", message(&error)))
@@ -68,7 +75,16 @@ pub fn line(Part { key, number, count, database }: &Part) -> String {
         value: &key.value,
         expires_ms: key.expires_ms,
     };
-    let json = serde_json::to_string(&line).expect("plain data always has an encoding");
+    printable_json(&line)
+}
+
+/// Formats the source of a function library as a line.
+pub fn library_line(source: &Bytes) -> String {
+    printable_json(&LibraryLine { library: Blob(source.clone()) })
+}
+
+fn printable_json(line: &impl Serialize) -> String {
+    let json = serde_json::to_string(line).expect("plain data always has an encoding");
     match escape_controls(&json) {
         Cow::Borrowed(_) => json,
         Cow::Owned(escaped) => escaped,
@@ -76,6 +92,13 @@ pub fn line(Part { key, number, count, database }: &Part) -> String {
 }
 
 /// Parses one line that is not blank.
+fn parse_entry(line: &str) -> Result<Entry, String> {
+    parse_line(line).map(Entry::Key).or_else(|why| match serde_json::from_str(line) {
+        Ok(LibraryLine { library }) if line.trim_start().starts_with('{') => Ok(Entry::Library(library.0)),
+        _ => Err(why),
+    })
+}
+
 fn parse_line(line: &str) -> Result<Part, String> {
     let InputLine { key, value, expires_ms, type_name, part, parts, db } =
         serde_json::from_str(line).map_err(|error| format!("{} (column {})", message(&error), error.column()))?;
@@ -106,7 +129,7 @@ impl<R: BufRead> Lines<R> {
         Self { input, max_line, number: 0 }
     }
 
-    fn next_part(&mut self) -> Result<Option<Part>, String> {
+    fn next_entry(&mut self) -> Result<Option<Entry>, String> {
         loop {
             self.number += 1;
             let Some(line) = self.next_line().map_err(|error| error.to_string())? else { return Ok(None) };
@@ -117,7 +140,7 @@ impl<R: BufRead> Lines<R> {
             // Concatenated files have a byte order mark on later lines too.
             let line = line.trim_start_matches('\u{feff}').trim_end();
             if !line.is_empty() {
-                return parse_line(line).map(Some);
+                return parse_entry(line).map(Some);
             }
         }
     }
@@ -152,8 +175,8 @@ impl<R: BufRead> Iterator for Lines<R> {
     type Item = Record;
 
     fn next(&mut self) -> Option<Record> {
-        let part = self.next_part().transpose()?;
-        Some((self.number, part))
+        let entry = self.next_entry().transpose()?;
+        Some((self.number, entry))
     }
 }
 
@@ -164,7 +187,7 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
             Err("this looks like a JSON array; expected one object per line, as `jq -c '.[]'` writes")
         }
         [] | [b'{' | b'[' | 0xef, ..] => Ok(()),
-        [0x83..=0x87, ..] => Err("this looks like CBOR; use --cbor"),
+        [0x81..=0x87, ..] => Err("this looks like CBOR; use --cbor"),
         _ => Err(r#"expected one JSON object per line, like {"key":"color","value":"blue"}"#),
     }
 }
@@ -172,8 +195,6 @@ fn check_start(start: &[u8]) -> Result<(), &'static str> {
 #[cfg(test)]
 mod tests {
     use std::io::{BufReader, Read};
-
-    use bytes::Bytes;
 
     use super::*;
 

@@ -15,6 +15,7 @@ mod folder;
 mod heads;
 mod import;
 mod items;
+mod libraries;
 mod lines;
 mod objects;
 mod outlet;
@@ -44,6 +45,7 @@ use self::door::Door;
 use self::folder::{Data, FolderError, Manifest, Sum};
 use self::import::ImportStopped;
 pub use self::import::{ImportFile, import};
+use self::libraries::Libraries;
 pub use self::objects::Target;
 use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
@@ -245,6 +247,7 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         _ => {}
     }
     let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut door)?;
+    libraries::load(&mut door, data.libraries())?;
     let line = Line::new(data.ranges(), "restoring");
     let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
     for range in 0..data.ranges() {
@@ -307,7 +310,8 @@ fn copy(door: &mut Door, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Res
     let mut data = Data::begin(folder, mesh, ranges.sharded)?;
     data.include(ranges.total);
     let cut = Copying::new(door, &mut data, ranges, Line::new(ranges.total, "copying")).run()?;
-    Ok((data.finish(folder, cut.wall_ms)?, Some(cut.paused)))
+    let libraries = Libraries(libraries::fetch(door)?);
+    Ok((data.finish(folder, cut.wall_ms, libraries)?, Some(cut.paused)))
 }
 
 /// The same into an object store, by way of a folder.
@@ -361,6 +365,7 @@ pub(super) fn export(
         outlet.put(database_of(range, ranges.sharded), &fetch(&mut door, range, ranges)?)?;
         line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
     }
+    outlet.put_libraries(&libraries::fetch(&mut door)?)?;
     let sum = outlet.end()?;
     drop(line);
     match (json, is_stdout) {

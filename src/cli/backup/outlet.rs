@@ -3,6 +3,8 @@
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use bytes::Bytes;
+
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
 use super::value::{Key, Part, Value};
@@ -47,6 +49,18 @@ impl<'a> Outlet<'a> {
             written.map_err(|error| unwritten(self.file, &error))?;
         }
         Ok(())
+    }
+
+    /// Writes the sources of function libraries.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn put_libraries(&mut self, sources: &[Bytes]) -> Result<(), Failure> {
+        let written = sources.iter().try_for_each(|source| match self.cbor {
+            true => self.out.write_all(&items::library_item(source)),
+            false => writeln!(self.out, "{}", lines::library_line(source)),
+        });
+        written.map_err(|error| unwritten(self.file, &error))
     }
 
     /// Nothing more comes. Gives what was written.

@@ -112,7 +112,7 @@ pub fn parse_bytes(json: &RawValue) -> Result<Bytes, String> {
     }
 }
 
-fn parse_hex(hex: &str) -> Option<Bytes> {
+pub fn parse_hex(hex: &str) -> Option<Bytes> {
     let digit = |digit: u8| char::from(digit).to_digit(16).map(|digit| digit as u8);
     let byte = |pair: &[u8]| match pair {
         [high, low] => Some(digit(*high)? << 4 | digit(*low)?),

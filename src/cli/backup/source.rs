@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
+
 use super::database::LostMesh;
 use super::door::Door;
 use super::folder::{Data, Manifest, Sum};
@@ -58,6 +60,14 @@ impl Source {
         match self {
             Self::Backup(data, _) => data.sharded_ranges(),
             Self::Database(mesh) => mesh.sharded_ranges(),
+        }
+    }
+
+    /// The sources of the function libraries. An archive has none.
+    pub fn libraries(&self) -> &[Bytes] {
+        match self {
+            Self::Backup(_, manifest) => &manifest.libraries.0,
+            Self::Database(_) => &[],
         }
     }
 

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::assembly::Assembler;
 use super::heads::Outcome;
+use super::import::Entry;
 use super::scalars::Blob;
 use super::staging::Step;
 use super::value::{Key, Part, Value};
@@ -52,7 +53,10 @@ const LINES: &[&str] = &[
 
 fn import(text: &str) -> Result<Vec<Key>, String> {
     let mut assembler = Assembler::default();
-    let keys = lines::Lines::new(text.as_bytes(), usize::MAX).map(|(_, part)| assembler.add(part?));
+    let keys = lines::Lines::new(text.as_bytes(), usize::MAX).map(|(_, entry)| match entry? {
+        Entry::Key(part) => assembler.add(part),
+        Entry::Library(_) => Ok(None),
+    });
     let keys = keys.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     assembler.finish().map(|()| keys)
 }
@@ -130,7 +134,10 @@ fn a_long_collection_is_split_into_parts_and_joined_again() {
 fn every_type_returns_from_cbor() {
     let parts: Vec<_> = samples().into_iter().chain([long_list()]).flat_map(Key::into_parts).collect();
     let bytes: Vec<u8> = parts.iter().flat_map(items::item).collect();
-    assert_eq!(items::Items::new(&bytes[..], usize::MAX).collect::<Result<Vec<_>, _>>(), Ok(parts));
+    assert_eq!(
+        items::Items::new(&bytes[..], usize::MAX).collect::<Result<Vec<_>, _>>(),
+        Ok(parts.into_iter().map(Entry::Key).collect())
+    );
 }
 
 #[test]
@@ -287,7 +294,17 @@ fn a_key_outside_database_zero_names_its_database_in_both_formats() {
     let (line, item) = (r#"{"db":3,"key":"a","value":"b"}"#, b"\x87\x41a\x41b\xf6\x66string\x01\x01\x03");
     assert_eq!((&lines::line(&part)[..], &items::item(&part)[..]), (line, &item[..]));
     let read_line = |line: &str| lines::Lines::new(line.as_bytes(), usize::MAX).next().expect("a line").1;
-    assert_eq!(read_line(line), Ok(part.clone()));
-    assert_eq!(items::Items::new(&item[..], usize::MAX).next(), Some(Ok(part)));
+    assert_eq!(read_line(line), Ok(Entry::Key(part.clone())));
+    assert_eq!(items::Items::new(&item[..], usize::MAX).next(), Some(Ok(Entry::Key(part))));
     assert_eq!(read_line(&line.replace('3', "16")), Err("db must be 0 to 15, not 16".into()));
+}
+
+#[test]
+fn a_function_library_returns_from_both_formats() {
+    let (source, line, item) = ("a\n".into(), r#"{"library":"a\n"}"#, b"\x81\x42a\n");
+    assert_eq!((&lines::library_line(&source)[..], &items::library_item(&source)[..]), (line, &item[..]));
+    let library = Ok(Entry::Library(source));
+    assert_eq!(lines::Lines::new(line.as_bytes(), usize::MAX).next(), Some((1, library.clone())));
+    assert_eq!(items::Items::new(&item[..], usize::MAX).next(), Some(library));
+    assert!(import(r#"{"library":"a","key":"b"}"#).is_err_and(|why| why.contains("unknown field `library`")));
 }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::Failure;
 use super::door::Door;
 use super::heads::{Heads, Outcome};
@@ -60,6 +62,15 @@ impl<'a> Writer<'a> {
             self.heads.select(database);
         }
         Ok(())
+    }
+
+    /// Writes the queued keys, then loads a function library.
+    ///
+    /// # Errors
+    /// As [`Self::put`], or when the library is invalid.
+    pub fn put_library(&mut self, source: Bytes) -> Result<(), Failure> {
+        self.flush()?;
+        super::libraries::load(self.heads.door(), &[source])
     }
 
     /// Whether no key is waiting to be sent.

@@ -19,6 +19,7 @@ fn the_manifest_keeps_its_released_bytes() {
     let manifest = Manifest {
         origin: Origin { form: 1, mesh: MESH, ranges: 1 },
         cut_ms: 1000,
+        libraries: Libraries::default(),
         length: 90,
         sum: Sum { keys: 2, bytes: 30, digest: 255 },
         ranges_held: vec![Cut { applied, contents: Contents { keys: 2, digest: 255 } }],
@@ -47,7 +48,7 @@ fn begun(folder: &Path) -> Data {
 #[test]
 fn what_was_added_is_read_and_what_began_anew_is_forgotten() {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = begun(folder.path()).finish(folder.path(), 5).unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
     assert_eq!((manifest.sum.keys, manifest.sum.bytes), (3, 8));
     let (data, read) = Data::open(folder.path()).unwrap();
     assert_eq!(read, manifest);
@@ -59,12 +60,12 @@ fn what_was_added_is_read_and_what_began_anew_is_forgotten() {
 #[test]
 fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     let (strings, collections) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    assert_eq!(begun(strings.path()).finish(strings.path(), 5).unwrap().origin.form, 1);
+    assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default()).unwrap().origin.form, 1);
 
     let changes = vec![Change::DeleteElement(vec![0; 32].into())];
     begun(collections.path()).add(RangeId(0), &Followed { changes, ..told(3, false, "") }).unwrap();
     let resumed = Data::begin(collections.path(), MESH, 2).unwrap();
-    let mut manifest = resumed.finish(collections.path(), 5).unwrap();
+    let mut manifest = resumed.finish(collections.path(), 5, Libraries::default()).unwrap();
     assert_eq!(Data::open(collections.path()).unwrap().1.origin.form, 2);
 
     let released_reader = serde_json::from_slice::<Manifest>(&manifest.written());
@@ -93,7 +94,7 @@ fn an_interrupted_one_goes_on_behind_its_last_whole_record() {
 #[test]
 fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = begun(folder.path()).finish(folder.path(), 5).unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
     let path = folder.path().join(DATA);
     let good = fs::read(&path).unwrap();
     for place in 0..good.len() {
