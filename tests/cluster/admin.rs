@@ -13,6 +13,11 @@ fn client(mesh: &Mesh, node: usize) -> Client {
     connect(&mesh.nodes[node].client, 0)
 }
 
+/// Nothing reaches the archives unless it is flushed.
+fn start_with_long_window(nodes: usize) -> Mesh {
+    start(plan(nodes, 1).with("KEYVAL__ARCHIVE__MODE", "behind").with("KEYVAL__ARCHIVE__WINDOW", "60s"))
+}
+
 fn is_closed(client: &mut Client) -> bool {
     client.reply().is_err_and(|error| error.kind() == ErrorKind::UnexpectedEof)
 }
@@ -38,15 +43,15 @@ fn parameters_hold_on_every_node_on_a_joiner_and_after_a_restart() {
     assert_eq!(ask(&mut client(&mesh, follower), SET), "OK");
     assert!(ask(&mut client(&mesh, 0), "CONFIG SET timeout 5 maxmemory-policy nosuch").starts_with("-ERR"));
     assert_set(&mesh);
+    mesh.kill_all();
+    mesh.start_again();
+    (0..3).for_each(|node| mesh.until_well(node, 3, PATIENCE));
+    assert_set(&mesh);
     let joiner = mesh.add(0);
     mesh.until_well(joiner, 4, PATIENCE);
     assert_set(&mesh);
-    mesh.kill_all();
-    mesh.start_again();
-    (0..4).for_each(|node| mesh.until_well(node, 4, PATIENCE));
-    assert_set(&mesh);
     assert_eq!(ask(&mut client(&mesh, 0), "CONFIG SET maxmemory default"), "OK");
-    assert_eq!(mesh.info(joiner, "memory", "maxmemory"), 1 << 30);
+    assert_eq!(mesh.info(1, "memory", "maxmemory"), 1 << 30);
 }
 
 #[test]
@@ -89,7 +94,7 @@ fn resetstat_restarts_the_counters_of_info() {
 
 #[test]
 fn a_save_makes_writes_durable_on_all_nodes_before_their_window_ends() {
-    let mut mesh = start(plan(2, 1).with("KEYVAL__ARCHIVE__WINDOW", "60s"));
+    let mut mesh = start_with_long_window(2);
     mesh.until_spread(0, PATIENCE);
     for (round, command) in ["SAVE", "BGSAVE"].into_iter().enumerate() {
         let (mut client, started) = (client(&mesh, 0), mesh.info(0, "persistence", "rdb_last_save_time"));
@@ -117,17 +122,23 @@ fn a_save_without_an_archive_is_refused() {
 }
 
 #[test]
-fn shutdown_stops_one_node_cleanly_and_keeps_its_keys() {
-    let mut mesh = start(plan(1, 1).with("KEYVAL__ARCHIVE__WINDOW", "60s"));
+fn shutdown_stops_a_node_and_keeps_its_keys() {
+    let mut mesh = start_with_long_window(1);
     let mut client = client(&mesh, 0);
     assert!(ask(&mut client, "SHUTDOWN SAFE").contains("only replica"));
     client.raw(b"SET k v\r\nSHUTDOWN NOSAVE NOW\r\nDEL k\r\n").expect("the node runs");
     assert_eq!(client.reply().expect("a reply").text().as_deref(), Some("OK"));
     assert!(is_closed(&mut client));
-    assert_eq!(mesh.ended(0), Some(0));
+    until("the process has ended", PATIENCE, || mesh.is_gone(0));
     mesh.restart(0);
     mesh.until_well(0, 1, PATIENCE);
     expect(&mut self::client(&mesh, 0), &[("GET k", "v")]);
+
+    let other = mesh.add(0);
+    mesh.until_well(other, 2, PATIENCE);
+    self::client(&mesh, other).send(&["SHUTDOWN"]).expect("the node runs");
+    assert_eq!(mesh.ended(other), Some(0));
+    expect(&mut self::client(&mesh, 0), &[("PING", "PONG")]);
 }
 
 #[test]

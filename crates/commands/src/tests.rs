@@ -486,7 +486,12 @@ fn few_commands_need_more_than_is_at_hand() {
             "client|list",
             "client|kill",
             "config|get",
+            "config|set",
             "info",
+            "bgsave",
+            "bgrewriteaof",
+            "lastsave",
+            "shutdown",
             "cluster|info",
             "memory|stats",
             "waitaof"
