@@ -485,6 +485,7 @@ fn few_commands_need_more_than_is_at_hand() {
             "client|info",
             "client|list",
             "client|kill",
+            "client|unblock",
             "config|get",
             "config|set",
             "info",
