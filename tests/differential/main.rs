@@ -4,8 +4,10 @@
 
 mod blocking;
 mod compare;
+mod config;
 mod generator;
 mod mesh;
+mod pubsub;
 mod resp;
 mod runner;
 mod scripts;

@@ -8,6 +8,7 @@ use super::connection::Ran;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
 use super::view::{ConnectionState, Door, Facts, KEYVAL_VERSION, REDIS_VERSION, View};
 use keyval_messages::client::Reply;
+use keyval_messages::pubsub::Topic;
 
 const FLAGS: Flags = Flags::LOADING.and(Flags::STALE);
 
@@ -104,7 +105,7 @@ fn server(view: &View, facts: &Facts, text: &mut String) {
     );
 }
 
-fn port(view: &View) -> u16 {
+pub(super) fn port(view: &View) -> u16 {
     let addresses = &view.me.addresses;
     let address = if view.door == Door::Plain { &addresses.client } else { &addresses.cluster };
     super::cluster::host_and_port(address).map_or(0, |(_, port)| port)
@@ -116,7 +117,8 @@ fn clients(_: &View, facts: &Facts, text: &mut String) {
         "cluster_connections": 0,
         "maxclients": facts.max_clients,
         "blocked_clients": facts.blocked_clients,
-        "tracking_clients": 0,
+        "tracking_clients": facts.pubsub.trackers,
+        "pubsub_clients": facts.pubsub.subscribers,
     );
 }
 
@@ -127,9 +129,9 @@ fn memory(view: &View, facts: &Facts, text: &mut String) {
         "used_memory_rss": facts.rss_bytes,
         "used_memory_rss_human": human(facts.rss_bytes),
         "used_memory_dataset": facts.dataset_bytes,
-        "maxmemory": view.me.max_memory,
-        "maxmemory_human": human(view.me.max_memory),
-        "maxmemory_policy": view.me.eviction.name(),
+        "maxmemory": view.max_memory(),
+        "maxmemory_human": human(view.max_memory()),
+        "maxmemory_policy": view.eviction().name(),
         // Recent writes that are kept for other holders, and what is being freed.
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
         "mem_clients_normal": facts.client_bytes,
@@ -152,10 +154,11 @@ fn persistence(view: &View, facts: &Facts, text: &mut String) {
         "loading": u8::from(view.published.is_none()),
         "async_loading": 0,
         "rdb_changes_since_last_save": facts.unarchived_changes,
-        "rdb_bgsave_in_progress": 0,
-        "rdb_last_bgsave_status": status,
+        "rdb_bgsave_in_progress": u8::from(facts.is_saving),
+        "rdb_last_save_time": facts.last_save_s,
+        "rdb_last_bgsave_status": if facts.has_background_save_failed { "err" } else { status },
         "aof_enabled": 0,
-        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_in_progress": u8::from(facts.is_compacting),
         "aof_last_write_status": status,
         "archive_behind_bytes": facts.unarchived_bytes,
     );
@@ -172,8 +175,13 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
         "expired_keys": facts.expired,
         "evicted_keys": facts.evicted,
         "evicted_clients": facts.clients_evicted,
-        "pubsub_channels": 0,
-        "pubsub_patterns": 0,
+        "pubsub_channels": facts.pubsub.names[Topic::Channel as usize],
+        "pubsub_patterns": facts.pubsub.names[Topic::Pattern as usize],
+        "pubsubshard_channels": facts.pubsub.names[Topic::ShardChannel as usize],
+        "tracking_total_keys": facts.pubsub.tracked_keys,
+        "tracking_total_items": facts.pubsub.tracked_items,
+        "tracking_total_prefixes": facts.pubsub.names[Topic::Prefix as usize],
+        "client_output_buffer_limit_disconnections": facts.push_overflows,
         "total_error_replies": facts.errors.values().sum::<u64>(),
     );
 }

@@ -13,6 +13,7 @@ mod config;
 mod databases;
 pub(crate) mod deprecated;
 pub(crate) mod direct;
+mod listening;
 mod recall;
 mod relief;
 mod scripts;
@@ -25,8 +26,8 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Keeping, Memory, PendingRequest, RangeReplica, ScriptState, Watches,
-    Window, place_in,
+    Around, Budget, Context, Expiry, Garbage, Keeping, Listening, Memory, PendingRequest, RangeReplica, ScriptState,
+    Watches, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -120,6 +121,7 @@ impl Machine for Store {
             Input::Archived(number) => self.on_archived(number),
             Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
             Input::KeepNow => self.keep_now(now),
+            Input::FlushArchive => self.around.keeping.hurry(now.instant),
             Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::keep_anew),
             Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
             Input::Recalled { range, copy } => self.on_recalled(now, range, copy.map(|copy| *copy), effects),
@@ -196,6 +198,7 @@ impl Store {
                 memory: Memory::of_worker(config.worker, config.workers),
                 sharded_ranges: usize::MAX,
                 pin_zero: false,
+                is_no_touch: false,
                 keyspace_events: KeyspaceEvents::NONE,
                 unused_ranges: 0..0,
                 pinned_backlog_bytes: limits.backlog_bytes,
@@ -206,6 +209,7 @@ impl Store {
                 change_log: Some(Box::default()),
                 watches: Watches::default(),
                 waiter_bytes: 0,
+                listening: Listening::default(),
                 scripts: ScriptState::default(),
                 keeping: Keeping::default(),
                 recall_until: None,
@@ -420,6 +424,7 @@ impl Store {
                     pending.refuse_not_head(replica.chain().epoch, &mut ctx);
                     refused.extend((!is_refused).then_some(session));
                 }
+                self.touched.extend(replica.has_announcements().then_some(range));
             } else if replica.submit(pending, &mut ctx) && self.touched.last() != Some(&range) {
                 self.touched.push(range);
             }

@@ -2,9 +2,11 @@
 //! and worker that own their ranges.
 
 mod admin;
+mod announcer;
 pub mod gateway;
 mod pin_zero;
 pub mod router;
 mod script_orders;
+mod server_actions;
 mod session;
 mod slot_map_delay;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Expiry, Garbage, Keeping, Memory, ScriptState, Watches, Window};
+use super::{Archiving, Budget, Expiry, Garbage, Keeping, Listening, Memory, ScriptState, Watches, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
@@ -164,6 +164,8 @@ pub struct Around {
     pub sharded_ranges: usize,
     /// Whether database 0 is pinned.
     pub pin_zero: bool,
+    /// Whether the reads of the running command leave idle times and access frequencies alone.
+    pub is_no_touch: bool,
     /// The value of `notify-keyspace-events`.
     pub keyspace_events: KeyspaceEvents,
     /// The ranges that database 0 would use otherwise. They refuse commands on keys.
@@ -182,6 +184,7 @@ pub struct Around {
     pub watches: Watches,
     /// The memory of the waiters in all ranges.
     pub waiter_bytes: usize,
+    pub(crate) listening: Listening,
     pub scripts: ScriptState,
     /// What the archive has still to be told.
     pub keeping: Keeping,

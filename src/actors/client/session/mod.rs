@@ -15,10 +15,13 @@ mod draining;
 mod large_reply;
 mod large_value;
 mod pipeline;
+mod pubsub;
 mod read_ahead;
 mod reading;
 mod reply_cache;
 mod scripting;
+mod server;
+mod topology;
 mod transaction;
 
 use std::cell::RefCell;
@@ -45,17 +48,21 @@ use crate::actors::store::worker::{Use, Worker};
 use crate::commands::errors;
 use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::{Reply, WordList};
+use crate::messages::client::{Reply, Request, WordList};
 use crate::resp::{self, Parser};
 use batch::Batch;
 use blocking::Blocking;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
+use pubsub::Listening;
 use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
+pub use server::IdleTimeoutChanged;
+pub use topology::Announce;
+use topology::Notices;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -131,6 +138,7 @@ pub struct Session {
     held: usize,
     connection: Connection,
     transaction: Transaction,
+    listening: Listening,
     /// The command that `CLIENT PAUSE` holds.
     held_command: Option<WordList>,
     suspension: Suspension,
@@ -139,6 +147,7 @@ pub struct Session {
     has_caught_up: bool,
     /// The client wants no reply to the suspended command.
     is_suspended_mute: bool,
+    notices: Notices,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -196,11 +205,13 @@ impl Session {
             held: 0,
             connection,
             transaction: Transaction::default(),
+            listening: Listening::default(),
             held_command: None,
             suspension: Suspension::None,
             blocking: Blocking::default(),
             has_caught_up: false,
             is_suspended_mute: false,
+            notices: Notices::default(),
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -274,7 +285,7 @@ impl Session {
         let Some(requests) = self.batch.take_requests() else { return };
         let submit = Submit {
             session: context.address(),
-            client: self.client.id,
+            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
             requests,
             passes_on: self.connection.forwards(),
             reads_here: self.connection.accepts_replica_reads(),
@@ -288,11 +299,14 @@ impl Session {
         self.interrupt_if_closing(context);
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
+            self.write_notices();
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                     || self.run_deferred()
                     || self.resume_transaction()
-                    || self.resume_scripting(context);
+                    || self.resume_scripting(context)
+                    || self.write_pushes();
+            self.write_notices();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
@@ -323,7 +337,8 @@ impl Session {
             // It waits for us.
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
-            () => settings.idle_timeout,
+            () if self.connection.state.subscriptions.any() => None,
+            () => self.node.server.idle_timeout(),
         }
     }
 
@@ -335,7 +350,7 @@ impl Session {
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
         let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
-        let held = said + self.transaction.memory() + self.batch.held() + self.longest;
+        let held = said + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -432,6 +447,7 @@ impl Actor for Session {
 
     fn started(&mut self, context: &mut Context<Self>) {
         let reader = self.reader.take().expect("started once");
+        self.client.pushes.set_session(context.address().recipient());
         context.spawn(Settling);
         context.spawn(Reading(reader));
     }
@@ -439,6 +455,7 @@ impl Actor for Session {
     fn stopped(&mut self, context: &mut Context<Self>) {
         self.abandon_blocking(context);
         self.reset_transaction();
+        self.stop_listening();
         deliver(&self.gateway, Ended(self.client.id));
     }
 }
