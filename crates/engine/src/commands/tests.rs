@@ -168,6 +168,7 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
             "blmove" => &["a", "b", "LEFT", "LEFT"],
             "blmpop" => &["0", "1", "a", "LEFT"],
             "bzmpop" => &["0", "1", "a", "MIN"],
+            "eval" | "eval_ro" => &["return 1", "0"],
             _ => &[],
         };
         arguments.extend(keywords.iter().copied().map(Bytes::from));
@@ -175,7 +176,8 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         assert_eq!(resolve(Args(&arg_list(&arguments))).map(|found| found.name), Some(command.name));
         let reply = execute(&mut Keyspace::new(), at(0), &arguments).reply;
         // Many commands of the data types need a keyword or an existing key. A missing handler panics either way.
-        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES;
+        let needs_stored_script = matches!(command.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro");
+        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script;
         assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }
