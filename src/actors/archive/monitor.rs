@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
-use super::writer::{flush, rewrite_range};
+use super::writer::{flush, rewrite_range, sync};
 use crate::actors::state::node::Node;
 use crate::archive::Archive;
 use crate::types::MeshId;
@@ -82,7 +82,7 @@ fn repair(node: &Node, archive: &dyn Archive) {
     let runtime = Builder::new_current_thread().build().expect("a runtime without drivers needs no resources");
     for ranges in stale.chunks(MAX_CONCURRENT_REWRITES) {
         ranges.iter().for_each(|range| rewrite_range(node, *range));
-        runtime.block_on(flush(node));
+        runtime.block_on(sync(node));
     }
 }
 

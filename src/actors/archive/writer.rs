@@ -56,7 +56,8 @@ pub fn start(node: &Arc<Node>, archive: Arc<dyn Archive>) {
     thread::Builder::new().name("archive".into()).spawn(|| writer.run()).expect("a thread can be spawned at startup");
 }
 
-/// Waits until everything that the stores hold now is durable. Returns at once if the node has no archive.
+/// Waits until everything that the stores hold now is durable, before the process ends. From then on every write waits for the
+/// archive. Returns at once if the node has no archive.
 pub async fn flush(node: &Node) {
     if node.archive().is_none() {
         return;
@@ -65,9 +66,14 @@ pub async fn flush(node: &Node) {
 }
 
 /// Like [`flush`], for a node that keeps running: later writes do not wait for the archive.
+pub async fn sync(node: &Node) {
+    hand_over_and_sync(node, || store::Input::FlushArchive).await;
+}
+
+/// Like [`sync`], but fails at once if the archive is off or failing.
 pub async fn save(node: &Node) -> Result<(), String> {
     check_archive(node)?;
-    hand_over_and_sync(node, || store::Input::FlushArchive).await;
+    sync(node).await;
     Ok(())
 }
 
