@@ -101,10 +101,12 @@ fn every_command_is_in_a_script_or_a_differential_template() {
     };
     // The tests in `table` run those that list the table.
     let is_listing = |spec: &Spec| spec.own_name() == "help" || ["command", "command|count"].contains(&spec.name);
-    // tests/differential/transactions.rs sends the transaction commands, scripts.rs beside it SCRIPT and FUNCTION, and pubsub.rs the rest.
+    // tests/differential/transactions.rs sends the transaction commands, scripts.rs beside it SCRIPT and FUNCTION, pubsub.rs pub/sub and
+    // tracking, and blocking.rs the rest.
     let is_covered = |spec: &Spec| {
         matches!(spec.work, Work::Subcommands | Work::Transaction(_) | Work::Scripting(_) | Work::PubSub(_))
             || matches!(spec.name, "client|caching" | "client|getredir" | "client|trackinginfo")
+            || matches!(spec.name, "client|unblock" | "brpoplpush")
             || is_listing(spec)
             || scripted.contains(spec.name)
             || in_template(spec)
