@@ -122,3 +122,44 @@ fn tracking_covers_writes_expiry_flushes_and_a_failover_at_other_nodes() {
         ask(&mut writer, "SET k 4") == "OK" && next_message(&mut listener).1 == key
     });
 }
+
+/// Turns notifications on, and waits until every node has heard of that.
+fn notify(mesh: &Mesh, flags: &str) {
+    assert_eq!(ask(&mut mesh.client(0), &format!("CONFIG SET notify-keyspace-events {flags}")), "OK");
+    for node in 0..mesh.nodes.len() {
+        until("the flags", PATIENCE, || ask(&mut mesh.client(node), "CONFIG GET notify-keyspace-events").contains('E'));
+    }
+}
+
+#[test]
+fn notifications_name_their_database_and_reach_another_node() {
+    let mesh = start(plan(3, 2));
+    notify(&mesh, "EAm");
+    let mut subscriber = subscribe(&mesh.nodes[0].client, "PSUBSCRIBE __keyevent@*");
+    let cases = [
+        ("SET k v PX 50", "set expire expired"),
+        ("GET k", "keymiss"),
+        ("HSETEX k PX 50 FIELDS 1 f v", "hset hexpire hexpired del"),
+        ("EVAL redis.call('sadd',KEYS[1],1)redis.call('spop',KEYS[1]) 1 k", "sadd spop del"),
+    ];
+    for (node, database) in [(0, 0), (1, 0), (2, 0), (1, 3)] {
+        let mut client = connect(&mesh.nodes[node].client, database);
+        for (line, events) in cases {
+            ask(&mut client, line);
+            for event in events.split(' ') {
+                let expected = (format!("__keyevent@{database}__:{event}"), Reply::Bulk("k".into()));
+                assert_eq!(next_message(&mut subscriber), expected, "{line}");
+            }
+        }
+    }
+}
+
+#[test]
+fn evictions_are_notified() {
+    let mesh = start(plan(1, 1).with("KEYVAL__MEMORY__MAX", "16MiB").with("KEYVAL__MEMORY__POLICY", "allkeys-lru"));
+    notify(&mesh, "Ee");
+    let mut subscriber = subscribe(&mesh.nodes[0].client, "SUBSCRIBE __keyevent@0__:evicted");
+    let (mut writer, value) = (mesh.client(0), "v".repeat(100_000));
+    (0..400).for_each(|number| drop(ask(&mut writer, &format!("SET k{number} {value}"))));
+    assert_eq!(ask(&mut writer, &format!("EXISTS {}", next_payload(&mut subscriber))), "0");
+}

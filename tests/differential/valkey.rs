@@ -50,7 +50,7 @@ impl Valkey {
     }
 
     /// Opens another connection.
-    #[allow(dead_code, reason = "the engine's differential test shares this file and has one connection")]
+    #[allow(dead_code, reason = "tests/commands shares this file and has one connection")]
     pub fn connect(&self) -> Connection<UnixStream> {
         self.process.connect()
     }

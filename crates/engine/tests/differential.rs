@@ -14,20 +14,24 @@ mod template;
 #[path = "../../../tests/differential/valkey.rs"]
 mod valkey;
 
+use std::collections::BTreeMap;
+use std::os::unix::net::UnixStream;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
 use keyval_engine::commands::{
-    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Options, ReplyWriter, SUBCOMMANDS, Txn,
+    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Flags, Options, ReplyWriter, SUBCOMMANDS, Txn,
 };
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::resp::{Protocol, encode};
 use keyval_messages::chain::COPIED;
-use keyval_types::Now;
+use keyval_types::{KeyspaceEvents, Now};
 
-use crate::resp::{Command, Value};
+use crate::generator::{Random, generate};
+use crate::resp::{Command, Connection, Value, command, display, parse};
 use crate::runner::Subject;
+use crate::template::Family;
 
 /// Longer strings make the encoding writer fall back to a value.
 const MAX_COPIED_BYTES: usize = 1000;
@@ -47,6 +51,8 @@ struct Engine {
     encodes_in_place: bool,
     /// Every command is rolled back once before it counts, as on a head that has to block it.
     retries: bool,
+    /// The notifications so far, each as its channel and payload.
+    events: Vec<String>,
 }
 
 impl Engine {
@@ -69,6 +75,7 @@ impl Engine {
     }
 
     fn commit(&mut self) {
+        self.events.extend(self.log.outbox.take().iter().map(|event| show_event(&event.channel, &event.message)));
         self.log.to_changes().iter().for_each(|change| self.replica.apply(change));
         self.log.apply(&mut self.keyspace, drop);
         self.log.finish(drop);
@@ -142,6 +149,87 @@ impl Subject for Engine {
 #[test]
 fn the_engine_replies_like_valkey() {
     let Some(mut valkey) = valkey::Valkey::start() else { return };
-    let templates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/differential/templates");
-    runner::run(&mut Engine::default(), &mut valkey, &templates, 30_000);
+    runner::run(&mut Engine::default(), &mut valkey, &templates(), 30_000);
+}
+
+fn templates() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/differential/templates")
+}
+
+fn show_event(channel: &[u8], payload: &[u8]) -> String {
+    format!("{} {}", channel.escape_ascii(), payload.escape_ascii())
+}
+
+/// The notifications that have reached a subscriber of Valkey.
+fn received_events(subscriber: &mut Connection<UnixStream>) -> Vec<String> {
+    let ping = command("PING");
+    subscriber.send(std::slice::from_ref(&ping));
+    let messages =
+        std::iter::repeat_with(|| subscriber.receive(&ping).leaves()).take_while(|message| message.len() == 4);
+    messages.map(|message| show_event(&message[2], &message[3])).collect()
+}
+
+/// How often a command reports one missing key depends on how often it looks the key up, and their order on that of a set.
+fn without_repeated_misses(events: Vec<String>) -> Vec<String> {
+    let is_new = |(index, event): &(usize, &String)| !event.contains("keymiss") || !events[..*index].contains(event);
+    let mut events: Vec<String> = events.iter().enumerate().filter(is_new).map(|(_, event)| event.clone()).collect();
+    events.chunk_by_mut(|one, next| one.contains("keymiss") && next.contains("keymiss")).for_each(<[String]>::sort);
+    events
+}
+
+fn has_past_expiry(command: &Command) -> bool {
+    let is_absolute = |option: &[u8]| option.to_ascii_uppercase().ends_with(b"XAT");
+    command.windows(2).any(|pair| is_absolute(&pair[0]) && parse::<u64>(&pair[1]).is_some_and(|time| time < 1 << 30))
+}
+
+#[test]
+fn the_engine_notifies_like_valkey() {
+    let Some(mut valkey) = valkey::Valkey::start() else { return };
+    let (families, mut subscriber) = (Family::load_all(&templates(), None), valkey.connect());
+    subscriber.call("PSUBSCRIBE *");
+    let (mut random, mut engine) = (Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64), Engine::default());
+    let (mut differences, mut compared) = (BTreeMap::new(), 0);
+    for round in 0..runner::setting("DIFFERENTIAL_COMMANDS", 30_000) / 100 {
+        let flags = ["EAnm", "EAnm", "KEA", "Kg$lx", "Eshzt"][random.below(5)];
+        valkey.connection.reset(false);
+        received_events(&mut subscriber);
+        valkey.connection.call(&format!("CONFIG SET notify-keyspace-events {flags}"));
+        engine.reset(false, random.next());
+        engine.options.events = KeyspaceEvents::parse(flags.as_bytes()).expect("known flags");
+        let chosen = [round, round, round, random.below(families.len())].map(|index| &families[index % families.len()]);
+        for _ in 0..100 {
+            let (command, template) = generate(chosen[random.below(chosen.len())], &mut random);
+            // After a random result the two would hold different data.
+            if template.rules.is_random || template.rules.has_auto_id || !engine.accepts(&command) {
+                continue;
+            }
+            // A command that fails sends nothing here, unless it is a script that has written. Valkey might wait for ever in place of a null.
+            let (digest, reply) = (engine.keyspace.digest(), engine.execute(&command));
+            let may_block = lookup(&command).is_some_and(|entry| entry.flags.has(Flags::BLOCKING));
+            if (reply.is_error() || may_block && matches!(reply, Value::Null(_))) && engine.keyspace.digest() == digest
+            {
+                engine.events.clear();
+                continue;
+            }
+            // Valkey's events name the wrong key if that is spelled like an option.
+            if command[0].eq_ignore_ascii_case(b"HSETEX") && !command[1].starts_with(b"{t}") {
+                break;
+            }
+            // Valkey leaves such keys for its expiry cycle, so their events come at any time.
+            if command[0].eq_ignore_ascii_case(b"MSETEX") && has_past_expiry(&command) {
+                break;
+            }
+            let reply = valkey.connection.pipeline(std::slice::from_ref(&command));
+            let ours = without_repeated_misses(std::mem::take(&mut engine.events));
+            let theirs = without_repeated_misses(received_events(&mut subscriber));
+            compared += ours.len();
+            if ours != theirs {
+                let report =
+                    format!("{:.300}\n  keyval: {ours:?}\n  valkey: {theirs:?} with {reply:?}\n", display(&command));
+                differences.insert(command[0].to_ascii_uppercase(), report);
+                break;
+            }
+        }
+    }
+    assert!(differences.is_empty() && compared > 0, "{}", differences.into_values().collect::<String>());
 }

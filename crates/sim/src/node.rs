@@ -30,6 +30,7 @@ use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Chain, Command, MeshSettings};
 use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_messages::pubsub::Announcement;
 use keyval_messages::status::Verification;
 use keyval_types::{FeatureLevel, Incarnation, Instant, MeshId, NodeId, Now, RangeId};
 
@@ -93,6 +94,8 @@ pub enum Out {
     Executed(RangeId, Arc<Chain>),
     /// The same of a command that only reads, where another node heads the range.
     Read(RangeId, Arc<Chain>),
+    /// A store that goes by this chain releases these announcements of a range.
+    Announced(RangeId, Arc<Chain>, Vec<Announcement>),
     /// Something to remember for people.
     Note(Event),
     /// Something for the operator of a node that is not in a mesh yet.

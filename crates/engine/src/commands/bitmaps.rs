@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use keyval_types::KeyspaceEvents;
+
 use super::string_parts::{inclusive_range, ordered_range};
 use super::strings::{READ, WRITE};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
@@ -25,8 +27,17 @@ fn setbit(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     let Ok(bit @ (0 | 1)) = args.integer(3) else {
         return Err(CommandError::other("ERR bit is not an integer or out of range"));
     };
-    let (old, _) = StrMut::edit(txn, args[1], |string| field.update(string, |_| Some(bit)))?;
-    reply.integer(old);
+    edit(txn, args[1], |string| {
+        reply.integer(field.update(string, |_| Some(bit)).0);
+        true
+    })
+}
+
+/// Edits a bitmap, and notifies if that has changed it. `change` returns whether any of its writes succeeded.
+fn edit(txn: &mut Txn<'_>, key: &[u8], change: impl FnOnce(&mut StrMut<'_>) -> bool) -> Result<(), CommandError> {
+    if StrMut::edit(txn, key, |string| change(string) && string.is_changed())? {
+        txn.notify(KeyspaceEvents::STRING, "setbit", key);
+    }
     Ok(())
 }
 
@@ -107,9 +118,10 @@ fn bitop(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     let too_large = || CommandError::other("ERR BITOP would combine more than 1 GiB; use fewer keys at a time");
     let blocks = operation.apply(&sources, len, MAX_BITOP_BYTES).ok_or_else(too_large)?;
     if len == 0 {
-        txn.delete(args[2]);
+        txn.delete_and_notify(args[2]);
     } else {
         string::store(txn, args[2], len, blocks)?;
+        txn.notify(KeyspaceEvents::STRING, "set", args[2]);
     }
     reply.count(len);
     Ok(())
@@ -188,15 +200,19 @@ fn bitfield(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
     let Some(len) = writes.map(|(field, _)| field.bytes().end).max() else {
         return get_fields(txn, args[1], &actions, reply);
     };
-    StrMut::edit(txn, args[1], |string| {
+    edit(txn, args[1], |string| {
         string.grow(len);
         reply.array(actions.len());
+        let mut has_written = false;
         for (field, action) in actions {
-            match action.apply(field, string) {
+            let result = action.apply(field, string);
+            has_written |= result.is_some() && action != Action::Get;
+            match result {
                 Some(value) => reply.integer(value),
                 None => reply.null(),
             }
         }
+        has_written
     })
 }
 

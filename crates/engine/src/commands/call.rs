@@ -62,6 +62,7 @@ impl<'a> Call<'a> {
     /// When the command fails.
     #[inline(always)]
     pub fn run(self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+        txn.notify_misses(&self);
         (self.command.work.handler)(txn, self.args, reply)
     }
 }

@@ -1,6 +1,7 @@
 //! `DUMP` and `RESTORE`, which move values between the keyspace and the payloads of [`rdb`].
 
 use keyval_messages::chain::DataRef;
+use keyval_types::KeyspaceEvents;
 
 use super::expiry::Unit;
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
@@ -91,7 +92,15 @@ fn restore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         .map_err(|error| CommandError::other(format!("ERR {error}")))?;
     let unit = if options.is_absolute { Unit::PXAT } else { Unit::PX };
     let expires_ms = (ttl > 0).then(|| unit.positive(ttl as i64, txn.wall_ms(), "restore")).transpose()?;
+    let is_live = expires_ms.is_none_or(|expiry| expiry > txn.wall_ms());
+    if is_live && txn.notifies() && txn.peek(key).is_some() {
+        // Unlike other writes, this one replaces the key instead of its value.
+        txn.notify(KeyspaceEvents::NEW_KEY, "new", key);
+    }
     store(txn, key, &value, expires_ms);
+    if is_live {
+        txn.notify(KeyspaceEvents::GENERIC, "restore", key);
+    }
     if options.idle_seconds.is_some() || options.frequency.is_some() {
         txn.set_usage(key, options.idle_seconds.unwrap_or(0), options.frequency);
     }
@@ -104,7 +113,7 @@ fn store(txn: &mut Txn<'_>, key: &[u8], value: &Value, expires_ms: Option<u64>) 
     let wall_ms = txn.wall_ms();
     let is_live = |expires_ms: Option<u64>| expires_ms.is_none_or(|expiry| expiry > wall_ms);
     match value {
-        _ if !is_live(expires_ms) => drop(txn.delete(key)),
+        _ if !is_live(expires_ms) => drop(txn.delete_and_notify(key)),
         Value::String(string) => return txn.put_owned(key, string, expires_ms),
         Value::List(elements) => {
             let mut list = ListMut::replace(txn, key);

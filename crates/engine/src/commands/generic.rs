@@ -1,13 +1,13 @@
 //! Commands on keys of any type.
 
 use super::expiry::Unit;
-use keyval_types::Database;
+use keyval_types::{Database, KeyspaceEvents};
 
 use super::{Args, CommandError, DataCommand, DataWork, Flags, Join, KeyPlaces, ReplyWriter, Route, Txn};
 
 /// DEL key [key ...]
 fn del(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    reply.integer(args[1..].iter().filter(|key| txn.delete(key)).count() as i64);
+    reply.integer(args[1..].iter().filter(|key| txn.delete_and_notify(key)).count() as i64);
     Ok(())
 }
 
@@ -78,7 +78,7 @@ fn expire(
     let expiry = unit.to_unix_ms(args.integer(2)?, txn.wall_ms(), name)?;
     let applies = txn.peek(args[1]).is_some_and(|entry| conditions.allow(entry.expires_ms, expiry));
     if applies {
-        txn.set_expiry(args[1], Some(expiry.max(0) as u64));
+        txn.set_expiry_and_notify(args[1], Some(expiry.max(0) as u64));
     }
     reply.integer(applies.into());
     Ok(())
@@ -95,7 +95,7 @@ fn ttl(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, unit: Uni
 fn persist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let has_expiry = txn.peek(args[1]).is_some_and(|entry| entry.expires_ms.is_some());
     if has_expiry {
-        txn.set_expiry(args[1], None);
+        txn.set_expiry_and_notify(args[1], None);
     }
     reply.integer(has_expiry.into());
     Ok(())
@@ -111,16 +111,26 @@ fn value_type(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) ->
 fn rename(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     txn.peek(args[1]).ok_or(CommandError::NoSuchKey)?;
     if args[1] != args[2] {
-        txn.rename(args[1], args[2]);
+        move_key(txn, args[1], args[2]);
     }
     reply.ok();
     Ok(())
 }
 
+fn move_key(txn: &mut Txn<'_>, from: &[u8], to: &[u8]) {
+    txn.rename(from, to);
+    txn.notify(KeyspaceEvents::NEW_KEY, "new", to);
+    txn.notify(KeyspaceEvents::GENERIC, "rename_from", from);
+    txn.notify(KeyspaceEvents::GENERIC, "rename_to", to);
+}
+
 /// RENAMENX key newkey
 fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     txn.peek(args[1]).ok_or(CommandError::NoSuchKey)?;
-    let is_renamed = txn.peek(args[2]).is_none() && txn.rename(args[1], args[2]);
+    let is_renamed = txn.peek(args[2]).is_none();
+    if is_renamed {
+        move_key(txn, args[1], args[2]);
+    }
     reply.integer(is_renamed.into());
     Ok(())
 }
@@ -147,6 +157,10 @@ fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         return Err(CommandError::other("ERR source and destination objects are the same"));
     }
     let is_copied = (replaces || txn.peek(args[2]).is_none()) && txn.copy(args[1], args[2]);
+    if is_copied {
+        txn.notify(KeyspaceEvents::NEW_KEY, "new", args[2]);
+        txn.notify(KeyspaceEvents::GENERIC, "copy_to", args[2]);
+    }
     reply.integer(is_copied.into());
     Ok(())
 }

@@ -56,6 +56,15 @@ fn has_passed(expires_ms: Option<u64>, wall_ms: u64) -> bool {
     expires_ms.is_some_and(|expiry| expiry <= wall_ms)
 }
 
+/// The event for fields that were given this expiry.
+fn expiry_event(expires_ms: Option<u64>, wall_ms: u64) -> &'static str {
+    match expires_ms {
+        None => "hpersist",
+        Some(expiry) if expiry <= wall_ms => "hexpired",
+        Some(_) => "hexpire",
+    }
+}
+
 /// HEXPIRE key time [NX | XX | GT | LT] FIELDS numfields field [field ...], and its forms with other units
 fn hexpire(
     txn: &mut Txn<'_>,
@@ -68,7 +77,7 @@ fn hexpire(
     let conditions = Conditions::parse(&args[3..at])?;
     let fields = field_list(args, at, 1)?;
     let expiry = parse_expiry(args[2], unit, wall_ms, name)?;
-    let mut hash = txn.edit(args[1], Kind::Hash)?;
+    let (mut hash, mut is_changed) = (txn.edit(args[1], Kind::Hash)?, false);
     reply.array(fields.len());
     for field in fields {
         reply.integer(match hash.view().get(field).map(|old| old.expires_ms) {
@@ -76,10 +85,12 @@ fn hexpire(
             Some(old) if !conditions.allow(old, expiry as i64) => CONDITION_NOT_MET,
             Some(_) => {
                 set_field_expiry(&mut hash, field, Some(expiry));
+                is_changed = true;
                 if expiry <= wall_ms { DELETED } else { CHANGED }
             }
         });
     }
+    hash.notify_if(is_changed, expiry_event(Some(expiry), wall_ms));
     hash.save();
     Ok(())
 }
@@ -87,7 +98,7 @@ fn hexpire(
 /// HPERSIST key FIELDS numfields field [field ...]
 fn hpersist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let fields = field_list(args, 2, 1)?;
-    let mut hash = txn.edit(args[1], Kind::Hash)?;
+    let (mut hash, mut is_changed) = (txn.edit(args[1], Kind::Hash)?, false);
     reply.array(fields.len());
     for field in fields {
         reply.integer(match hash.view().get(field).map(|old| old.expires_ms) {
@@ -95,10 +106,12 @@ fn hpersist(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
             Some(None) => NO_EXPIRY,
             Some(Some(_)) => {
                 set_field_expiry(&mut hash, field, None);
+                is_changed = true;
                 CHANGED
             }
         });
     }
+    hash.notify_if(is_changed, "hpersist");
     hash.save();
     Ok(())
 }
@@ -123,15 +136,16 @@ fn httl(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, unit: Un
 /// HGETDEL key FIELDS numfields field [field ...]
 fn hgetdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let fields = field_list(args, 2, 1)?;
-    let mut hash = txn.edit(args[1], Kind::Hash)?;
+    let (mut hash, mut is_changed) = (txn.edit(args[1], Kind::Hash)?, false);
     reply.array(fields.len());
     for field in fields {
         match hash.view().get(field) {
             Some(old) => reply.data(old.value),
             None => reply.null(),
         }
-        hash.remove(field);
+        is_changed |= hash.remove(field);
     }
+    hash.notify_if(is_changed, "hdel");
     hash.save();
     Ok(())
 }
@@ -183,13 +197,16 @@ fn hgetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     let fields = field_list(args, at, 1)?;
     let (mut hash, mut budget) = (txn.edit(args[1], Kind::Hash)?, ReplyBudget::default());
     let expires_ms = expiry.expires_ms(hash.wall_ms(), "hgetex")?;
+    let mut is_changed = false;
     reply.array(fields.len());
     for field in fields {
         write_value(reply, hash.view().get(field), &mut budget)?;
         if !matches!(expiry, ExpiryOption::Absent) {
+            is_changed |= hash.view().get(field).is_some_and(|old| old.expires_ms.or(expires_ms).is_some());
             set_field_expiry(&mut hash, field, expires_ms);
         }
     }
+    hash.notify_if(is_changed, expiry_event(expires_ms, hash.wall_ms()));
     hash.save();
     Ok(())
 }
@@ -252,6 +269,9 @@ fn hsetex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
             hash.put_expiring(pair[0], pair[1], expires_ms);
         }
     }
+    hash.notify_if(is_met, "hset");
+    hash.notify_if(is_met && expires_ms.is_some(), "hexpire");
+    hash.notify_if(is_met && has_passed(expires_ms, hash.wall_ms()), "hexpired");
     hash.save();
     reply.integer(is_met.into());
     Ok(())

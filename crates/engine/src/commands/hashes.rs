@@ -27,6 +27,7 @@ fn set_fields(txn: &mut Txn<'_>, args: Args<'_>, name: &'static str) -> Result<u
     }
     let mut hash = txn.edit(args[1], Kind::Hash)?;
     let added = args[2..].chunks_exact(2).filter(|pair| hash.put(pair[0], pair[1])).count();
+    hash.notify("hset");
     hash.save();
     Ok(added)
 }
@@ -37,6 +38,7 @@ fn hsetnx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     let is_new = hash.view().get(args[2]).is_none();
     if is_new {
         hash.put_new(args[2], args[3]);
+        hash.notify("hset");
     }
     hash.save();
     reply.integer(is_new.into());
@@ -46,7 +48,9 @@ fn hsetnx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 /// HDEL key field [field ...]
 fn hdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let mut hash = txn.edit(args[1], Kind::Hash)?;
-    reply.count(args[2..].iter().filter(|field| hash.remove(field)).count());
+    let count = args[2..].iter().filter(|field| hash.remove(field)).count();
+    reply.count(count);
+    hash.notify_if(count > 0, "hdel");
     hash.save();
     Ok(())
 }
@@ -60,6 +64,7 @@ fn hincrby(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
     let number = number.ok_or_else(|| CommandError::other("ERR hash value is not an integer"))?;
     let sum = number.checked_add(increment).ok_or(CommandError::Overflow)?;
     hash.put_expiring(field, resp::format_integer(sum, &mut [0; 20]), expires_ms);
+    hash.notify("hincrby");
     hash.save();
     reply.integer(sum);
     Ok(())
@@ -83,6 +88,7 @@ fn hincrbyfloat(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) 
         _ => CommandError::other("ERR hash value is not a float"),
     })?;
     hash.put_expiring(field, &sum, expires_ms);
+    hash.notify("hincrbyfloat");
     hash.save();
     reply.bulk(&sum);
     Ok(())

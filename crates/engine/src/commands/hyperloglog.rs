@@ -1,5 +1,7 @@
 //! HyperLogLog commands.
 
+use keyval_types::KeyspaceEvents;
+
 use super::strings::{WRITE, WRITE_FAST};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Txn};
 use crate::values::hyperloglog::{self, HyperLogLog, Invalid, Stored, Union};
@@ -45,6 +47,9 @@ fn pfadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     let old = Str::peek(txn, key)?;
     if old.map(Stored::new).transpose()?.is_some_and(Stored::is_dense) {
         let changed = StrMut::edit(txn, key, |string| hyperloglog::add_to_dense(string, elements))?;
+        if changed {
+            txn.notify(KeyspaceEvents::STRING, "pfadd", key);
+        }
         reply.integer(changed.into());
         return Ok(());
     }
@@ -52,6 +57,7 @@ fn pfadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     let changed = sketch.add(elements)? || old.is_none();
     if changed {
         txn.put(key, sketch.as_bytes(), expires_ms);
+        txn.notify(KeyspaceEvents::STRING, "pfadd", key);
     } else {
         txn.touch(key);
     }
@@ -75,6 +81,7 @@ fn pfmerge(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
     let (mut sketch, expires_ms) = load(Str::peek(txn, args[1])?)?;
     sketch.merge(&union)?;
     txn.put(args[1], sketch.as_bytes(), expires_ms);
+    txn.notify(KeyspaceEvents::STRING, "pfadd", args[1]);
     reply.ok();
     Ok(())
 }

@@ -18,6 +18,7 @@ fn push(
     if creates || !list.is_empty() {
         args[2..].iter().for_each(|value| list.push(end, value));
     }
+    list.notify_if(!list.is_empty(), end.push_event());
     reply.count(list.len());
     list.save();
     Ok(())
@@ -114,8 +115,12 @@ pub(super) fn move_element(
     let mut list = ListMut::edit(txn, destination)?;
     if source != destination || from != to {
         list.push(to, &value);
+        list.notify(to.push_event());
         list.save();
         list::pop(txn, source, from, 1, |_| ())?;
+    } else {
+        list.notify(to.push_event());
+        list.notify(from.pop_event());
     }
     Ok(())
 }
@@ -213,6 +218,7 @@ fn lset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     }
     let index = resolve_index(args.integer(2)?, list.len()).ok_or(CommandError::other("ERR index out of range"))?;
     list.set(index, args[3]);
+    list.notify("lset");
     list.save();
     reply.ok();
     Ok(())
@@ -230,6 +236,7 @@ fn linsert(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
         return Ok(());
     };
     list.insert(pivot + usize::from(is_after), args[4]);
+    list.notify("linsert");
     reply.count(list.len());
     list.save();
     Ok(())
@@ -239,7 +246,9 @@ fn linsert(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Re
 fn lrem(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (from, count) = directed_count(args, 2)?;
     let mut list = ListMut::edit(txn, args[1])?;
-    reply.count(list.remove_equal(args[3], from, zero_is_all(count)));
+    let count = list.remove_equal(args[3], from, zero_is_all(count));
+    reply.count(count);
+    list.notify_if(count > 0, "lrem");
     list.save();
     Ok(())
 }
@@ -247,7 +256,7 @@ fn lrem(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 /// LTRIM key start stop
 fn ltrim(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (start, stop) = (args.integer(2)?, args.integer(3)?);
-    list::trim(txn, args[1], |list| resolve_range(start, stop, list.len()))?;
+    list::trim(txn, args[1], Some("ltrim"), |list| resolve_range(start, stop, list.len()))?;
     reply.ok();
     Ok(())
 }

@@ -1,6 +1,10 @@
 //! The messages of one transaction. They are rolled back with its changes, and sent only once those are on all replicas.
 
+use bytes::Bytes;
 use keyval_messages::pubsub::Publication;
+use keyval_types::{Database, KeyspaceEvents};
+
+use super::Options;
 
 /// What a message takes besides its channel and payload.
 const OVERHEAD_BYTES: usize = 128;
@@ -10,6 +14,9 @@ const OVERHEAD_BYTES: usize = 128;
 pub struct Outbox {
     messages: Vec<Publication>,
     mark: Mark,
+    /// Which notifications are wanted.
+    events: KeyspaceEvents,
+    database: Database,
 }
 
 /// A state of an [`Outbox`] that it can return to.
@@ -21,6 +28,42 @@ pub(super) struct Mark {
 }
 
 impl Outbox {
+    /// Selects the notifications, and the database that they name.
+    #[inline]
+    pub fn configure(&mut self, options: Options) {
+        (self.events, self.database) = (options.events, options.pinned.unwrap_or(Database::ZERO));
+    }
+
+    /// Adds a keyspace notification, if its class is wanted.
+    #[inline(always)]
+    pub fn notify(&mut self, class: KeyspaceEvents, event: &'static str, key: &[u8]) {
+        if self.events.has(class) {
+            self.push_event(event, key);
+        }
+    }
+
+    /// Notifies that fields of a hash have expired, and the hash with them if `is_gone`.
+    pub fn notify_expired_fields(&mut self, key: &[u8], is_gone: bool) {
+        self.notify(KeyspaceEvents::HASH, "hexpired", key);
+        if is_gone {
+            self.notify(KeyspaceEvents::GENERIC, "del", key);
+        }
+    }
+
+    #[inline(never)]
+    fn push_event(&mut self, event: &'static str, key: &[u8]) {
+        let forms = [
+            (KeyspaceEvents::KEYSPACE, "keyspace", key, event.as_bytes()),
+            (KeyspaceEvents::KEYEVENT, "keyevent", event.as_bytes(), key),
+        ];
+        for (kind, prefix, name, message) in forms {
+            if self.events.has(kind) {
+                let channel = [format!("__{prefix}@{}__:", self.database).as_bytes(), name].concat().into();
+                self.push(Publication { is_sharded: false, channel, message: Bytes::copy_from_slice(message) });
+            }
+        }
+    }
+
     /// Whether there are no messages.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -42,7 +85,7 @@ impl Outbox {
         self.mark.publishes = true;
     }
 
-    pub(super) fn push(&mut self, message: Publication) {
+    fn push(&mut self, message: Publication) {
         self.mark.messages += 1;
         self.mark.bytes += OVERHEAD_BYTES + message.channel.len() + message.message.len();
         self.messages.push(message);

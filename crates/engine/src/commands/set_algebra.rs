@@ -72,6 +72,7 @@ fn store(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
     operation: Operation,
+    event: &'static str,
 ) -> Result<(), CommandError> {
     // The members are copied, into one buffer, because they borrow from the keyspace that is about to change.
     let (mut bytes, mut spans) = (Vec::new(), Vec::new());
@@ -82,6 +83,7 @@ fn store(
     reply.count(spans.len());
     let mut destination = txn.replace(args[1], Kind::Set);
     spans.into_iter().for_each(|span| destination.put_new(&bytes[span], b""));
+    destination.notify_if(!destination.is_empty(), event);
     destination.save();
     Ok(())
 }
@@ -146,7 +148,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         name: "sinterstore",
         summary: "Stores the members that are in all of the sets.",
         complexity: INTERSECTION_COST,
-        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, intersection)),
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, intersection, "sinterstore")),
         ..STORE
     },
     DataCommand {
@@ -158,7 +160,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "sunionstore",
         summary: "Stores the members that are in any of the sets.",
-        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, union)),
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, union, "sunionstore")),
         ..STORE
     },
     DataCommand {
@@ -170,7 +172,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "sdiffstore",
         summary: "Stores the members of the first set that are in none of the others.",
-        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, difference)),
+        work: DataWork::typed(|txn, args, reply| store(txn, args, reply, difference, "sdiffstore")),
         ..STORE
     },
     DataCommand {

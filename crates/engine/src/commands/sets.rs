@@ -1,5 +1,6 @@
 //! Set commands on single members and single sets. Intersection, union and difference are in `set_algebra`.
 
+use keyval_types::KeyspaceEvents;
 use smallvec::SmallVec;
 
 use super::element_scan::ElementScan;
@@ -13,7 +14,9 @@ const MAX_SORTED_INTEGERS: usize = 512;
 /// SADD key member [member ...]
 fn sadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let mut set = txn.edit(args[1], Kind::Set)?;
-    reply.count(args[2..].iter().filter(|member| set.put(member, b"")).count());
+    let count = args[2..].iter().filter(|member| set.put(member, b"")).count();
+    reply.count(count);
+    set.notify_if(count > 0, "sadd");
     set.save();
     Ok(())
 }
@@ -21,7 +24,9 @@ fn sadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 /// SREM key member [member ...]
 fn srem(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let mut set = txn.edit(args[1], Kind::Set)?;
-    reply.count(args[2..].iter().filter(|member| set.remove(member)).count());
+    let count = args[2..].iter().filter(|member| set.remove(member)).count();
+    reply.count(count);
+    set.notify_if(count > 0, "srem");
     set.save();
     Ok(())
 }
@@ -34,15 +39,16 @@ fn smove(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
         reply.integer(0);
         return Ok(());
     };
-    let mut set = txn.edit(destination, Kind::Set)?;
-    let moves = is_member && source != destination;
-    if moves {
-        set.put(member, b"");
-    }
-    set.save();
-    if moves {
+    // The destination's type is checked even if nothing moves.
+    txn.edit(destination, Kind::Set)?.save();
+    if is_member && source != destination {
         let mut set = txn.edit(source, Kind::Set)?;
         set.remove(member);
+        set.notify("srem");
+        set.save();
+        let mut set = txn.edit(destination, Kind::Set)?;
+        let is_added = set.put(member, b"");
+        set.notify_if(is_added, "sadd");
         set.save();
     }
     reply.integer(is_member.into());
@@ -68,6 +74,7 @@ fn pop_one(txn: &mut Txn<'_>, key: &[u8], reply: &mut ReplyWriter<'_>) -> Result
         Some(member) => {
             reply.bulk(member.subkey);
             set.remove_range(rank..rank + 1);
+            set.notify("spop");
         }
         None => reply.null(),
     }
@@ -83,7 +90,8 @@ fn pop_many(txn: &mut Txn<'_>, key: &[u8], count: usize, reply: &mut ReplyWriter
     };
     if count >= set.len() {
         write_set(reply, set);
-        txn.delete(key);
+        txn.notify(KeyspaceEvents::SET, "spop", key);
+        txn.delete_and_notify(key);
         return Ok(());
     }
     let ranks = random::distinct_ranks(set.len(), count, seed);
@@ -92,6 +100,7 @@ fn pop_many(txn: &mut Txn<'_>, key: &[u8], count: usize, reply: &mut ReplyWriter
     let mut set = txn.edit(key, Kind::Set)?;
     // From the back, so that the remaining ranks stay valid.
     ranks.into_iter().rev().for_each(|rank| set.remove_range(rank..rank + 1));
+    set.notify_if(count > 0, "spop");
     set.save();
     Ok(())
 }

@@ -86,6 +86,7 @@ impl Lookups {
 }
 
 fn read_value(txn: &mut Txn<'_>, key: &[u8], field: Option<&[u8]>) -> Option<Bytes> {
+    txn.notify_miss(key);
     match field {
         Some(field) => Some(txn.read(key, Kind::Hash).ok()??.get(field)?.value.to_bytes()),
         None => Some(Str::read(txn, key).ok()??.to_bytes()),
@@ -249,6 +250,7 @@ fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_stor
     if let Some(destination) = sort.destination {
         let mut list = ListMut::replace(txn, destination);
         values.iter().for_each(|value| list.push_back(value.as_deref().unwrap_or_default()));
+        list.notify_if(!values.is_empty(), "sortstore");
         list.save();
         reply.count(values.len());
     } else {

@@ -1,5 +1,7 @@
 //! Commands that treat a string as a number.
 
+use keyval_types::KeyspaceEvents;
+
 use super::args::integer;
 use super::long_double::{self, LongDoubleError};
 use super::strings::{STRING, WRITE_FAST};
@@ -24,6 +26,7 @@ fn add(txn: &mut Txn<'_>, key: &[u8], increment: i64, reply: &mut ReplyWriter<'_
     };
     let sum = old.checked_add(increment).ok_or(CommandError::Overflow)?;
     txn.put(key, resp::format_integer(sum, &mut [0; 20]), expires_ms);
+    txn.notify(KeyspaceEvents::STRING, "incrby", key);
     reply.integer(sum);
     Ok(())
 }
@@ -38,6 +41,7 @@ fn incrbyfloat(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -
         LongDoubleError::NotFinite => CommandError::other("ERR increment would produce NaN or Infinity"),
     })?;
     txn.put(args[1], &sum, expires_ms);
+    txn.notify(KeyspaceEvents::STRING, "incrbyfloat", args[1]);
     reply.bulk(&sum);
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
+use keyval_types::KeyspaceEvents;
 
 use super::strings::{READ, STRING, WRITE, WRITE_FAST};
 use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, ReplyWriter, Route, Txn};
@@ -32,6 +33,7 @@ fn append(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         }
         Some(_) => StrMut::edit(txn, key, |string| string.write(old_len, suffix))?,
     }
+    txn.notify(KeyspaceEvents::STRING, "append", key);
     reply.count(len);
     Ok(())
 }
@@ -77,6 +79,7 @@ fn setrange(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
         len = len.max(offset + value.len());
         string::check_length(key, len)?;
         StrMut::edit(txn, key, |string| string.write(offset, value))?;
+        txn.notify(KeyspaceEvents::STRING, "setrange", key);
     }
     reply.count(len);
     Ok(())

@@ -1,6 +1,7 @@
 //! Commands that read and write whole strings.
 
 use keyval_messages::chain::DataRef;
+use keyval_types::KeyspaceEvents;
 
 use super::args::integer;
 use super::expiry::Unit;
@@ -96,9 +97,32 @@ impl<'a> SetOptions<'a> {
 
     #[inline(always)]
     fn put(&self, txn: &mut Txn<'_>, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
-        let expires_ms = if self.keeps_ttl { txn.peek(key).and_then(|entry| entry.expires_ms) } else { expires_ms };
-        txn.put(key, value, expires_ms);
+        let kept_ms = if self.keeps_ttl { txn.peek(key).and_then(|entry| entry.expires_ms) } else { None };
+        if expires_ms.is_some() && txn.notifies() {
+            return set_expiring(txn, key, value, expires_ms);
+        }
+        txn.put(key, value, expires_ms.or(kept_ms));
+        txn.notify(KeyspaceEvents::STRING, "set", key);
     }
+}
+
+/// Sets a key with a new expiry, and sends the events for both.
+#[inline(never)]
+fn set_expiring(txn: &mut Txn<'_>, key: &[u8], value: &[u8], expires_ms: Option<u64>) {
+    if expires_ms.is_some_and(|expiry| expiry > txn.wall_ms()) {
+        txn.put(key, value, expires_ms);
+        txn.notify(KeyspaceEvents::STRING, "set", key);
+        txn.notify(KeyspaceEvents::GENERIC, "expire", key);
+    } else if txn.delete(key) {
+        txn.notify(KeyspaceEvents::EXPIRED, "expired", key);
+    }
+}
+
+/// Sets a key without options.
+#[inline]
+fn set_plain(txn: &mut Txn<'_>, key: &[u8], value: &[u8]) {
+    txn.put(key, value, None);
+    txn.notify(KeyspaceEvents::STRING, "set", key);
 }
 
 /// SET key value [NX | XX | IFEQ value] \[GET\] [EX seconds | PX milliseconds | EXAT time | PXAT time | KEEPTTL]
@@ -123,7 +147,7 @@ fn set(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result
 fn setnx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let is_new = txn.get(args[1]).is_none();
     if is_new {
-        txn.put(args[1], args[2], None);
+        set_plain(txn, args[1], args[2]);
     }
     reply.integer(is_new.into());
     Ok(())
@@ -138,7 +162,7 @@ fn set_with_ttl(
     name: &'static str,
 ) -> Result<(), CommandError> {
     let expires_ms = unit.positive(args.integer(2)?, txn.wall_ms(), name)?;
-    txn.put(args[1], args[3], Some(expires_ms));
+    set_expiring(txn, args[1], args[3], Some(expires_ms));
     reply.ok();
     Ok(())
 }
@@ -146,21 +170,21 @@ fn set_with_ttl(
 /// GETSET key value
 fn getset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     reply_string(Str::peek(txn, args[1])?, reply);
-    txn.put(args[1], args[2], None);
+    set_plain(txn, args[1], args[2]);
     Ok(())
 }
 
 /// GETDEL key
 fn getdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     reply_string(Str::peek(txn, args[1])?, reply);
-    txn.delete(args[1]);
+    txn.delete_and_notify(args[1]);
     Ok(())
 }
 
 /// DELIFEQ key value
 fn delifeq(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let is_equal = Str::read(txn, args[1])?.is_some_and(|old| old.equals(args[2]));
-    reply.integer((is_equal && txn.delete(args[1])).into());
+    reply.integer((is_equal && txn.delete_and_notify(args[1])).into());
     Ok(())
 }
 
@@ -198,8 +222,8 @@ fn getex(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resu
     reply_string(string, reply);
     let Some(has_expiry) = string.map(|string| string.expires_ms().is_some()) else { return Ok(()) };
     match option {
-        ExpiryOption::Set(..) => txn.set_expiry(key, expires_ms),
-        ExpiryOption::Persist if has_expiry => txn.set_expiry(key, None),
+        ExpiryOption::Set(..) => txn.set_expiry_and_notify(key, expires_ms),
+        ExpiryOption::Persist if has_expiry => txn.set_expiry_and_notify(key, None),
         ExpiryOption::Persist | ExpiryOption::Keep => txn.touch(key),
     }
     Ok(())
@@ -229,7 +253,7 @@ fn mset(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity("mset"));
     }
-    args[1..].chunks_exact(2).for_each(|pair| txn.put(pair[0], pair[1], None));
+    args[1..].chunks_exact(2).for_each(|pair| set_plain(txn, pair[0], pair[1]));
     reply.ok();
     Ok(())
 }
@@ -269,7 +293,14 @@ fn set_all(
             return Ok(());
         }
     }
-    pairs.chunks_exact(2).for_each(|pair| options.put(txn, pair[0], pair[1], expires_ms));
+    let has_passed = expires_ms.is_some_and(|expiry| expiry <= txn.wall_ms());
+    for pair in pairs.chunks_exact(2) {
+        if has_passed && txn.notifies() {
+            // The events are those of a key that is set and then expires.
+            set_expiring(txn, pair[0], pair[1], Some(txn.wall_ms() + 1));
+        }
+        options.put(txn, pair[0], pair[1], expires_ms);
+    }
     reply.integer(1);
     Ok(())
 }

@@ -237,6 +237,11 @@ impl StrMut<'_> {
         self.len == 0
     }
 
+    /// Whether the edit has changed a byte or the length.
+    pub fn is_changed(&self) -> bool {
+        self.len != self.old.map_or(0, Str::len) || !self.changed.is_empty()
+    }
+
     /// Fills `buffer` with the bytes from `offset` on, and with zeros past the end.
     pub fn copy_to(&self, offset: usize, buffer: &mut [u8]) {
         read_blocks(offset, buffer, |number| match self.changed.get(&number) {

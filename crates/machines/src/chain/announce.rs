@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use keyval_engine::commands::Audience;
-use keyval_messages::chain::ChangeRef;
+use keyval_engine::commands::{Audience, Outbox};
+use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::pubsub::{Announcement, Publication};
 use keyval_messages::writes::WriteRef;
-use keyval_types::{NodeId, Sequence};
+use keyval_types::{KeyspaceEvents, NodeId, Sequence};
 
 use crate::chain::{Context, RangeReplica};
 use crate::store::Effect;
@@ -52,6 +52,35 @@ impl RangeReplica {
         self.unannounced.as_ref().is_none_or(|held| held.0.len() < ctx.around.limits.waiting_a_range)
     }
 
+    /// Deletes keys as a write of the head's own, with one event for each.
+    pub(super) fn delete_keys(
+        &mut self,
+        keys: Vec<Bytes>,
+        (class, event): (KeyspaceEvents, &'static str),
+        ctx: &mut Context,
+    ) {
+        let mut outbox = self.new_outbox(ctx);
+        keys.iter().for_each(|key| outbox.notify(class, event, key));
+        self.number(keys.into_iter().map(Change::Delete).collect(), ctx);
+        self.hold_messages(outbox.take());
+    }
+
+    /// Commits the deletion of expired hash fields, with its events. The changes of each hash end in one of its key.
+    pub(super) fn delete_fields(&mut self, changes: Vec<Change>, ctx: &mut Context) {
+        let mut outbox = self.new_outbox(ctx);
+        for change in changes.iter().map(ChangeRef::from).filter(|change| !change.is_element()) {
+            outbox.notify_expired_fields(change.key().unwrap_or_default(), matches!(change, ChangeRef::Delete(_)));
+        }
+        self.number(changes, ctx);
+        self.hold_messages(outbox.take());
+    }
+
+    fn new_outbox(&self, ctx: &Context) -> Outbox {
+        let mut outbox = Outbox::default();
+        outbox.configure(ctx.around.options(self.range));
+        outbox
+    }
+
     /// Holds messages until the last write is clean.
     pub(super) fn hold_messages(&mut self, messages: Vec<Publication>) {
         messages.into_iter().for_each(|message| self.hold(Announcement::Published(message)));
@@ -81,11 +110,11 @@ impl RangeReplica {
         if !self.has_announcements() || self.heads() && !self.answers(ctx) {
             return;
         }
-        let clean = if self.heads() { self.clean } else { self.applied.sequence };
+        let clean = if self.heads() { self.clean } else { Sequence(u64::MAX) };
         let Some(held) = &mut self.unannounced else { return };
         let count = held.0.partition_point(|(sequence, _)| *sequence <= clean);
         if count > 0 {
-            ctx.effects.push(Effect::Announce(held.0.drain(..count).map(|(_, it)| it).collect()));
+            ctx.effects.push(Effect::Announce(self.range, held.0.drain(..count).map(|(_, it)| it).collect()));
         }
         if held.0.is_empty() {
             self.unannounced = None;
@@ -95,7 +124,7 @@ impl RangeReplica {
     /// Drops the announcements of writes whose fate this node will not learn. Tracking clients must assume that they happened.
     pub(super) fn drop_announcements(&mut self, ctx: &mut Context) {
         if self.unannounced.take().is_some() && ctx.around.listening.has_trackers() {
-            ctx.effects.push(Effect::Announce(vec![Announcement::Flushed]));
+            ctx.effects.push(Effect::Announce(self.range, vec![Announcement::Flushed]));
         }
     }
 }

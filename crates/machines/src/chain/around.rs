@@ -220,7 +220,14 @@ impl Around {
     #[inline]
     pub fn options(&self, range: RangeId) -> Options {
         let level = self.dictionary.as_ref().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
-        Options { level, packed_bytes: self.limits.packed_bytes, pinned: range.pinned_database(self.sharded_ranges) }
+        let events = self.dictionary.as_ref().map(|dictionary| dictionary.config.keyspace_events);
+        let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
+        Options {
+            level,
+            events,
+            packed_bytes: self.limits.packed_bytes,
+            pinned: range.pinned_database(self.sharded_ranges),
+        }
     }
 
     /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::chain::{Context, RangeReplica, garbage};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::Change;
-use keyval_types::Instant;
+use keyval_types::{Instant, KeyspaceEvents};
 
 /// Between two turns, where they are not late.
 const PAUSE: Duration = Duration::from_millis(1);
@@ -90,12 +90,12 @@ impl RangeReplica {
         let count = over.len();
         if count > 0 {
             ctx.around.memory.gone.expired += count as u64;
-            self.number(over.into_iter().map(Change::Delete).collect(), ctx);
+            self.delete_keys(over, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
         let fields = self.keyspace.expire_fields(ctx.now.wall_ms, most - count);
         let count = count + fields.len();
         if !fields.is_empty() {
-            self.number(fields, ctx);
+            self.delete_fields(fields, ctx);
         }
         count
     }

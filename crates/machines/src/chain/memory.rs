@@ -22,10 +22,9 @@ use crate::chain::pinned_memory::PinnedMemory;
 use crate::chain::{Around, Context, Limits, RangeReplica};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{PLACE_BITS, Sample};
-use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::Full;
-use keyval_types::{Eviction, NodeId};
+use keyval_types::{Eviction, KeyspaceEvents, NodeId};
 
 /// All that a node may hold: fullness is told in thousandths of it.
 pub const FULL: u16 = 1_000;
@@ -253,7 +252,7 @@ impl RangeReplica {
     /// Deletes keys that were just sampled, as a write of this head.
     pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
         ctx.around.memory.gone.evicted += keys.len() as u64;
-        self.number(keys.into_iter().map(Change::Delete).collect(), ctx);
+        self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
     }
 }
 

@@ -219,6 +219,6 @@ pub enum Effect {
     },
     /// This store's pinned ranges take this many bytes (to the other stores of this node).
     PinnedBytes(usize),
-    /// These may reach their listeners (to the broker).
-    Announce(Vec<Announcement>),
+    /// These announcements of a range may reach their listeners (to the broker).
+    Announce(RangeId, Vec<Announcement>),
 }

@@ -5,6 +5,7 @@
 
 mod acknowledged;
 mod anew;
+mod announcements;
 mod answers;
 mod archives;
 mod bounded;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 pub use acknowledged::Acknowledged;
 pub use anew::Anew;
+pub use announcements::{AnnouncedEntry, Announcements};
 pub use answers::{LawfulAnswers, OneAnswerer};
 pub use archives::Archives;
 pub use bounded::Bounded;
@@ -172,6 +174,8 @@ pub enum Fact<'a> {
     CollectionCall(&'a CollectionCall),
     /// A client of the job queue has learnt something.
     Queue(QueueEvent),
+    /// A head releases a message or notification for a ledger entry.
+    Announced(&'a AnnouncedEntry<'a>),
     /// The data of one replica, shown periodically and when the mesh is quiet.
     Replica {
         /// The node that has the replica.
@@ -287,6 +291,7 @@ impl Default for Checkers {
                 Box::<OneAnswerer>::default(),
                 Box::<LawfulAnswers>::default(),
                 Box::<Acknowledged>::default(),
+                Box::<Announcements>::default(),
                 Box::<Readers>::default(),
                 Box::<Losses>::default(),
                 Box::<Anew>::default(),

@@ -15,6 +15,13 @@ const ACCOUNTS: usize = 3;
 const SCRIPT: &str = "redis.call('SET',KEYS[1],(redis.call('GET',KEYS[1])or(0))-ARGV[1]);\
                       return(redis.call('INCRBY',KEYS[2],ARGV[1]))";
 
+/// The key that counts a ledger's entries. Each is announced as this name followed by its number.
+pub const LEDGER: &str = "{bank}ledger";
+
+/// Makes an entry, publishes its name, and causes a notification with that name.
+const LEDGER_SCRIPT: &str = "return(function(name)redis.call('PUBLISH','entries',name);redis.call('SET',name,1);\
+                             return(redis.call('DEL',name))end)(KEYS[1]..redis.call('INCR',KEYS[1]))";
+
 /// How a teller makes a transfer atomic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
@@ -26,6 +33,8 @@ pub enum Method {
     Unguarded,
     /// A script reads one balance and writes both.
     Script,
+    /// Like `Increments`, with an entry in the ledger that is announced.
+    Announced,
 }
 
 impl Method {
@@ -90,6 +99,10 @@ impl Task {
         let (stage, commands) = match method {
             Method::Increments => {
                 (Stage::Writing, multi([format!("DECRBY {from} {amount}"), format!("INCRBY {to} {amount}")]))
+            }
+            Method::Announced => {
+                let entry = format!("EVAL {LEDGER_SCRIPT} 1 {LEDGER}");
+                (Stage::Writing, multi([format!("DECRBY {from} {amount}"), entry, format!("INCRBY {to} {amount}")]))
             }
             Method::Watched => reading(format!("WATCH {from} {to}")),
             Method::Unguarded => reading("UNWATCH".into()),

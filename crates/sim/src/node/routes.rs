@@ -147,7 +147,10 @@ impl Node {
                 self.mail.push_back(Mail::Ownership(ownership::Input::Recollected { id, copies }));
             }
             store::Effect::Archive { number, records, .. } => out.push(Out::Archive(worker, number, records)),
-            store::Effect::Announce(_) => {}
+            store::Effect::Announce(range, announcements) => {
+                let chain = self.stores[worker].chain(range).cloned();
+                out.extend(chain.map(|chain| Out::Announced(range, chain, announcements)));
+            }
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {

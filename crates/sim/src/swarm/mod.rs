@@ -40,6 +40,9 @@ pub const HEALED_WITHIN: Duration = Duration::from_secs(45);
 /// put into one chain for 120 of them.
 pub const EVEN_WITHIN: u32 = 160;
 
+/// Shorter runs have no ledger, so that those of `tests/regress` keep their course.
+const MIN_HARM_FOR_LEDGER: Duration = Duration::from_secs(10);
+
 /// For so long clients only read then.
 const READING: Duration = Duration::from_secs(3);
 
@@ -202,6 +205,9 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         world.add_client(habits, at);
     }
     (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
+    if announces(seed) && options.harm >= MIN_HARM_FOR_LEDGER {
+        (0..options.clients / 2).for_each(|_| world.add_teller(&[Method::Announced]));
+    }
     if has_job_queue(seed) && options.clients > 0 && options.harm >= MIN_HARM_FOR_QUEUE {
         world.start_job_queue((options.clients * 3).div_ceil(4));
     }
@@ -304,6 +310,11 @@ fn database(seed: u64) -> Database {
 /// Two meshes in three have a job queue. It has a random stream of its own.
 fn has_job_queue(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0xB10C).gen_ratio(2, 3)
+}
+
+/// Every other mesh has tellers that announce their transfers. It has a random stream of its own.
+fn announces(seed: u64) -> bool {
+    ChaCha8Rng::seed_from_u64(seed ^ 0x9B5B).gen_ratio(1, 2)
 }
 
 fn weather(random: &mut ChaCha8Rng) -> Weather {

@@ -4,6 +4,7 @@
 //! ([`World::advance`]). Everything else follows from the seed. `hosts` starts and ends processes, `wires` carries what they
 //! say to each other, `asks` brings clients' commands, `sight` looks at all of it from outside, `watch` stops at an instant.
 
+mod announcements;
 mod asks;
 mod hosts;
 mod job_queue;
@@ -420,6 +421,7 @@ impl World {
                 Out::Proposed(command) => self.on_proposed(host, &command),
                 Out::Executed(range, chain) => self.on_executed(host, range, &chain),
                 Out::Read(range, chain) => self.on_read(host, range, &chain),
+                Out::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
                 Out::Note(event) => self.on_note(host, event),
                 Out::Say(text) => {
                     self.tell_of(host, || format!("says: {text}"));

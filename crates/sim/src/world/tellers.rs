@@ -26,6 +26,8 @@ pub struct Teller {
     pub works: bool,
     /// How many of its transfers were acknowledged.
     pub transfers: u64,
+    /// How many ledger entries were announced as notifications. Only the first teller counts them.
+    pub(super) notifications: u64,
     methods: &'static [Method],
     at: Host,
     task: Option<Task>,
@@ -41,6 +43,7 @@ impl World {
         self.tellers.push(Teller {
             works: true,
             transfers: 0,
+            notifications: 0,
             methods,
             at,
             task: None,
@@ -51,6 +54,10 @@ impl World {
 
     /// Sends a teller's next command. Each task has a connection of its own.
     pub(super) fn on_teller(&mut self, index: usize) {
+        let teller = &self.tellers[index];
+        if teller.task.is_none() && teller.works && teller.methods.contains(&Method::Announced) {
+            self.turn_notifications_on();
+        }
         let (key_map, teller) = (self.key_map(), &mut self.tellers[index]);
         if teller.task.is_none() && teller.works {
             teller.at = Host(self.random.gen_range(0..self.places.len()));
@@ -139,6 +146,13 @@ mod tests {
             assert_eq!(world.checkers.violation(), None, "{method:?}");
             assert!(world.tellers.iter().all(|teller| teller.transfers > 5), "{method:?}");
         }
+    }
+
+    #[test]
+    fn announced_transfers_are_notified_and_break_no_rule() {
+        let world = run(&[Method::Announced]);
+        assert_eq!(world.checkers.violation(), None);
+        assert!(world.tellers[0].notifications > 20);
     }
 
     #[test]

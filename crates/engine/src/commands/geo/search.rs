@@ -29,7 +29,8 @@ fn search(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: 
     if let Some(destination) = query.options.destination {
         let score = |found: Match<'_>| if query.options.stores_distance { found.distance } else { found.score };
         let members: CopiedMembers = matches.into_iter().map(|found| (found.member, score(found))).collect();
-        reply.count(members.store(txn, destination));
+        let event = if matches!(form.syntax, Syntax::Search) { "geosearchstore" } else { "georadiusstore" };
+        reply.count(members.store(txn, destination, event));
     } else {
         reply.array(matches.len());
         matches.into_iter().for_each(|found| write_match(reply, found, query.options));

@@ -230,7 +230,12 @@ fn store(
     operation: Operation,
 ) -> Result<(), CommandError> {
     let members: CopiedMembers = Request::read(txn, args, operation, Output::Store)?.evaluate().into_iter().collect();
-    reply.count(members.store(txn, args[1]));
+    let event = match operation {
+        Operation::Union => "zunionstore",
+        Operation::Intersection => "zinterstore",
+        Operation::Difference => "zdiffstore",
+    };
+    reply.count(members.store(txn, args[1], event));
     Ok(())
 }
 

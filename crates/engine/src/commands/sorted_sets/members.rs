@@ -107,7 +107,7 @@ pub(in crate::commands) fn add(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), CommandError> {
     let mut editor = txn.edit(key, Kind::SortedSet)?;
-    let (mut count, mut last_score) = (0, None);
+    let (mut count, mut last_score, mut is_changed) = (0, None, false);
     for &(member, given) in members {
         let old = SortedSet(editor.view()).score(member);
         last_score = options.new_score(old, given)?;
@@ -118,7 +118,9 @@ pub(in crate::commands) fn add(
             editor.put_new(member, &score::encode(new));
         }
         count += usize::from(old.is_none() || options.counts_changed);
+        is_changed = true;
     }
+    editor.notify_if(is_changed, if options.increments { "zincr" } else { "zadd" });
     editor.save();
     if options.increments {
         write_score(reply, last_score);
@@ -131,7 +133,9 @@ pub(in crate::commands) fn add(
 /// ZREM key member [member ...]
 fn zrem(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let mut editor = txn.edit(args[1], Kind::SortedSet)?;
-    reply.count(args[2..].iter().filter(|member| editor.remove(member)).count());
+    let count = args[2..].iter().filter(|member| editor.remove(member)).count();
+    reply.count(count);
+    editor.notify_if(count > 0, "zrem");
     editor.save();
     Ok(())
 }

@@ -41,12 +41,13 @@ impl<'a> FromIterator<Scored<'a>> for CopiedMembers {
 
 impl CopiedMembers {
     /// Replaces the key with these members, which must be distinct, and returns their number. Deletes it if there are none.
-    pub(super) fn store(self, txn: &mut Txn<'_>, key: &[u8]) -> usize {
+    pub(super) fn store(self, txn: &mut Txn<'_>, key: &[u8], event: &'static str) -> usize {
         let (mut editor, mut start) = (txn.replace(key, Kind::SortedSet), 0);
         for &(length, score) in &self.entries {
             editor.put_new(&self.names[start..start + length], &score::encode(score));
             start += length;
         }
+        editor.notify_if(!self.entries.is_empty(), event);
         editor.save();
         self.entries.len()
     }

@@ -82,6 +82,7 @@ impl Pop {
             End::Max => SortedSet(editor.view()).range(ranks.clone()).rev().for_each(write),
         }
         editor.remove_range(ranks);
+        editor.notify_if(count > 0, if matches!(self.end, End::Min) { "zpopmin" } else { "zpopmax" });
         editor.save();
         Ok(true)
     }

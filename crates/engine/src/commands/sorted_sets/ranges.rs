@@ -168,7 +168,7 @@ fn zrange(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, form: 
 fn zrangestore(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let query = Query::parse(&args[3..], Form::Store)?;
     let members: CopiedMembers = read(txn, args[2])?.into_iter().flat_map(|set| set.range(query.ranks(set))).collect();
-    reply.count(members.store(txn, args[1]));
+    reply.count(members.store(txn, args[1], "zrangestore"));
     Ok(())
 }
 
@@ -185,6 +185,12 @@ fn remove(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, by: By
     let mut editor = txn.edit(args[1], Kind::SortedSet)?;
     let ranks = SortedSet(editor.view()).ranks(interval);
     reply.count(ranks.len());
+    let event = match by {
+        By::Rank => "zremrangebyrank",
+        By::Score => "zremrangebyscore",
+        By::Lex => "zremrangebylex",
+    };
+    editor.notify_if(!ranks.is_empty(), event);
     editor.remove_range(ranks);
     editor.save();
     Ok(())

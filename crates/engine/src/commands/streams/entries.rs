@@ -138,6 +138,7 @@ fn xadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     }
     let id = addition.id.resolve(stream.meta().last_id, wall_ms)?;
     stream.append(id, addition.fields.iter().map(|&[field, value]| (field, value)));
+    stream.notify("xadd");
     if let Some(trim) = addition.trim {
         stream.trim(trim);
     }
@@ -167,7 +168,9 @@ fn xdel(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
         reply.count(0);
         return Ok(());
     };
-    reply.count(parse::ids(&args.0[2..])?.into_iter().filter(|&id| stream.delete(id)).count());
+    let count = parse::ids(&args.0[2..])?.into_iter().filter(|&id| stream.delete(id)).count();
+    reply.count(count);
+    stream.notify_if(count > 0, "xdel");
     stream.save();
     Ok(())
 }
@@ -237,6 +240,7 @@ fn xsetid(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         max_deleted_id: max_deleted_id.unwrap_or(old.max_deleted_id),
         entries_added: entries_added.unwrap_or(old.entries_added),
     });
+    stream.notify("xsetid");
     stream.save();
     reply.ok();
     Ok(())

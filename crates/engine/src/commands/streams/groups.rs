@@ -67,6 +67,7 @@ fn create(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
         return Err(CommandError::other("BUSYGROUP Consumer Group name already exists"));
     }
     stream.set_group(name, Group { last_id, entries_read });
+    stream.notify("xgroup-create");
     stream.save();
     reply.ok();
     Ok(())
@@ -81,6 +82,7 @@ fn set_id(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
     }
     let last_id = last_id(&stream, args[4]).map_or_else(|| parse::bound(args[4], 0), Ok)?;
     stream.set_group(args[3], Group { last_id, entries_read });
+    stream.notify("xgroup-setid");
     stream.save();
     reply.ok();
     Ok(())
@@ -89,7 +91,9 @@ fn set_id(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Res
 /// `XGROUP DESTROY key group`
 fn destroy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let mut stream = open(txn, args)?;
-    reply.integer(stream.remove_group(args[3]).into());
+    let existed = stream.remove_group(args[3]);
+    reply.integer(existed.into());
+    stream.notify_if(existed, "xgroup-destroy");
     stream.save();
     Ok(())
 }

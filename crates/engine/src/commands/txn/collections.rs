@@ -109,14 +109,16 @@ impl<'a> Txn<'a> {
         let Some(entry) = self.keyspace.peek_at(hint, key).filter(|entry| !entry.is_over(wall_ms)) else { return };
         let Some(header @ Stored::Header { id, .. }) = entry.stored() else { return };
         let hash = self.keyspace.view(header);
-        match hash.expired_len(wall_ms) {
+        let (expired, len) = (hash.expired_len(wall_ms), hash.len());
+        match expired {
             0 => return,
-            expired if expired == hash.len() => self.log.delete(hint, key),
+            _ if expired == len => self.log.delete(hint, key),
             _ => {
                 hash.expired(wall_ms).for_each(|field| self.log.delete_element(id, field));
                 self.log.put_collection(hint, key, header, entry.expires_ms);
             }
         }
+        self.log.outbox.notify_expired_fields(key, expired == len);
         self.log.apply_early(self.keyspace);
     }
 }

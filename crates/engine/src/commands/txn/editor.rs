@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use keyval_messages::chain::DataRef;
+use keyval_types::KeyspaceEvents;
 use smallvec::SmallVec;
 
 use super::{Txn, unless_expired};
@@ -26,6 +27,8 @@ pub struct Editor<'t, 'a> {
     state: State,
     existed: bool,
     is_changed: bool,
+    /// Whether the event `new` was sent. None until the first event.
+    is_new: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -73,12 +76,12 @@ impl<'t, 'a> Editor<'t, 'a> {
             }
         }
         let existed = entry.is_some();
-        Ok(Self { txn, key, state, existed, is_changed: false })
+        Ok(Self { txn, key, state, existed, is_changed: false, is_new: None })
     }
 
     pub(super) fn replacing(txn: &'t mut Txn<'a>, key: &'t [u8], kind: Kind) -> Self {
         let state = State::empty(txn, kind);
-        Self { txn, key, state, existed: false, is_changed: true }
+        Self { txn, key, state, existed: false, is_changed: true, is_new: None }
     }
 
     /// Whether the key held this collection before the edit.
@@ -243,12 +246,52 @@ impl<'t, 'a> Editor<'t, 'a> {
         self.state.expires_ms = expires_ms;
     }
 
+    /// Sends a keyspace notification in the class of the collection's type.
+    #[inline]
+    pub fn notify(&mut self, event: &'static str) {
+        if !self.txn.notifies() {
+            return;
+        }
+        self.notify_if_new();
+        let class = match self.state.kind {
+            Kind::String => KeyspaceEvents::STRING,
+            Kind::Hash => KeyspaceEvents::HASH,
+            Kind::List => KeyspaceEvents::LIST,
+            Kind::Set => KeyspaceEvents::SET,
+            Kind::SortedSet => KeyspaceEvents::SORTED_SET,
+            Kind::Stream => KeyspaceEvents::STREAM,
+        };
+        self.txn.notify(class, event, self.key);
+    }
+
+    /// The same if `condition` holds.
+    #[inline]
+    pub fn notify_if(&mut self, condition: bool, event: &'static str) {
+        if condition {
+            self.notify(event);
+        }
+    }
+
+    #[inline]
+    fn notify_if_new(&mut self) {
+        if !self.existed && self.is_new.is_none() {
+            self.is_new = Some(self.txn.notify_if_new(self.key));
+        }
+    }
+
     /// Completes the edit. Writes nothing if nothing changed. An empty collection is deleted, unless it is a stream or a string.
     #[inline]
-    pub fn save(self) {
-        let Self { txn, key, state, is_changed, .. } = self;
+    pub fn save(mut self) {
+        let Self { txn, state, .. } = &self;
         let is_gone =
             state.len == 0 && !matches!(state.kind, Kind::Stream | Kind::String) || txn.has_passed(state.expires_ms);
+        if self.is_changed && !is_gone {
+            self.notify_if_new();
+        }
+        let Self { txn, key, state, is_changed, is_new, .. } = self;
+        if is_gone && txn.notifies() && (is_new == Some(true) || is_changed && txn.peek(key).is_some()) {
+            txn.notify(KeyspaceEvents::GENERIC, "del", key);
+        }
         match is_changed {
             true if is_gone => txn.delete_record(key),
             true => txn.log.put_collection(txn.hint(key), key, state.stored(), state.expires_ms),

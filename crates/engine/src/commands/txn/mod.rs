@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::{COPIED, DataRef, RecordKind};
-use keyval_types::{Database, FeatureLevel, Now};
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
 use super::{Audience, ChangeLog};
@@ -32,11 +32,13 @@ pub struct Options {
     pub packed_bytes: usize,
     /// The database, if the keyspace is all of a pinned one.
     pub pinned: Option<Database>,
+    /// The keyspace notifications that are wanted.
+    pub events: KeyspaceEvents,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None }
+        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None, events: KeyspaceEvents::NONE }
     }
 }
 
@@ -79,6 +81,7 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn configure(&mut self, options: Options) {
         self.options = options;
+        self.log.outbox.configure(options);
     }
 
     /// Provides the stored scripts and the limits. Without them, `EVAL` runs under the limits of a worker.
@@ -211,6 +214,7 @@ impl<'a> Txn<'a> {
         if self.has_passed(expires_ms) {
             self.delete(key);
         } else {
+            self.notify_if_new(key);
             self.log.put(RecordKind::String, self.hint(key), key, value, expires_ms);
         }
     }
@@ -262,5 +266,6 @@ fn unless_expired<'a>(entry: Entry<'a>, hint: Hint, wall_ms: u64, log: &mut Chan
     }
     log.delete(hint, entry.key());
     log.expired += 1;
+    log.outbox.notify(KeyspaceEvents::EXPIRED, "expired", entry.key());
     None
 }

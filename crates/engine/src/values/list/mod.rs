@@ -34,6 +34,16 @@ pub enum End {
 }
 
 impl End {
+    /// The keyspace event for a push at this end.
+    pub fn push_event(self) -> &'static str {
+        if self == Self::Front { "lpush" } else { "rpush" }
+    }
+
+    /// The keyspace event for a pop at this end.
+    pub fn pop_event(self) -> &'static str {
+        if self == Self::Front { "lpop" } else { "rpop" }
+    }
+
     /// Iterates over elements, starting at this end.
     pub fn walk(self, mut elements: Elements<'_>) -> impl Iterator<Item = Element<'_>> {
         std::iter::from_fn(move || if self == Self::Front { elements.next() } else { elements.next_back() })
@@ -123,6 +133,18 @@ impl<'t, 'a> ListMut<'t, 'a> {
         subkeys.len()
     }
 
+    /// See [`Editor::notify`].
+    #[inline]
+    pub fn notify(&mut self, event: &'static str) {
+        self.editor.notify(event);
+    }
+
+    /// See [`Editor::notify_if`].
+    #[inline]
+    pub fn notify_if(&mut self, condition: bool, event: &'static str) {
+        self.editor.notify_if(condition, event);
+    }
+
     /// Writes the changes. An empty list is deleted.
     pub fn save(self) {
         self.editor.save();
@@ -179,7 +201,7 @@ pub fn pop<T>(
     visit: impl FnOnce(Elements<'_>) -> T,
 ) -> Result<Option<T>, CommandError> {
     let mut visited = None;
-    trim(txn, key, |list| {
+    trim(txn, key, (count > 0).then(|| end.pop_event()), |list| {
         let (len, count) = (list.len(), count.min(list.len()));
         let (popped, kept) =
             if end == End::Front { (0..count, count..len) } else { (len - count..len, 0..len - count) };
@@ -196,12 +218,14 @@ pub fn pop<T>(
 pub fn trim(
     txn: &mut Txn<'_>,
     key: &[u8],
+    event: Option<&'static str>,
     choose: impl FnOnce(Collection<'_>) -> Range<usize>,
 ) -> Result<(), CommandError> {
     let mut editor = txn.edit(key, Kind::List)?;
     if !editor.existed() {
         return Ok(());
     }
+    event.into_iter().for_each(|event| editor.notify(event));
     let list = editor.view();
     let (len, kept) = (list.len(), choose(list));
     // The editor makes a large removal from one end cheap, but would pay for half of the list when both ends go.

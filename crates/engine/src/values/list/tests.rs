@@ -46,7 +46,7 @@ impl Store {
     }
 
     fn trim(&mut self, kept: Range<usize>) -> usize {
-        self.commit(|txn| trim(txn, KEY, |_| kept).expect("a list"))
+        self.commit(|txn| trim(txn, KEY, None, |_| kept).expect("a list"))
     }
 
     fn list(&self) -> Option<Collection<'_>> {

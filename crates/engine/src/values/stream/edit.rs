@@ -59,6 +59,16 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         self.0.existed()
     }
 
+    /// See [`Editor::notify`].
+    pub fn notify(&mut self, event: &'static str) {
+        self.0.notify(event);
+    }
+
+    /// See [`Editor::notify_if`].
+    pub fn notify_if(&mut self, condition: bool, event: &'static str) {
+        self.0.notify_if(condition, event);
+    }
+
     /// The stream with the changes so far.
     pub fn view(&mut self) -> Stream<'_> {
         Stream::of(self.0.view())
@@ -116,6 +126,7 @@ impl<'t, 'a> StreamMut<'t, 'a> {
             count -= count % TRIM_STEP;
         }
         self.0.remove_range(ranks.start..ranks.start + count);
+        self.notify_if(count > 0, "xtrim");
         count
     }
 
@@ -140,8 +151,9 @@ impl<'t, 'a> StreamMut<'t, 'a> {
     /// Records that a consumer tried to read or claim, and whether it got a pending entry. Creates it if necessary.
     pub fn touch_consumer(&mut self, group: &[u8], name: &[u8], is_active: bool) {
         let seen_ms = self.0.wall_ms();
-        let active_ms =
-            if is_active { Some(seen_ms) } else { self.view().consumer(group, name).and_then(|old| old.active_ms) };
+        let old = self.view().consumer(group, name);
+        self.notify_if(old.is_none(), "xgroup-createconsumer");
+        let active_ms = if is_active { Some(seen_ms) } else { old.and_then(|old| old.active_ms) };
         self.set_consumer(group, name, Consumer { seen_ms, active_ms });
     }
 
@@ -152,7 +164,8 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         for &id in &ids {
             self.0.remove(&prefix::pending(group).key_id(id));
         }
-        self.0.remove(&prefix::consumers(group).name(name));
+        let existed = self.0.remove(&prefix::consumers(group).name(name));
+        self.notify_if(existed, "xgroup-delconsumer");
         ids.len()
     }
 

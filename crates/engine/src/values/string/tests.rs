@@ -26,7 +26,7 @@ fn any_options() -> impl Strategy<Value = Options> {
     (level, prop::sample::select(vec![24, 960])).prop_map(|(level, packed_bytes)| Options {
         level,
         packed_bytes,
-        pinned: None,
+        ..Options::default()
     })
 }
 

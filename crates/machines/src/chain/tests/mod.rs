@@ -1,5 +1,6 @@
 //! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
 
+mod announcements;
 mod blocking;
 mod changes;
 mod collections;
@@ -81,6 +82,7 @@ pub(super) struct World {
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub outcomes: BTreeMap<u64, Outcome>,
     pub tickets: u64,
+    pub announced: Vec<keyval_messages::pubsub::Announcement>,
     limits: Limits,
     workers: usize,
 }
@@ -116,6 +118,7 @@ impl World {
             links: BTreeMap::new(),
             cut: BTreeSet::new(),
             outcomes: BTreeMap::new(),
+            announced: Vec::new(),
             tickets: 0,
             limits,
             workers,
@@ -218,7 +221,8 @@ impl World {
                     self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
                 }
                 // Who has to know of it is told by hand.
-                Effect::Filled(_) | Effect::PinnedBytes(_) | Effect::Announce(_) => {}
+                Effect::Filled(_) | Effect::PinnedBytes(_) => {}
+                Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
                 Effect::Recall(_) | Effect::Salvage(_) => {}
             }

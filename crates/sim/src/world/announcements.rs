@@ -1,0 +1,47 @@
+//! Shows the checkers each ledger entry that a store announces, together with what the replicas hold at that instant.
+
+use std::time::Duration;
+
+use keyval_engine::resp;
+use keyval_messages::config::ConfigChange;
+use keyval_messages::orders::Order;
+use keyval_messages::ownership::Chain;
+use keyval_messages::pubsub::{Announcement, Publication};
+use keyval_types::{FeatureLevel, KeyspaceEvents, RangeId};
+
+use super::World;
+use crate::checker::{AnnouncedEntry, Fact};
+use crate::client::teller::LEDGER;
+
+const EVENTS: KeyspaceEvents = KeyspaceEvents::KEYEVENT.and(KeyspaceEvents::STRING);
+
+impl World {
+    /// Asks the commander for notifications, unless they are on.
+    pub(super) fn turn_notifications_on(&mut self) {
+        let dictionary = self.newest_dictionary().filter(|it| it.feature_level() >= FeatureLevel::TRANSACTIONS);
+        if dictionary.is_some_and(|dictionary| dictionary.config.keyspace_events != EVENTS)
+            && let Some(host) = self.commander().map(|commander| commander.host)
+        {
+            self.order(host, Order::Config(vec![ConfigChange::KeyspaceEvents(EVENTS)]), Duration::from_secs(2));
+        }
+    }
+
+    pub(super) fn on_announced(&mut self, range: RangeId, chain: &Chain, announcements: &[Announcement]) {
+        for announcement in announcements {
+            let Announcement::Published(Publication { channel, message, .. }) = announcement else { continue };
+            let Some(number) = message.strip_prefix(LEDGER.as_bytes()).and_then(resp::integer) else { continue };
+            self.tellers[0].notifications += u64::from(channel.starts_with(b"__keyevent@"));
+            let entry = AnnouncedEntry { channel, number, chain, shortest_ledger: self.shortest_ledger(range, chain) };
+            self.checkers.observe(self.queue.now(), &Fact::Announced(&entry));
+        }
+    }
+
+    /// The fewest entries that a running replica of the newest chain has, if that chain continues the given one.
+    fn shortest_ledger(&self, range: RangeId, chain: &Chain) -> Option<i64> {
+        let newest = self.newest_chain(range).filter(|newest| AnnouncedEntry::continues(newest, chain))?;
+        let nodes = self.places.iter().filter_map(|place| place.node.as_ref());
+        let replicas = nodes.filter(|node| newest.serving().any(|it| (it.node, it.incarnation) == node.me()));
+        let keyspaces = replicas.filter_map(|node| node.store_of(range).keyspace(range));
+        keyspaces.map(|keys| keys.peek(LEDGER.as_bytes()).and_then(|it| resp::integer(it.data())).unwrap_or(0)).min()
+    }
+}
