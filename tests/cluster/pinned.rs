@@ -50,7 +50,7 @@ pub fn expect(client: &mut Client, exchanges: &[(&str, &str)]) {
 }
 
 /// The serving replicas of a database, head first.
-fn replicas(mesh: &Mesh, at: usize, database: usize) -> Vec<usize> {
+pub fn replicas(mesh: &Mesh, at: usize, database: usize) -> Vec<usize> {
     let map = mesh.ctl(at, &["map"]).expect("a map");
     let databases = map["databases"].as_array().into_iter().flatten();
     let holders = databases.filter(|it| it["database"] == database).flat_map(|it| it["holders"].as_array()).flatten();

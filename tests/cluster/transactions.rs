@@ -6,6 +6,7 @@ use std::{io, thread};
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};
+use crate::pinned;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -140,6 +141,32 @@ fn no_acknowledged_transfer_is_lost_or_torn_when_the_head_is_killed() {
     let (a, b) = balances.split_once(' ').expect("two balances");
     assert_eq!(a, format!("-{b}"));
     assert!(b.parse::<usize>().expect("a number") >= done.into_inner());
+}
+
+#[test]
+fn a_transaction_of_a_pinned_database_is_applied_exactly_once_when_the_head_is_killed() {
+    let mesh = pinned::start(pinned::plan(3, 2));
+    assert_eq!(pipeline(&mut connect(&mesh.nodes[0].client), "SELECT 1;DEL absent"), "OK 0");
+    let (head, done, stop) = (pinned::replicas(&mesh, 0, 1)[0], AtomicUsize::new(0), AtomicBool::new(false));
+    thread::scope(|scope| {
+        for (key, node) in mesh.others(head).repeat(4).into_iter().enumerate() {
+            let (mut client, done, stop) = (pinned::connect(&mesh.nodes[node].client, 1), &done, &stop);
+            scope.spawn(move || {
+                for count in (1_u64..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                    assert_eq!(
+                        pipeline(&mut client, &format!("MULTI;INCR {key};EXEC")),
+                        format!("OK QUEUED [{count}]")
+                    );
+                    done.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        let _stop = StopOnDrop(&stop);
+        until("transactions", PATIENCE, || done.load(Ordering::Relaxed) >= 100);
+        mesh.kill(head);
+        let before = done.load(Ordering::Relaxed);
+        until("transactions at the new head", PATIENCE, || done.load(Ordering::Relaxed) >= before + 100);
+    });
 }
 
 struct StopOnDrop<'a>(&'a AtomicBool);

@@ -56,6 +56,7 @@ mod string_parts;
 mod strings;
 mod table;
 pub mod transaction;
+pub mod transaction_id;
 mod txn;
 mod usage;
 mod write_limit;

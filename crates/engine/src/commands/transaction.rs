@@ -113,9 +113,9 @@ pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
     split_exec(args).map(|_| Call { command: &EXEC, args })
 }
 
-/// The watched keys of an `EXEC` request, and the arguments after them.
+/// The watched keys of an `EXEC` request, and the arguments after them. The request may have a `TransactionId` in front.
 fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
-    let [b"EXEC", _routing_key, rest @ ..] = args.0 else { return None };
+    let ([b"EXEC", _, rest @ ..] | [b"ONCE", _, b"EXEC", _, rest @ ..]) = args.0 else { return None };
     split_counted(rest, 2).map(|(watched, rest)| (Watched(watched), rest))
 }
 

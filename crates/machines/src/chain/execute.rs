@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use keyval_engine::commands::blocking::BlockingRequest;
 use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::transaction_id::TransactionId;
 use keyval_engine::commands::{
     Args, Call, CallRules, ChangeLog, Flags, KeyMap, KeyScope, ReplyWriter, Route, Txn, arg_list, check_write_size,
     errors,
@@ -110,7 +111,10 @@ impl RangeReplica {
             ctx.around.listening.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
             let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
                 Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
-                None => self.execute(&invocation, &mut reply, ctx),
+                None => match TransactionId::of(Args(&args)) {
+                    Some(id) => self.execute_once((pending.from, id), &invocation, &mut reply, ctx),
+                    None => self.execute(&invocation, &mut reply, ctx),
+                },
             };
             ctx.around.listening.requester = None;
             if command.is_none() && status != Status::Blocked {

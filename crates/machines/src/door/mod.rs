@@ -5,7 +5,7 @@
 //! (its fate is the other side's to tell). From this follows the rule of G25: it is sent again only after the other side
 //! said that it was not applied, or when none of its bytes had left; a read may be sent again besides. When the holding time
 //! is over, a parked command is refused with a word that clients resend on; a sent write whose answer will not come is
-//! `UNCERTAIN`, which no client resends by itself.
+//! `UNCERTAIN`, which no client resends by itself. The exception is a transaction with an id (`resending`).
 //!
 //! Commands of one session for one range (a *line*) keep their order: none is sent while an earlier one is parked, or flies in another
 //! message, for a store keeps the order of what it refuses only within one. One that comes back not applied after a later one was
@@ -33,6 +33,7 @@ mod lessons;
 mod outcomes;
 mod parking;
 mod refusals;
+mod resending;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -250,7 +251,7 @@ impl Door {
         &mut self,
         now: Instant,
         (ticket, session): (u64, u64),
-        requests: Vec<Request>,
+        mut requests: Vec<Request>,
         (passes_on, reads_here): (bool, bool),
         effects: &mut Vec<Effect>,
     ) {
@@ -259,10 +260,11 @@ impl Door {
         }
         self.batch += 1;
         let (batch, open) = (self.batch, requests.len() as u32);
+        let resendable = self.make_resendable(batch, session, &mut requests);
         let asked: Vec<(RangeId, bool)> = requests.iter().map(|request| (request.range, !request.write)).collect();
         let commands = requests.into_iter().map(|request| Entry::new(Request { session, ..request })).collect();
         let end = now + self.config.park;
-        self.batches.insert(batch, Batch { ticket, session, end, passes_on, commands, open });
+        self.batches.insert(batch, Batch { ticket, session, end, passes_on, commands, open, resendable });
         for (place, (range, reads)) in asked.into_iter().enumerate() {
             let which = Which { batch, place: place as u32 };
             let is_next = !self.standing.contains(&(range, session));
@@ -359,16 +361,18 @@ impl Door {
     /// Puts a command on its way; it leaves at the end of this step, with all others of this step that go there. False, and nothing has
     /// happened: others of its line fly in a message that it cannot leave with.
     fn send(&mut self, which: Which, to: Destination) -> bool {
-        let request = self.request(which).clone();
+        let batch = &self.batches[&which.batch];
+        let request = batch.commands[which.place as usize].request.clone().expect("it is not answered");
+        let is_exclusive = batch.resendable.is_some();
         let (bytes, last) =
             (refusals::bytes_of(&request), self.outgoing.iter().rposition(|outgoing| outgoing.to == to));
         let place = last.filter(|place| to == Destination::Here || self.outgoing[*place].takes(bytes));
         let carry = place.map_or(self.carry + 1, |place| self.outgoing[place].id);
         let line = self.lines.of(request.range, request.session);
-        if line.flying > 0 && line.carry != carry {
+        if line.flying > 0 && (line.carry != carry || line.is_exclusive || is_exclusive) {
             return false;
         }
-        (line.flying, line.carry) = (line.flying + 1, carry);
+        (line.flying, line.carry, line.is_exclusive) = (line.flying + 1, carry, is_exclusive);
         let place = place.unwrap_or_else(|| {
             self.carry = carry;
             self.outgoing.push(Outgoing::new(carry, to));

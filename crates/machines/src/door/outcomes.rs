@@ -57,7 +57,9 @@ impl Door {
                 }
                 return;
             }
-            Outcome::Uncertain if write => return self.conclude(which, refusals::unconfirmed(), effects),
+            Outcome::Uncertain if write => {
+                return self.on_unknown_outcome(now, which, refusals::unconfirmed(), effects);
+            }
             Outcome::Uncertain | Outcome::NotApplied(NotApplied::NotHead(_)) => Why::Moving,
             Outcome::NotApplied(NotApplied::Held) => Why::Held,
             Outcome::NotApplied(NotApplied::Busy) => Why::Busy,
@@ -70,7 +72,7 @@ impl Door {
     }
 
     /// Answers a command that was carried out, or may have been.
-    fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
+    pub(super) fn conclude(&mut self, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
         if !self.standing.is_empty() {
             self.refuse_overtaken(which, effects);
         }
@@ -139,7 +141,7 @@ impl Door {
         for which in sent.slots.into_iter().flatten() {
             let (_, write) = self.land(which);
             if write && !planted::is(Bug::Resent) {
-                self.conclude(which, reply.clone(), effects);
+                self.on_unknown_outcome(now, which, reply.clone(), effects);
             } else {
                 self.park(now, which, Why::Unreachable, effects);
             }

@@ -61,6 +61,9 @@ pub(super) fn life_ended(name: &str) -> Reply {
 impl Door {
     /// The refusal of a command that was held as long as may be.
     pub(super) fn refusal(&self, which: Which) -> Reply {
+        if let Some(uncertain) = self.uncertain_reply(which) {
+            return uncertain.clone();
+        }
         let Some(batch) = self.batches.get(&which.batch) else { return overfull() };
         let entry = &batch.commands[which.place as usize];
         let Some(range) = entry.request.as_ref().map(|request| request.range) else { return overfull() };

@@ -1,6 +1,7 @@
 //! Small facts of holding, sending and refusing. Random worlds stand in `random`.
 
 mod random;
+mod resending;
 
 use super::deadlines::GRACE;
 use super::*;

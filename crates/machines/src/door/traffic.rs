@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 
 use super::refusals::Why;
+use super::resending::Resendable;
 use super::{CARRY, CARRY_BYTES};
 use keyval_messages::client::Request;
 use keyval_types::{Incarnation, Instant, NodeId, RangeId};
@@ -47,6 +48,8 @@ pub(super) struct Batch {
     pub passes_on: bool,
     pub commands: Vec<Entry>,
     pub open: u32,
+    /// Set if the only command is a transaction that may be resent.
+    pub resendable: Option<Box<Resendable>>,
 }
 
 /// One command of it.
@@ -107,6 +110,8 @@ pub(super) struct Line {
     pub flying: u32,
     /// The one message in which all of those left.
     pub carry: u64,
+    /// The command in that message may be resent, so no other joins it.
+    pub is_exclusive: bool,
     /// In the order of coming in.
     pub parked: BTreeSet<Which>,
 }

@@ -10,6 +10,8 @@
 //!
 //! The receipt with an empty name records that a pop got no receipt because the range had too many.
 
+mod transactions;
+
 use std::time::Duration;
 
 use keyval_engine::commands::blocking::BlockingReply;

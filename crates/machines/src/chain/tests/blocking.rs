@@ -1,5 +1,7 @@
 //! Waiters and receipts at the head.
 
+mod resent;
+
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_messages::client::Words;
 

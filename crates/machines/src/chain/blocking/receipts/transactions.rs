@@ -1,0 +1,73 @@
+//! Receipts of transactions, with which a head applies a resent transaction at most once.
+//!
+//! The name is that of the connection's receipt for pops, followed by `t`. The value has the transaction's number, and its reply
+//! unless that is too large. The receipt named `t` alone records that a transaction got none because the range had too many.
+
+use keyval_engine::commands::ReplyWriter;
+use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_messages::client::Reply;
+use keyval_types::NodeId;
+use keyval_wire::codec;
+
+use super::{MAX_RECEIPT_BYTES, MAX_RECEIPTS, Receipt};
+use crate::chain::{Context, Invocation, RangeReplica, Status};
+
+const SUFFIX: &[u8] = b"t";
+const OVERFLOW: &[u8] = SUFFIX;
+
+/// A larger reply is not kept, because it would be replicated with every such transaction.
+const MAX_REPLY_BYTES: usize = 16 << 10;
+
+impl RangeReplica {
+    /// Executes a transaction unless it may have run before. `reply` is as for [`RangeReplica::execute`].
+    pub(in crate::chain) fn execute_once(
+        &mut self,
+        (from, id): (NodeId, TransactionId),
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let name = [[from.0, id.incarnation.0, id.client].map(u64::to_be_bytes).as_flattened(), SUFFIX].concat();
+        self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+            if let Some(earlier) = replica.earlier_reply(&name, id) {
+                return reply.replace(earlier);
+            }
+            replica.run(invocation, reply, ctx);
+            // A transaction whose script has to run again is rolled back.
+            if ctx.around.scripts.retry.is_none() {
+                let result = reply.take_value().expect("a queued command's reply is built as a value");
+                replica.keep_reply(&name, id, &result, ctx);
+                reply.replace(result);
+            }
+        })
+    }
+
+    /// The reply to a transaction that must not run, because it has run or may have.
+    fn earlier_reply(&self, name: &[u8], id: TransactionId) -> Option<Reply> {
+        let unknown = || Reply::error("UNCERTAIN the reply was lost; the transaction may or may not have been applied");
+        match self.keyspace.receipt(name).and_then(Receipt::decode) {
+            Some(receipt) if receipt.attempt == id.number => {
+                Some(codec::decode(receipt.reply).unwrap_or_else(|_| unknown()))
+            }
+            Some(receipt) if receipt.attempt > id.number => Some(unknown()),
+            // Without room, nothing would keep the first request from running after this one.
+            _ => (id.is_resent && (self.keyspace.receipt(OVERFLOW).is_some() || !self.has_room_for_transaction()))
+                .then(unknown),
+        }
+    }
+
+    /// Adds the receipt to the change log.
+    fn keep_reply(&self, name: &[u8], id: TransactionId, result: &Reply, ctx: &mut Context) {
+        if !self.has_room_for_transaction() && self.keyspace.receipt(name).is_none() {
+            return self.put_receipt(OVERFLOW, 0, &[], ctx);
+        }
+        let room = (MAX_RECEIPT_BYTES / 2).saturating_sub(self.keyspace.receipt_bytes()).min(MAX_REPLY_BYTES);
+        let encoded = (result.weight() <= room).then(|| codec::encode(result)).filter(|encoded| encoded.len() <= room);
+        self.put_receipt(name, id.number, encoded.as_deref().unwrap_or_default(), ctx);
+    }
+
+    /// Half of the receipts are reserved for pops, whose results cannot be read again.
+    fn has_room_for_transaction(&self) -> bool {
+        self.keyspace.receipt_count() < MAX_RECEIPTS / 2
+    }
+}

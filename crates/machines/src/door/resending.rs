@@ -1,0 +1,77 @@
+//! Resends a transaction of a pinned database whose outcome is unknown, so that a failover does not show as `UNCERTAIN`.
+//!
+//! Job queues depend on this: Celery pops a message and then stores it with a transaction, and loses the job if that fails.
+//!
+//! - The transaction gets an id, and the head keeps its reply in a receipt that is part of the same write. Any later head therefore
+//!   either returns that reply or runs the transaction for the first time.
+//! - It is sent without other commands of its line, so a resend cannot change their order.
+//! - Once it may have been applied, it is never refused as not applied.
+
+use std::time::Duration;
+
+use keyval_engine::commands::transaction_id::TransactionId;
+use keyval_messages::client::{Reply, Request};
+use keyval_types::Instant;
+
+use super::refusals::Why;
+use super::traffic::{Destination, Route, Which};
+use super::{Door, Effect};
+use crate::chain::RECEIPT_LIFETIME;
+
+/// With a longer `client.park`, a resend could arrive after the receipt was deleted.
+const MAX_PARK: Duration = Duration::from_secs(RECEIPT_LIFETIME.as_secs() / 3);
+
+/// The state of a transaction that may be resent.
+#[derive(Debug)]
+pub(super) struct Resendable {
+    id: TransactionId,
+    /// The client's reply if no head gives one. Set once the outcome of a send is unknown.
+    pub uncertain: Option<Reply>,
+}
+
+impl Door {
+    /// Gives the only command of a new batch an id, if it is a transaction that may be resent. Pipelines get none, because they would
+    /// need a round trip for each transaction. A client of the head needs none, because it loses its connection with the head.
+    pub(super) fn make_resendable(
+        &self,
+        batch: u64,
+        session: u64,
+        requests: &mut [Request],
+    ) -> Option<Box<Resendable>> {
+        let [request] = requests else { return None };
+        let is_eligible = request.write
+            && request.words.first().is_some_and(|name| name == "EXEC")
+            && self.is_pinned(request.range)
+            && self.route(request.range) != Route::To(Destination::Here)
+            && self.config.park <= MAX_PARK;
+        is_eligible.then(|| {
+            let id = TransactionId {
+                incarnation: self.config.incarnation,
+                client: session,
+                number: batch,
+                is_resent: false,
+            };
+            request.words = id.prefix(&request.words);
+            Box::new(Resendable { id, uncertain: None })
+        })
+    }
+
+    /// Handles a write that may or may not have been applied: parks it if it may be resent, and otherwise answers it with `reply`.
+    pub(super) fn on_unknown_outcome(&mut self, now: Instant, which: Which, reply: Reply, effects: &mut Vec<Effect>) {
+        let batch = self.batches.get_mut(&which.batch).expect("the command is not answered");
+        let (Some(resendable), Some(request)) = (&mut batch.resendable, &mut batch.commands[0].request) else {
+            return self.conclude(which, reply, effects);
+        };
+        if batch.end <= now {
+            return self.conclude(which, reply, effects);
+        }
+        request.words = TransactionId { is_resent: true, ..resendable.id }.prefix(&request.words);
+        resendable.uncertain = Some(reply);
+        self.park(now, which, Why::Unreachable, effects);
+    }
+
+    /// The reply that takes the place of a refusal, if the command may have been applied.
+    pub(super) fn uncertain_reply(&self, which: Which) -> Option<&Reply> {
+        self.batches.get(&which.batch)?.resendable.as_ref()?.uncertain.as_ref()
+    }
+}
