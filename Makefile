@@ -42,6 +42,7 @@ check: ## Check format and lints and run the fast tests; use it before each comm
 
 test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
 ifeq ($(TESTS),)
+	tests/programs/install.sh python || echo "Celery and RQ are not installed; their tests need python3 with venv, and PyPI" >&2
 	$(CARGO_TEST) --tests --no-fail-fast
 	$(CARGO) test --locked --doc
 	$(TARGET)/debug/keyval sim run --seeds 1..37 --minutes 2
@@ -50,7 +51,8 @@ else
 endif
 
 # Slow tests are the ignored ones in tests/cluster and tests/differential. Ignored tests elsewhere are manual measurements and tools, and do not run here.
-test-long: build ## Run the slow tests: real processes under load, the upgrade, a million commands against Valkey, 200 seeds, fuzzing and containers
+test-long: build ## Run the slow tests: real processes under load, real programs, the upgrade, a million commands against Valkey, 200 seeds, fuzzing and containers
+	tests/programs/install.sh
 	released=$$(tests/released-binary.sh) && KEYVAL_RELEASED_BINARY=$$released KEYVAL_BINARY=$(TARGET)/release/keyval \
 		$(CARGO_TEST) --test cluster -- --include-ignored
 	KEYVAL_BINARY=$(TARGET)/release/keyval $(CARGO_TEST) --test differential -- --ignored
@@ -66,6 +68,7 @@ verify: ## Check format, lints, docs, scripts and licences; changes nothing
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --lib --examples --no-deps --document-private-items --quiet
 	@command -v shellcheck >/dev/null || { echo "make verify needs shellcheck (apt-get install shellcheck)" >&2; exit 1; }
 	shellcheck $(SCRIPTS)
+	tests/programs/lint.sh
 	$(MAKE) --no-print-directory $(TOOLS)/bin/cargo-deny
 	$(CARGO) fetch --locked --quiet
 	$(TOOLS)/bin/cargo-deny --offline --log-level error check licenses bans sources
@@ -75,6 +78,7 @@ fix: ## Format, and apply the fixes that the linter suggests
 	$(CARGO) fmt --all
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
 	$(CARGO) fmt --all
+	tests/programs/lint.sh --fix
 
 build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)

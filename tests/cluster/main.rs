@@ -43,6 +43,7 @@ mod pipelines;
 mod places;
 #[path = "../../src/archive/postgres/server.rs"]
 mod postgres;
+mod programs;
 mod pubsub;
 mod recovery;
 mod refusals;

@@ -1,0 +1,42 @@
+#!/usr/bin/env bash
+# Runs a program with the libraries of install.sh, against the server that REDIS_URL names. The database should be empty.
+#
+#   REDIS_URL=redis://127.0.0.1:6234/1 tests/programs/run.sh tests/programs/python/celery_tasks.py [ARGUMENT...]
+#
+# With --check before the program, only checks that its libraries are installed.
+set -euo pipefail
+
+installed=$(realpath -m "${KEYVAL_PROGRAMS:-$(dirname "$0")/../../target/programs}")
+launch='exec'
+if [ "$1" = --check ]; then
+  launch=true
+  shift
+fi
+program=$(realpath "$1")
+shift
+
+missing() { echo "$1" >&2 && exit 1; }
+require_set() { [ -f "$installed/$1/pins" ] || missing "run tests/programs/install.sh $1"; }
+
+case $program in
+  *.py)
+    module=$(basename "$program" .py)
+    if [[ $module == arq_* ]]; then libraries=arq; else libraries=python; fi
+    require_set $libraries
+    export PATH=$installed/$libraries/bin:$PATH PYTHONPATH=${program%/*} PYTHONPYCACHEPREFIX=$installed/pycache PYTHONUNBUFFERED=1
+    # Without cached bytecode, RQ compiles some of its modules for every job.
+    unset PYTHONDONTWRITEBYTECODE
+    # Imported, because a worker finds a job's function by its module's name, which must not be __main__.
+    $launch python -c "import $module; $module.main()" "$@"
+    ;;
+  *.js)
+    require_set javascript
+    export NODE_PATH=$installed/javascript/node_modules
+    $launch node "$program" "$@"
+    ;;
+  *.rb)
+    command -v sidekiq >/dev/null || missing "install Sidekiq (apt-get install ruby-sidekiq)"
+    $launch ruby "$program" "$@"
+    ;;
+  *) echo "not a program: $program" >&2 && exit 2 ;;
+esac
