@@ -1,0 +1,164 @@
+#!/usr/bin/env bash
+# Compares keyval and Valkey on what job queues depend on, in alternating rounds, and prints Markdown tables of the medians.
+#
+#   benches/programs.sh [wake] [script] [bullmq]
+#
+#   wake     the time from RPUSH until a client that is blocked in BLPOP has the element
+#   script   the server's CPU per EVALSHA, on one node without replicas
+#   bullmq   the jobs per second of one BullMQ worker
+#
+# wake and bullmq compare database 1 of three nodes that keep two copies with a Valkey that has one replica. Neither persists.
+# KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH.
+set -euo pipefail
+shopt -s inherit_errexit
+
+root=$(dirname "$0")/..
+keyval=${KEYVAL_BINARY:-$root/target/release/keyval}
+rounds=${ROUNDS:-5}
+requests=${REQUESTS:-300000}
+jobs=${JOBS:-10000}
+port=${PORT:-36330}
+valkey_port=$((port + 5))
+folder=$(mktemp -d)
+pids=()
+trap 'stop_all; rm -rf "$folder"' EXIT
+
+stop_all() {
+  [ ${#pids[@]} -eq 0 ] || { kill -KILL "${pids[@]}" && wait "${pids[@]}"; } 2>/dev/null || true
+  pids=()
+  rm -rf "${folder:?}"/*
+}
+
+# wait_until COMMAND...
+wait_until() {
+  for _ in $(seq 600); do
+    ! "$@" >/dev/null 2>&1 || return 0
+    sleep 0.1
+  done
+  echo "timed out: $*" >&2
+  exit 1
+}
+
+# replies PORT PATTERN COMMAND...: whether the reply in database 1 matches.
+replies() { [[ $(valkey-cli -p "$1" -n 1 "${@:3}") =~ $2 ]]; }
+
+# start_keyval PORT [SETTING...]
+start_keyval() {
+  local client=$1 setting options=()
+  shift
+  for setting in "node.data_dir=$folder/$client" "node.name=n$client" node.workers=1 archive.mode=off \
+    "client.listen=127.0.0.1:$client" "cluster.listen=127.0.0.1:$((client + 10))" "console.listen=127.0.0.1:$((client + 20))" \
+    "peer.listen=127.0.0.1:$((client + 30))" "$@"; do
+    options+=(--set "$setting")
+  done
+  "$keyval" node "${options[@]}" >"$folder/$client.log" 2>&1 &
+  pids+=($!)
+}
+
+# start_valkey PORT [OPTION...]
+start_valkey() {
+  mkdir "$folder/$1"
+  valkey-server --bind 127.0.0.1 --port "$1" --save '' --dir "$folder/$1" --repl-diskless-sync-delay 0 "${@:2}" >/dev/null &
+  pids+=($!)
+  wait_until replies "$1" PONG PING
+}
+
+mesh_view() { valkey-cli -p "$port" MESH "$1" | python3 -c "import json, sys; view = json.load(sys.stdin); print($2)"; }
+mesh_is_settled() {
+  [ "$(mesh_view status 'view["nodes"]["up"], view["ranges"]["loading"], view["ranges"]["leaving"]')" = '3 0 0' ] &&
+    "$keyval" ctl --at "127.0.0.1:$port" rolling --check
+}
+
+# Starts both replicated setups. Sets head_port to the head of database 1, and other_port to the node without a replica of it.
+start_replicated() {
+  local replica_port
+  start_keyval "$port" mesh.found=true replication.factor=2 mesh.ranges=16
+  start_keyval $((port + 1)) "mesh.join=127.0.0.1:$((port + 30))"
+  start_keyval $((port + 2)) "mesh.join=127.0.0.1:$((port + 30))"
+  start_valkey "$valkey_port"
+  start_valkey $((valkey_port + 1)) --replicaof 127.0.0.1 "$valkey_port"
+  wait_until replies "$valkey_port" state=online INFO replication
+  wait_until mesh_is_settled
+  wait_until replies "$port" '^0$' DEL ready
+  wait_until mesh_is_settled
+  read -r head_port replica_port < <(mesh_view map '*(holder["name"][1:] for holder in view["databases"][0]["holders"])')
+  other_port=$((3 * port + 3 - head_port - replica_port))
+}
+
+median() { sort -g | awk '{ all[NR] = $1 } END { printf "%.2f", all[int((NR + 1) / 2)] }'; }
+
+# compare LABEL KEYVAL_PORT MEASURE...: prints a table row. MEASURE takes a port as its last argument and prints a number.
+compare() {
+  local label=$1 keyval_port=$2 ours theirs
+  shift 2
+  for _ in $(seq "$rounds"); do
+    ours=$("$@" "$keyval_port")
+    theirs=$("$@" "$valkey_port")
+    echo "$ours $theirs"
+  done >"$folder/figures"
+  printf '| %s | %g | %g | %s |\n' "$label" "$(awk '{ print $1 }' "$folder/figures" | median)" \
+    "$(awk '{ print $2 }' "$folder/figures" | median)" "$(awk '{ print $1 / $2 }' "$folder/figures" | median)"
+}
+
+# run_program FILE [ARGUMENT...] PORT
+run_program() {
+  replies "${*: -1}" OK FLUSHDB
+  REDIS_URL=redis://127.0.0.1:${*: -1}/1 "$root/tests/programs/run.sh" "$root/benches/programs/$1" "${@:2:$#-2}"
+}
+
+wake() {
+  "$root/tests/programs/install.sh" python >&2
+  start_replicated
+  printf '| Both clients are connected to | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
+  compare 'the head' "$head_port" run_program wake_up.py
+  compare 'a node without a replica' "$other_port" run_program wake_up.py
+  stop_all
+}
+
+cpu_ns() { cat /proc/"$1"/task/*/schedstat | awk '{ sum += $1 } END { printf "%.0f", sum }'; }
+
+# script_cost SOURCE PORT: the server's CPU microseconds per call.
+script_cost() {
+  local pid=${pids[$(($2 == port ? 0 : 1))]} sha before
+  sha=$(valkey-cli -p "$2" SCRIPT LOAD "$1")
+  replies "$2" '^[0-9]+$' EVALSHA "$sha" 1 key
+  before=$(cpu_ns "$pid")
+  taskset -c 0 valkey-benchmark -p "$2" --dbnum 1 -c 50 -P 16 -n "$requests" -r 100000 -q EVALSHA "$sha" 1 key:__rand_int__ >/dev/null
+  awk -v ns=$(($(cpu_ns "$pid") - before)) -v requests="$requests" 'BEGIN { print ns / requests / 1000 }'
+}
+
+script() {
+  local pid
+  start_keyval "$port" mesh.found=true replication.factor=1
+  start_valkey "$valkey_port"
+  wait_until replies "$port" '^0$' DEL ready
+  for pid in "${pids[@]}"; do taskset -a -p -c 1 "$pid" >/dev/null; done
+  printf '| Script | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
+  compare 'No command' "$port" script_cost 'return 1'
+  compare 'A rate limiter: INCR, and EXPIRE of a new key' "$port" script_cost \
+    "local count = redis.call('incr', KEYS[1]) if count == 1 then redis.call('expire', KEYS[1], 3600) end return count"
+  stop_all
+}
+
+bullmq() {
+  local concurrency
+  "$root/tests/programs/install.sh" javascript >&2
+  start_replicated
+  printf '| Worker | keyval, jobs/s | Valkey, jobs/s | Ratio |\n|---|--:|--:|--:|\n'
+  for concurrency in 1 50; do
+    compare "Concurrency $concurrency, at the head" "$head_port" run_program bullmq_rate.js "$jobs" $concurrency
+    compare "Concurrency $concurrency, at a node without a replica" "$other_port" run_program bullmq_rate.js "$jobs" $concurrency
+  done
+  stop_all
+}
+
+[ $# -gt 0 ] || set -- wake script bullmq
+for part in "$@"; do
+  case $part in
+    wake) wake ;;
+    script) script ;;
+    bullmq) bullmq ;;
+    *) echo "unknown part: $part" >&2 && exit 2 ;;
+  esac
+  echo
+done
