@@ -199,6 +199,6 @@ fn a_push_wakes_a_client_without_waiting_for_a_timer() {
             assert_eq!(receive(&mut pusher), "1");
         }
         delays.sort();
-        println!("node {node}: median from push to reply {:?}", delays[delays.len() / 2]);
+        eprintln!("node {node}: median from push to reply {:?}", delays[delays.len() / 2]);
     }
 }

@@ -31,9 +31,12 @@ pub(crate) struct State {
     pub exchange: Exchange,
     /// The functions of the library that is being loaded. None at other times.
     pub registered: RefCell<Option<Registered>>,
-    /// The text of the uncaught error, and the chunk and line that raised it.
-    pub failure: Cell<Option<(String, Option<(String, usize)>)>>,
+    /// The text of the uncaught error, and where it was raised.
+    pub failure: Cell<Option<(String, Option<SourceLine>)>>,
 }
+
+/// The name of a chunk, and a line in it.
+type SourceLine = (String, usize);
 
 /// One call of a Rust function. Argument indexes begin at 0.
 pub(crate) struct Call<'a> {

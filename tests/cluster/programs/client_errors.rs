@@ -80,7 +80,7 @@ fn measure(name: &str, event: impl Fn(&mut Mesh)) -> BTreeMap<String, Outcome> {
         }
     }
     for (client, Outcome { errors, repeated, longest_wait_ms }) in &outcomes {
-        println!("{name}, {client}: errors {errors:?}, {repeated} applied twice, longest wait {longest_wait_ms} ms");
+        eprintln!("{name}, {client}: errors {errors:?}, {repeated} applied twice, longest wait {longest_wait_ms} ms");
     }
     outcomes
 }

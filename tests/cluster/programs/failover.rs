@@ -117,7 +117,7 @@ impl<'a> Queue<'a> {
             let held = start_role(self.program, self.mesh, self.node, "held").finish();
             let unfinished = &acknowledged - &self.done();
             let (count, restarts) = (acknowledged.len(), self.restarts);
-            println!("{count} acknowledged, unfinished {unfinished:?}, held {held:?}, {restarts} worker restarts");
+            eprintln!("{count} acknowledged, unfinished {unfinished:?}, held {held:?}, {restarts} worker restarts");
             unfinished.iter().all(|job| held.contains(job))
         });
     }
