@@ -6,6 +6,7 @@
 //! `KEYVAL_SECONDS` and `KEYVAL_SEED` set the length and the faults of `bad_days`. `KEYVAL_KEYS` and `KEYVAL_MEGABYTES` set how much
 //! data is repaired or moved, and `KEYVAL_RATE` the writes per second meanwhile.
 
+mod admin;
 mod archive;
 mod backup;
 mod bad_days;
@@ -42,6 +43,7 @@ mod pipelines;
 mod places;
 #[path = "../../src/archive/postgres/server.rs"]
 mod postgres;
+mod programs;
 mod pubsub;
 mod recovery;
 mod refusals;
@@ -54,6 +56,7 @@ mod scripts;
 mod shared;
 mod shift;
 mod siege;
+mod topology;
 mod transactions;
 mod typed_commands;
 mod upgrade;

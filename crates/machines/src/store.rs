@@ -91,7 +91,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        (self.around.read_bytes, self.around.aggregate_bytes) = (0, 0);
+        (self.around.read_bytes, self.around.copied_bytes) = (0, 0);
         self.around.refused.clear();
         let input = if self.around.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
@@ -121,6 +121,7 @@ impl Machine for Store {
             Input::Archived(number) => self.on_archived(number),
             Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
             Input::KeepNow => self.keep_now(now),
+            Input::FlushArchive => self.around.keeping.hurry(now.instant),
             Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::keep_anew),
             Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
             Input::Recalled { range, copy } => self.on_recalled(now, range, copy.map(|copy| *copy), effects),
@@ -192,11 +193,12 @@ impl Store {
                 expiry: Expiry::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
-                aggregate_bytes: 0,
+                copied_bytes: 0,
                 refused: BTreeSet::new(),
                 memory: Memory::of_worker(config.worker, config.workers),
                 sharded_ranges: usize::MAX,
                 pin_zero: false,
+                is_no_touch: false,
                 keyspace_events: KeyspaceEvents::NONE,
                 unused_ranges: 0..0,
                 pinned_backlog_bytes: limits.backlog_bytes,

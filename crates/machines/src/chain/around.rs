@@ -155,8 +155,8 @@ pub struct Around {
     pub waiting: (usize, usize),
     /// Bytes of values that were read for replies, given or waiting, in this step.
     pub read_bytes: usize,
-    /// Bytes of memory that the aggregates among those replies take.
-    pub aggregate_bytes: usize,
+    /// Bytes of memory that those replies do not share with the keyspace.
+    pub copied_bytes: usize,
     /// Of which sessions a command for which range was refused in this step because there was no room.
     pub refused: BTreeSet<(Session, RangeId)>,
     pub memory: Memory,
@@ -164,6 +164,8 @@ pub struct Around {
     pub sharded_ranges: usize,
     /// Whether database 0 is pinned.
     pub pin_zero: bool,
+    /// Whether the reads of the running command leave idle times and access frequencies alone.
+    pub is_no_touch: bool,
     /// The value of `notify-keyspace-events`.
     pub keyspace_events: KeyspaceEvents,
     /// The ranges that database 0 would use otherwise. They refuse commands on keys.
@@ -218,7 +220,14 @@ impl Around {
     #[inline]
     pub fn options(&self, range: RangeId) -> Options {
         let level = self.dictionary.as_ref().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
-        Options { level, packed_bytes: self.limits.packed_bytes, pinned: range.pinned_database(self.sharded_ranges) }
+        let events = self.dictionary.as_ref().map(|dictionary| dictionary.config.keyspace_events);
+        let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
+        Options {
+            level,
+            events,
+            packed_bytes: self.limits.packed_bytes,
+            pinned: range.pinned_database(self.sharded_ranges),
+        }
     }
 
     /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.

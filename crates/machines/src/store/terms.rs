@@ -136,6 +136,8 @@ pub enum Input {
     },
     /// A job from [`Store::take_script_job`](super::Store::take_script_job) has run.
     ScriptFinished(Box<ScriptJob>),
+    /// Hand the archive all changes now, without waiting for the window to end.
+    FlushArchive,
 }
 
 /// What a store machine can ask for.
@@ -217,6 +219,6 @@ pub enum Effect {
     },
     /// This store's pinned ranges take this many bytes (to the other stores of this node).
     PinnedBytes(usize),
-    /// These may reach their listeners (to the broker).
-    Announce(Vec<Announcement>),
+    /// These announcements of a range may reach their listeners (to the broker).
+    Announce(RangeId, Vec<Announcement>),
 }

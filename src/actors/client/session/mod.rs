@@ -20,6 +20,8 @@ mod read_ahead;
 mod reading;
 mod reply_cache;
 mod scripting;
+mod server;
+mod topology;
 mod transaction;
 
 use std::cell::RefCell;
@@ -46,7 +48,7 @@ use crate::actors::store::worker::{Use, Worker};
 use crate::commands::errors;
 use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::{Reply, WordList};
+use crate::messages::client::{Reply, Request, WordList};
 use crate::resp::{self, Parser};
 use batch::Batch;
 use blocking::Blocking;
@@ -58,6 +60,9 @@ use read_ahead::ReadAhead;
 use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
+pub use server::IdleTimeoutChanged;
+pub use topology::Announce;
+use topology::Notices;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
 const MAX_BATCH_COMMANDS: usize = 256;
@@ -142,6 +147,7 @@ pub struct Session {
     has_caught_up: bool,
     /// The client wants no reply to the suspended command.
     is_suspended_mute: bool,
+    notices: Notices,
     reply_cache: Rc<RefCell<ReplyCache>>,
     worker: Rc<Worker>,
     reply_inbox: Rc<ReplyInbox>,
@@ -205,6 +211,7 @@ impl Session {
             blocking: Blocking::default(),
             has_caught_up: false,
             is_suspended_mute: false,
+            notices: Notices::default(),
             reply_cache,
             worker,
             reply_inbox: Rc::default(),
@@ -278,7 +285,7 @@ impl Session {
         let Some(requests) = self.batch.take_requests() else { return };
         let submit = Submit {
             session: context.address(),
-            client: self.client.id,
+            client: self.client.id | if self.connection.state.no_touch { Request::NO_TOUCH } else { 0 },
             requests,
             passes_on: self.connection.forwards(),
             reads_here: self.connection.accepts_replica_reads(),
@@ -292,12 +299,14 @@ impl Session {
         self.interrupt_if_closing(context);
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
+            self.write_notices();
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
                     || self.run_deferred()
                     || self.resume_transaction()
                     || self.resume_scripting(context)
                     || self.write_pushes();
+            self.write_notices();
             self.longest = self.longest.max(self.output.len());
             if round >= MAX_WRITES_PER_TURN && !self.output.is_empty() {
                 self.drain(context);
@@ -329,7 +338,7 @@ impl Session {
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () if self.connection.state.subscriptions.any() => None,
-            () => settings.idle_timeout,
+            () => self.node.server.idle_timeout(),
         }
     }
 

@@ -22,7 +22,10 @@ impl<'a> Txn<'a> {
     pub fn read_any(&mut self, key: &[u8]) -> Option<(Entry<'_>, Option<Collection<'_>>)> {
         self.prepare_read(key);
         let (hint, seconds) = (self.hint(key), self.now.instant.seconds());
-        let (entry, collection) = self.keyspace.read_collection(hint, key, seconds, self.counts_reads)?;
+        let (entry, collection) = match self.is_no_touch {
+            true => self.keyspace.peek_at(hint, key).map(|entry| (entry, self.keyspace.collection(entry)))?,
+            false => self.keyspace.read_collection(hint, key, seconds, self.counts_reads)?,
+        };
         Some((unless_expired(entry, hint, self.now.wall_ms, self.log)?, collection))
     }
 
@@ -106,14 +109,16 @@ impl<'a> Txn<'a> {
         let Some(entry) = self.keyspace.peek_at(hint, key).filter(|entry| !entry.is_over(wall_ms)) else { return };
         let Some(header @ Stored::Header { id, .. }) = entry.stored() else { return };
         let hash = self.keyspace.view(header);
-        match hash.expired_len(wall_ms) {
+        let (expired, len) = (hash.expired_len(wall_ms), hash.len());
+        match expired {
             0 => return,
-            expired if expired == hash.len() => self.log.delete(hint, key),
+            _ if expired == len => self.log.delete(hint, key),
             _ => {
                 hash.expired(wall_ms).for_each(|field| self.log.delete_element(id, field));
                 self.log.put_collection(hint, key, header, entry.expires_ms);
             }
         }
+        self.log.outbox.notify_expired_fields(key, expired == len);
         self.log.apply_early(self.keyspace);
     }
 }

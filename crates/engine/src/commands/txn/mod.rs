@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use keyval_messages::chain::{COPIED, DataRef, RecordKind};
-use keyval_types::{Database, FeatureLevel, Now};
+use keyval_types::{Database, FeatureLevel, KeyspaceEvents, Now};
 
 use super::scripting::Scripting;
 use super::{Audience, ChangeLog};
@@ -32,11 +32,13 @@ pub struct Options {
     pub packed_bytes: usize,
     /// The database, if the keyspace is all of a pinned one.
     pub pinned: Option<Database>,
+    /// The keyspace notifications that are wanted.
+    pub events: KeyspaceEvents,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None }
+        Self { level: FeatureLevel::HIGHEST, packed_bytes: COPIED, pinned: None, events: KeyspaceEvents::NONE }
     }
 }
 
@@ -47,6 +49,7 @@ pub struct Txn<'a> {
     log: &'a mut ChangeLog,
     now: Now,
     counts_reads: bool,
+    is_no_touch: bool,
     options: Options,
     rules: CallRules<'a>,
     scripting: Option<&'a Scripting>,
@@ -65,6 +68,7 @@ impl<'a> Txn<'a> {
             log,
             now,
             counts_reads: false,
+            is_no_touch: false,
             options,
             rules,
             scripting: None,
@@ -77,6 +81,7 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn configure(&mut self, options: Options) {
         self.options = options;
+        self.log.outbox.configure(options);
     }
 
     /// Provides the stored scripts and the limits. Without them, `EVAL` runs under the limits of a worker.
@@ -116,6 +121,12 @@ impl<'a> Txn<'a> {
         self.counts_reads = counts_reads;
     }
 
+    /// Makes reads leave the idle times and access frequencies of keys alone, for `CLIENT NO-TOUCH`.
+    #[inline]
+    pub fn set_no_touch(&mut self, is_no_touch: bool) {
+        self.is_no_touch = is_no_touch;
+    }
+
     /// Saves the search for a key that was prefetched.
     #[inline]
     pub fn use_hint(&mut self, key: &'a [u8], hint: Hint) {
@@ -138,10 +149,18 @@ impl<'a> Txn<'a> {
     /// Reads a key of any type, and counts that as an access for eviction.
     #[inline(always)]
     pub fn get(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        if self.is_no_touch {
+            return self.get_untouched(key);
+        }
         self.prepare_read(key);
         let hint = self.hint(key);
         let entry = self.keyspace.read(hint, key, self.now.instant.seconds(), self.counts_reads)?;
         unless_expired(entry, hint, self.now.wall_ms, self.log)
+    }
+
+    #[cold]
+    fn get_untouched(&mut self, key: &[u8]) -> Option<Entry<'_>> {
+        self.peek(key)
     }
 
     /// Reads a key without counting an access: for metadata, or ahead of a write, which counts by itself.
@@ -161,8 +180,15 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Counts an access to a key under every eviction policy.
+    /// Counts an access to a key under every eviction policy, unless the client has asked for none.
     pub fn touch(&mut self, key: &[u8]) {
+        if !self.is_no_touch {
+            self.force_touch(key);
+        }
+    }
+
+    /// Counts an access to a key even in `CLIENT NO-TOUCH` mode.
+    pub fn force_touch(&mut self, key: &[u8]) {
         self.keyspace.read(self.hint(key), key, self.now.instant.seconds(), true);
     }
 
@@ -188,6 +214,7 @@ impl<'a> Txn<'a> {
         if self.has_passed(expires_ms) {
             self.delete(key);
         } else {
+            self.notify_if_new(key);
             self.log.put(RecordKind::String, self.hint(key), key, value, expires_ms);
         }
     }
@@ -239,5 +266,6 @@ fn unless_expired<'a>(entry: Entry<'a>, hint: Hint, wall_ms: u64, log: &mut Chan
     }
     log.delete(hint, entry.key());
     log.expired += 1;
+    log.outbox.notify(KeyspaceEvents::EXPIRED, "expired", entry.key());
     None
 }
