@@ -19,7 +19,7 @@ use keyval::messages::archive::{Archived, Record};
 use keyval::messages::chain::{Change, Value};
 use keyval::messages::client::Reply;
 use keyval::messages::election::{Entry, HardState, Payload, Recovered, Save, Seats, Snapshot};
-use keyval::messages::peer::{Answer, Greeting, Lane, Proof};
+use keyval::messages::peer::{Answer, Credentials, Greeting, Lane};
 use keyval::resp::{Limits, Parser, Protocol, ProtocolError, decode, encode};
 use keyval::sim::script::{ByHand, help};
 use keyval::sim::swarm::{Options, play};
@@ -88,7 +88,7 @@ pub fn peer_frames(data: &[u8]) {
     while let Ok(Some(frame)) = Frames::new(HANDSHAKE_LIMIT).next(&mut buffer) {
         let _ = frame::value::<Greeting>(&frame);
         let _ = frame::value::<Answer>(&frame);
-        let _ = frame::value::<Proof>(&frame);
+        let _ = frame::value::<Credentials>(&frame);
         let _ = frame::join_message(&frame);
     }
 }

@@ -23,7 +23,7 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// The crates under `crates/` that are not pure logic. All others use no clock, socket, thread or unordered map.
-const NOT_PURE: &[&str] = &["bench", "chaos", "client", "faults", "local", "os", "types"];
+const NOT_PURE: &[&str] = &["bench", "chaos", "client", "faults", "local", "os", "tls", "types"];
 
 /// Crates of plain data.
 const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];

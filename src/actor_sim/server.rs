@@ -203,6 +203,7 @@ impl Server {
             journal,
             archive: None,
             listeners,
+            tls: None,
         };
         let actors = LocalSet::new();
         let started = incarnation.clone();

@@ -14,14 +14,16 @@ use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::state::node::Node;
 use crate::actors::state::server::client_capacity;
+use crate::actors::state::tls::Tls;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor};
 use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
-use crate::io::{allocator, sockets};
+use crate::io::{allocator, privacy, sockets};
 use crate::settings::Settings;
 
 /// Runs a node until it is stopped or fails.
 pub fn run(mut settings: Settings) -> ExitCode {
+    privacy::create_files_privately();
     fit_clients_to_file_limit(&mut settings);
     let resources = match open(settings) {
         Ok(resources) => resources,
@@ -52,6 +54,7 @@ pub fn run(mut settings: Settings) -> ExitCode {
 /// Binds the ports first, because a port in use means that another node may be using the data directory.
 fn open(mut settings: Settings) -> Result<Resources, String> {
     settings.peer.listen = settings.peer_listen_address();
+    let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let listeners = Listeners {
         client: bind("client.listen", settings.client.listen)?,
         cluster: bind("cluster.listen", settings.cluster.listen)?,
@@ -59,6 +62,9 @@ fn open(mut settings: Settings) -> Result<Resources, String> {
         console: bind("console.listen", settings.console.listen)?,
     };
     let journal = Journal::open(&settings.node.data_dir).map_err(|error| error.to_string())?;
+    if let Err(error) = privacy::protect(&settings.node.data_dir) {
+        tracing::warn!("other users may be able to read {}: {error}", settings.node.data_dir.display());
+    }
     match journal.mesh() {
         Some(_) => rejoin::finish(&settings.node.data_dir),
         None => rejoin::adjust_settings(&mut settings)?,
@@ -72,7 +78,7 @@ fn open(mut settings: Settings) -> Result<Resources, String> {
         );
     }
     let archive = directory::open(&settings, &journal)?;
-    Ok(Resources { settings, environment: Environment::Real, journal, archive, listeners })
+    Ok(Resources { settings, environment: Environment::Real, journal, archive, listeners, tls })
 }
 
 fn bind(key: &str, address: SocketAddr) -> Result<Listener, String> {

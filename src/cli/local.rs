@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use keyval_client::TlsArguments;
 use keyval_local::layout::{self, NodeInfo, lay_out};
 use keyval_local::nodes::{self, Ended, Running};
 use keyval_local::ready::{self, News};
@@ -29,7 +30,8 @@ const LOOK: Duration = Duration::from_millis(50);
 const ABOUT: &str = "\
 Prints \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
 A killed node is not restarted automatically, so that you can watch the mesh react. SIGUSR1 restarts all stopped nodes with \
-the same directories and ports. Ctrl-C or SIGTERM stops all nodes.";
+the same directories and ports. Ctrl-C or SIGTERM stops all nodes. With --cert, --key and --cacert, the nodes use these files \
+for TLS.";
 
 /// Arguments of `keyval local`.
 #[derive(Debug, Args)]
@@ -48,6 +50,8 @@ pub(super) struct Arguments {
     /// Directory for the data directories, logs and nodes.json.
     #[arg(long, default_value = "./keyval-local")]
     dir: PathBuf,
+    #[command(flatten)]
+    tls: TlsArguments,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
@@ -66,6 +70,9 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
     let mut nodes = lay_out(arguments.nodes, arguments.port, &arguments.dir)?;
+    let tls_settings = arguments.tls.node_settings()?;
+    nodes.iter_mut().for_each(|node| node.settings.extend_from_slice(&tls_settings));
+    arguments.tls.connect_locally()?;
     // All nodes are started together, so one that was dropped would otherwise keep the mesh from ever starting again.
     if ["KEYVAL__NODE__REJOIN_AFTER_DROP", "KEYVAL_NODE_REJOIN_AFTER_DROP"]
         .iter()
@@ -102,7 +109,8 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
                     say(format_args!("{name} was restarted"));
                 }
                 tell_where(&arguments.dir, &running, &mut known)?;
-                // A restarted node may have a new id.
+                // The certificate may have been renewed, and a restarted node may have a new id.
+                arguments.tls.connect_locally().unwrap_or_else(complain);
                 news = watch(&running);
             }
             Some(heard) = news.recv() => match heard {
@@ -227,6 +235,8 @@ mod tests {
             evicts: false,
             asking: &[],
             idle_meshes: &[],
+            security_problems: &[],
+            tls: None,
             chronicle: &chronicle,
         };
         (mesh::status(&view), mesh::nodes(&view))

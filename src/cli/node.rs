@@ -86,6 +86,7 @@ fn start(arguments: &Arguments) -> Result<ExitCode, String> {
     let settings = settings.map_err(|error| error.to_string())?;
     let filter = filter(&settings.log)?;
     if arguments.check {
+        settings.tls.files().map(|files| files.load()).transpose().map_err(|error| error.to_string())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }

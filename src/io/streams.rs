@@ -19,6 +19,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::sockets;
+use super::tls::{self, TlsReader, TlsStream, TlsWriter};
 
 /// Those who have called at a made-up door, each with its address.
 #[cfg(test)]
@@ -49,6 +50,8 @@ pub enum Listening {
 pub enum Stream {
     /// Of the operating system.
     Socket(TcpStream),
+    /// A socket with TLS.
+    Tls(Box<TlsStream>),
     /// Of a made-up network.
     #[cfg(test)]
     Pipe(Pipe),
@@ -59,6 +62,8 @@ pub enum Stream {
 pub enum Parcel {
     /// Of the operating system.
     Socket(std::net::TcpStream),
+    /// A socket with TLS.
+    Tls(Box<TlsStream<std::net::TcpStream>>),
     /// Of a made-up network.
     #[cfg(test)]
     Pipe(Pipe),
@@ -81,6 +86,8 @@ pub struct Pipe {
 pub enum Reader {
     /// Of the operating system.
     Socket(OwnedReadHalf),
+    /// A socket with TLS.
+    Tls(TlsReader),
     /// Of a made-up network.
     #[cfg(test)]
     Pipe(DuplexStream),
@@ -91,6 +98,8 @@ pub enum Reader {
 pub enum Writer {
     /// Of the operating system.
     Socket(OwnedWriteHalf),
+    /// A socket with TLS.
+    Tls(TlsWriter),
     /// Of a made-up network.
     #[cfg(test)]
     Pipe(DuplexStream),
@@ -135,6 +144,7 @@ impl Stream {
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Socket(stream) => stream.local_addr(),
+            Self::Tls(stream) => stream.socket().local_addr(),
             #[cfg(test)]
             Self::Pipe(pipe) => Ok(pipe.local),
         }
@@ -147,6 +157,7 @@ impl Stream {
     pub fn tune_client(&self) -> io::Result<()> {
         match self {
             Self::Socket(stream) => sockets::tune_client(stream),
+            Self::Tls(stream) => sockets::tune_client(stream.socket()),
             #[cfg(test)]
             Self::Pipe(_) => Ok(()),
         }
@@ -159,9 +170,30 @@ impl Stream {
     pub fn tune_peer(&self, patience: Duration) -> io::Result<()> {
         match self {
             Self::Socket(stream) => sockets::tune_peer(stream, patience),
+            Self::Tls(stream) => sockets::tune_peer(stream.socket(), patience),
             #[cfg(test)]
             Self::Pipe(_) => Ok(()),
         }
+    }
+
+    /// Waits for the first byte of a plain socket, without consuming it. None if the socket was closed first.
+    ///
+    /// # Errors
+    /// When the connection is gone.
+    pub async fn peek(&self) -> io::Result<Option<u8>> {
+        let Self::Socket(stream) = self else { return Err(io::ErrorKind::Unsupported.into()) };
+        let mut byte = [0];
+        Ok((stream.peek(&mut byte).await? > 0).then_some(byte[0]))
+    }
+
+    /// Runs a TLS handshake on a plain socket.
+    ///
+    /// # Errors
+    /// When the handshake fails. The error wraps that of rustls, if there is one.
+    pub async fn start_tls(self, session: rustls::Connection) -> io::Result<Self> {
+        let Self::Socket(stream) = self else { return Err(io::ErrorKind::Unsupported.into()) };
+        stream.set_nodelay(true)?;
+        TlsStream::handshake(stream, session).await.map(|stream| Self::Tls(Box::new(stream)))
     }
 
     /// Its two directions.
@@ -170,6 +202,10 @@ impl Stream {
             Self::Socket(stream) => {
                 let (reader, writer) = stream.into_split();
                 (Reader::Socket(reader), Writer::Socket(writer))
+            }
+            Self::Tls(stream) => {
+                let (reader, writer) = tls::split(*stream);
+                (Reader::Tls(reader), Writer::Tls(writer))
             }
             #[cfg(test)]
             Self::Pipe(pipe) => (Reader::Pipe(pipe.reader), Writer::Pipe(pipe.writer)),
@@ -183,6 +219,7 @@ impl Stream {
     pub fn pack(self) -> io::Result<Parcel> {
         match self {
             Self::Socket(stream) => stream.into_std().map(Parcel::Socket),
+            Self::Tls(stream) => stream.map_socket(TcpStream::into_std).map(Parcel::Tls),
             #[cfg(test)]
             Self::Pipe(pipe) => Ok(Parcel::Pipe(pipe)),
         }
@@ -197,6 +234,7 @@ impl Parcel {
     pub fn unpack(self) -> io::Result<Stream> {
         match self {
             Self::Socket(stream) => TcpStream::from_std(stream).map(Stream::Socket),
+            Self::Tls(stream) => stream.map_socket(TcpStream::from_std).map(Stream::Tls),
             #[cfg(test)]
             Self::Pipe(pipe) => Ok(Stream::Pipe(pipe)),
         }
@@ -208,6 +246,7 @@ impl Reader {
     pub fn delay_acks(&self) {
         match self {
             Self::Socket(reader) => sockets::delay_acks(reader.as_ref()),
+            Self::Tls(reader) => sockets::delay_acks(reader.stream().socket()),
             #[cfg(test)]
             Self::Pipe(_) => {}
         }
@@ -217,6 +256,7 @@ impl Reader {
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Socket(reader) => reader.as_ref().poll_read_ready(context),
+            Self::Tls(reader) => reader.stream().poll_read_ready(context),
             #[cfg(test)]
             Self::Pipe(_) => Poll::Ready(Ok(())),
         }
@@ -228,18 +268,25 @@ impl Writer {
     pub(crate) fn set_ack_timeout(&self, timeout: Duration) {
         match self {
             Self::Socket(writer) => drop(sockets::tune_peer(writer.as_ref(), timeout)),
+            Self::Tls(writer) => drop(sockets::tune_peer(writer.stream().socket(), timeout)),
             #[cfg(test)]
             Self::Pipe(_) => {}
         }
     }
 
-    /// Writes what can be written without waiting.
+    /// The bytes that were not reported as written, although the other side may have received them.
+    pub(crate) fn unconfirmed(&self) -> usize {
+        if let Self::Tls(writer) = self { writer.stream().unconfirmed() } else { 0 }
+    }
+
+    /// Writes what can be written without waiting. After `WouldBlock`, the next write must start with the same bytes.
     ///
     /// # Errors
     /// `WouldBlock` when nothing can, another when the connection is gone.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Socket(writer) => writer.try_write(bytes),
+            Self::Tls(writer) => writer.stream().try_write(bytes),
             #[cfg(test)]
             Self::Pipe(writer) => {
                 match Pin::new(writer).poll_write(&mut Context::from_waker(std::task::Waker::noop()), bytes) {
@@ -255,6 +302,7 @@ impl AsyncRead for Stream {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(stream) => Pin::new(stream).poll_read(context, into),
+            Self::Tls(stream) => stream.poll_read(context, into),
             #[cfg(test)]
             Self::Pipe(pipe) => Pin::new(&mut pipe.reader).poll_read(context, into),
         }
@@ -265,6 +313,7 @@ impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(reader) => Pin::new(reader).poll_read(context, into),
+            Self::Tls(reader) => reader.stream().poll_read(context, into),
             #[cfg(test)]
             Self::Pipe(reader) => Pin::new(reader).poll_read(context, into),
         }
@@ -275,6 +324,7 @@ impl AsyncWrite for Stream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Socket(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Tls(stream) => stream.poll_write(context, bytes),
             #[cfg(test)]
             Self::Pipe(pipe) => Pin::new(&mut pipe.writer).poll_write(context, bytes),
         }
@@ -283,6 +333,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(stream) => Pin::new(stream).poll_flush(context),
+            Self::Tls(_) => Poll::Ready(Ok(())),
             #[cfg(test)]
             Self::Pipe(pipe) => Pin::new(&mut pipe.writer).poll_flush(context),
         }
@@ -291,6 +342,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Tls(stream) => Poll::Ready(stream.shut_down()),
             #[cfg(test)]
             Self::Pipe(pipe) => Pin::new(&mut pipe.writer).poll_shutdown(context),
         }
@@ -301,6 +353,7 @@ impl AsyncWrite for Writer {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Socket(writer) => Pin::new(writer).poll_write(context, bytes),
+            Self::Tls(writer) => writer.stream().poll_write(context, bytes),
             #[cfg(test)]
             Self::Pipe(writer) => Pin::new(writer).poll_write(context, bytes),
         }
@@ -309,6 +362,7 @@ impl AsyncWrite for Writer {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(writer) => Pin::new(writer).poll_flush(context),
+            Self::Tls(_) => Poll::Ready(Ok(())),
             #[cfg(test)]
             Self::Pipe(writer) => Pin::new(writer).poll_flush(context),
         }
@@ -317,6 +371,7 @@ impl AsyncWrite for Writer {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Socket(writer) => Pin::new(writer).poll_shutdown(context),
+            Self::Tls(writer) => Poll::Ready(writer.stream().shut_down()),
             #[cfg(test)]
             Self::Pipe(writer) => Pin::new(writer).poll_shutdown(context),
         }

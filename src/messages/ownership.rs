@@ -489,6 +489,8 @@ pub enum Command {
     },
     /// Change parameters of `CONFIG SET`, all at once. Needs feature level 5.
     ChangeConfig(Vec<ConfigChange>),
+    /// Store the key with which members authenticate each other. No effect if there is one. Needs feature level 6.
+    SetPeerKey(crate::peer::PeerKey),
 }
 
 /// An operator's word that clients' writes shall wait.

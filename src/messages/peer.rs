@@ -102,11 +102,44 @@ pub enum Answer {
     Welcome,
     /// It will not speak with the caller, and closes.
     Refused(PeerRefusal),
+    /// Welcomes a caller that has proved a [`PeerKey`]. Sent only in reply to [`Credentials::Keyed`].
+    KeyedWelcome {
+        /// The called side's proof of the same key.
+        proof: [u8; 32],
+        /// Whether the called side refuses peers that prove no key.
+        is_required: bool,
+    },
 }
 
 /// The caller's proof that it knows the mesh secret.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proof(pub [u8; 32]);
+
+/// The caller's reply to a challenge.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Credentials {
+    /// The proof of the mesh secret alone.
+    Secret(Proof),
+    /// Sent only if both sides support [`FeatureLevel::SECURITY`].
+    Keyed {
+        /// The proof of the mesh secret, which may be empty.
+        secret: Proof,
+        /// One proof for each [`PeerKey`] that the caller has.
+        keys: Vec<Proof>,
+    },
+}
+
+/// A key with which the nodes of a mesh without `mesh.secret` authenticate each other: the random one in the dictionary, or one
+/// derived from `client.password`.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerKey(pub [u8; 32]);
+
+impl fmt::Debug for PeerKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
 
 /// Why a peer is not heard. Each has a stable name, said to the other side and in both logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,7 +170,7 @@ pub enum PeerRefusal {
         /// True when it was on the roster and was removed: it will not be admitted under this id again.
         removed: bool,
     },
-    /// The proof of the mesh secret is wrong or missing.
+    /// The proof of the mesh secret or of a peer key is wrong or missing.
     BadSecret,
     /// A frame could not be read, or was larger than allowed.
     Malformed(String),
@@ -212,7 +245,10 @@ impl fmt::Display for PeerRefusal {
             Self::NotOnRoster { version, removed: false } => {
                 write!(f, "{code}: not on the roster of dictionary version {version}")
             }
-            Self::BadSecret => write!(f, "{code}: mesh.secret differs between the two nodes"),
+            Self::BadSecret => write!(
+                f,
+                "{code}: mesh.secret differs between the two nodes, or client.password does in a mesh without a secret"
+            ),
             Self::Malformed(what) => write!(f, "{code}: {what}"),
             Self::Unexpected => write!(f, "{code}: no other message is accepted before the handshake has succeeded"),
         }

@@ -44,6 +44,18 @@ pub struct Status {
     /// The feature level. Absent before the node has joined a mesh, and in replies of release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<FeatureLevelStatus>,
+    /// The asked node's TLS state. Absent if it has no certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsStatus>,
+}
+
+/// The TLS state of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TlsStatus {
+    /// The value of `tls.mode`.
+    pub mode: String,
+    /// When the certificate in use expires, in seconds since 1970.
+    pub expires_at: u64,
 }
 
 /// The mesh's feature level, as the asked node sees it.

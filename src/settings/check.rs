@@ -34,7 +34,18 @@ pub(super) fn check(settings: &Settings, said: &[&str]) -> Verdict {
     check_mesh(settings)?;
     check_memory(settings)?;
     check_clients(settings)?;
+    check_tls(settings)?;
     check_doors(settings)
+}
+
+fn check_tls(settings: &Settings) -> Verdict {
+    let tls = &settings.tls;
+    for (key, is_set) in [("tls.key", tls.key.is_some()), ("tls.ca", tls.ca.is_some())] {
+        require(settings, !is_set || tls.cert.is_some(), &[key], || "TLS stays off unless tls.cert is set too".into())?;
+    }
+    require(settings, !tls.require_client_cert || tls.ca.is_some(), &["tls.require_client_cert"], || {
+        "needs tls.ca, against which client certificates are verified".into()
+    })
 }
 
 fn check_times(settings: &Settings) -> Verdict {

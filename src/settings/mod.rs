@@ -15,7 +15,9 @@ mod file;
 mod keys;
 mod log_level;
 mod redis_conf;
+mod secret_files;
 mod text;
+mod tls;
 mod units;
 
 use std::fmt;
@@ -30,6 +32,7 @@ use crate::types::{Eviction, Incarnation, NodeId, Timing, Version};
 
 pub(crate) use keys::normalize;
 pub use keys::{Key, Scope, keys};
+pub use tls::{TlsMode, TlsSettings};
 pub(crate) use units::parse_size;
 
 /// What the names of the environment begin with: `KEYVAL__NODE__NAME` is `node.name`.
@@ -44,6 +47,7 @@ pub struct Settings {
     pub cluster: DoorSettings,
     pub console: DoorSettings,
     pub peer: DoorSettings,
+    pub tls: TlsSettings,
     pub mesh: MeshDoor,
     pub times: TimeSettings,
     pub replication: ReplicationSettings,
@@ -82,6 +86,7 @@ pub struct ClientSettings {
     pub announce: String,
     pub park: Duration,
     pub password: Secret,
+    pub password_file: Option<PathBuf>,
     pub protected: bool,
     pub max_clients: usize,
     /// In bytes.
@@ -111,6 +116,7 @@ pub struct MeshDoor {
     pub join: Vec<String>,
     pub found: bool,
     pub secret: Secret,
+    pub secret_file: Option<PathBuf>,
     pub ranges: u16,
 }
 
@@ -160,6 +166,7 @@ pub struct ArchiveSettings {
     pub mode: ArchiveMode,
     /// Empty: in the data directory.
     pub url: Secret,
+    pub url_file: Option<PathBuf>,
     pub window: Duration,
     pub wait_for_members: Duration,
 }
@@ -336,6 +343,7 @@ impl Settings {
             (key.read)(&mut settings, written).map_err(bad)?;
             said.push(key.name);
         }
+        secret_files::read(&mut settings)?;
         check::check(&settings, &said)?;
         Ok(settings)
     }
@@ -535,6 +543,7 @@ impl Default for Settings {
             console: door(8234),
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
             peer: DoorSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
+            tls: TlsSettings::default(),
             mesh: MeshDoor::default(),
             times: TimeSettings::default(),
             replication: ReplicationSettings::default(),
@@ -572,6 +581,7 @@ impl Default for ClientSettings {
             announce: String::new(),
             park: Duration::from_millis(1500),
             password: Secret::default(),
+            password_file: None,
             protected: true,
             max_clients: 10_000,
             output_limit: 1 << 30,
@@ -584,7 +594,13 @@ impl Default for ClientSettings {
 
 impl Default for MeshDoor {
     fn default() -> Self {
-        Self { join: Vec::new(), found: false, secret: Secret::default(), ranges: MeshSettings::default().ranges }
+        Self {
+            join: Vec::new(),
+            found: false,
+            secret: Secret::default(),
+            secret_file: None,
+            ranges: MeshSettings::default().ranges,
+        }
     }
 }
 
@@ -613,7 +629,13 @@ impl ArchiveSettings {
 impl Default for ArchiveSettings {
     fn default() -> Self {
         let wait_for_members = MeshSettings::default().wait_for_members;
-        Self { mode: ArchiveMode::Behind, url: Secret::default(), window: Duration::from_millis(200), wait_for_members }
+        Self {
+            mode: ArchiveMode::Behind,
+            url: Secret::default(),
+            url_file: None,
+            window: Duration::from_millis(200),
+            wait_for_members,
+        }
     }
 }
 

@@ -37,6 +37,11 @@ const DIRECTIVES: &[(&str, Option<&str>)] = &[
     ("slaveof", Some("mesh.join")),
     ("tcp-keepalive", None),
     ("timeout", Some("client.idle_timeout")),
+    ("tls-auth-clients", Some("tls.require_client_cert")),
+    ("tls-ca-cert-file", Some("tls.ca")),
+    ("tls-cert-file", Some("tls.cert")),
+    ("tls-key-file", Some("tls.key")),
+    ("tls-port", Some("client.listen")),
 ];
 
 fn find(name: &str) -> Option<(&'static str, Option<&'static str>)> {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{ArchiveMode, LogFormat, OnTerm, Secret, units};
+use super::{ArchiveMode, LogFormat, OnTerm, Secret, TlsMode, units};
 use crate::messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use crate::types::Eviction;
 
@@ -88,6 +88,17 @@ impl Text for PathBuf {
 
     fn show(&self) -> String {
         self.display().to_string()
+    }
+}
+
+/// A path, or an empty text for none.
+impl Text for Option<PathBuf> {
+    fn read(text: &str) -> Result<Self, String> {
+        if clean(text).is_empty() { Ok(None) } else { expand_home(clean(text)).map(Some) }
+    }
+
+    fn show(&self) -> String {
+        self.as_ref().map(Text::show).unwrap_or_default()
     }
 }
 
@@ -202,6 +213,7 @@ words!(OnTerm: "restart" => Self::Restart, "leave" => Self::Leave);
 words!(ReplicationMode: "value" => Self::Value, "command" => Self::Command);
 words!(OnTotalLoss: "recover" => Self::Recover, "wait" => Self::Wait);
 words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => Self::Through);
+words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
 words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain);
 
 impl Text for Eviction {

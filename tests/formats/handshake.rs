@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
 use keyval::messages::joining::{JoinAnswer, JoinMessage};
-use keyval::messages::peer::{Answer, Lane, PeerRefusal};
+use keyval::messages::peer::{Answer, Credentials, Lane, PeerRefusal, Proof};
 use keyval::types::{Incarnation, NodeId};
-use keyval::wire::handshake::{Called, Caller, Known};
+use keyval::wire::handshake::{Called, Caller, Known, key_of_password};
 
-use crate::golden::{Golden, wrap};
+use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
 
 fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> Known {
@@ -18,6 +18,8 @@ fn known(node: NodeId, incarnation: Incarnation, versions: (u16, u16)) -> Known 
         node,
         incarnation,
         secret: b"secret".to_vec(),
+        keys: Vec::new(),
+        requires_key: false,
         version: VERSION,
         roster: None,
         gone: BTreeSet::new(),
@@ -67,8 +69,21 @@ fn handshakes_keep_their_bytes() {
         Challenge { version: 3, mesh: None, node: A, incarnation: LIFE, nonce: [1; 16], proof: [2; 32] },
         Welcome,
         Refused(PeerRefusal::BadSecret),
+        KeyedWelcome { proof: [2; 32], is_required: true },
     );
     golden.cbor(answers).cbor(wrap(refusals, Answer::Refused)).finish();
+}
+
+#[test]
+fn peer_keys_keep_their_bytes() {
+    let credentials = variants!(Credentials:
+        Secret(Proof([1; 32])),
+        Keyed { secret: Proof([1; 32]), keys: vec![Proof([2; 32])] },
+    );
+    Golden::open("peer-keys.txt")
+        .cbor(credentials)
+        .cbor(case("key_of_password", key_of_password(b"password")))
+        .finish();
 }
 
 #[test]

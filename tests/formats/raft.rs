@@ -9,6 +9,7 @@ use keyval::messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
 };
+use keyval::messages::peer::PeerKey;
 use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
 use keyval::types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
 use keyval::wire::codec;
@@ -52,6 +53,7 @@ fn log_entries_keep_their_bytes() {
         CreateRanges { first: RangeId(16), chains: vec![vec![Holder { node, incarnation, state: HolderState::Serving }]] },
         ChangeScripts { revision: 4, change: ScriptChange::FlushScripts },
         ChangeConfig(Vec::new()),
+        SetPeerKey(PeerKey([7; 32])),
     );
     let payloads = variants!(Payload:
         Empty,
@@ -177,4 +179,12 @@ fn runtime_config_keeps_its_bytes() {
         .cbor(policies.collect())
         .cbor(case("Dictionary/config", dictionary))
         .finish();
+}
+
+#[test]
+fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
+    let mut dictionary = Dictionary::found_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
+    apply(&mut dictionary, &Command::SetPeerKey(PeerKey([7; 32])));
+    assert!(matches!(dictionary.apply(&Command::SetPeerKey(PeerKey([8; 32]))).0, Applied::Nothing(_)));
+    Golden::open("stored-peer-key.txt").cbor(case("Dictionary/peer_key", dictionary)).finish();
 }

@@ -96,6 +96,8 @@ pub struct Arguments {
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
+    #[command(flatten)]
+    tls: keyval_client::TlsArguments,
 }
 
 /// A kind of faults, or none.
@@ -180,14 +182,18 @@ impl Arguments {
 
     fn target(&self, name: &str, faults: &[Fault], seed: u64, stop: &Stop) -> Result<Target, String> {
         match (&self.dir, &self.at) {
-            (Some(dir), _) => Target::of_dir(dir, self.password.clone(), faults, stop),
+            (Some(dir), _) => {
+                self.tls.connect_locally()?;
+                Target::of_dir(dir, keyval_client::password_or_file(self.password.as_deref())?, faults, stop)
+            }
             (_, Some(at)) => {
-                let endpoint = keyval_client::Endpoint::parse(at, self.password.as_deref())?;
+                let endpoint = self.tls.connect_to(at, self.password.as_deref())?;
                 Target::at(&endpoint.address, endpoint.password)
             }
             _ => {
                 let folder = std::env::temp_dir().join(format!("keyval-chaos-{name}"));
-                Target::own(self.nodes, self.copies, folder, seed, stop)
+                self.tls.connect_locally()?;
+                Target::own(self.nodes, self.copies, &self.tls.node_settings()?, folder, seed, stop)
             }
         }
     }

@@ -1,6 +1,6 @@
 //! A proxy on the peer links of a mesh, with one listener per node, that cuts, delays or breaks links.
 //!
-//! The first handshake frame names the caller, so each direction of each pair of nodes can be controlled separately. A cut direction
+//! The first frame or TLS record names the caller, so each direction of each pair of nodes can be controlled separately. A cut direction
 //! holds data back, like a network that drops packets: the sender's buffers fill, and the data arrives when the link heals, unless
 //! the connection was closed meanwhile. A slow direction delivers late but in order. A broken connection closes at both ends.
 
@@ -163,6 +163,12 @@ async fn greeted(caller: &mut TcpStream) -> io::Result<(Option<NodeId>, BytesMut
     loop {
         if caller.read_buf(&mut said).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let [keyval_tls::HANDSHAKE_BYTE, _, _, high, low, hello @ ..] = &said[..] {
+            if hello.len() >= usize::from(u16::from_be_bytes([*high, *low])) {
+                return Ok((keyval_tls::caller_of(hello).map(NodeId), said));
+            }
+            continue;
         }
         let Some(mut rest) = said.get(MAGIC.len()..).map(BytesMut::from) else { continue };
         match Frames::new(HANDSHAKE_LIMIT).next(&mut rest) {

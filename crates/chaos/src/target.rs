@@ -61,16 +61,24 @@ struct Own {
 
 impl Target {
     /// Starts a mesh of so many nodes with so many copies, behind a proxy whose chance begins with this seed.
-    pub(super) fn own(count: u16, copies: u8, dir: PathBuf, seed: u64, stop: &Stop) -> Result<Self, String> {
+    pub(super) fn own(
+        count: u16,
+        copies: u8,
+        settings: &[(String, String)],
+        dir: PathBuf,
+        seed: u64,
+        stop: &Stop,
+    ) -> Result<Self, String> {
         let free = (0..100).map(|_| OsRng.gen_range(PORTS)).find(|port| layout::is_free(*port, count));
         let mut nodes = layout::lay_out(count, free.ok_or("cannot find free ports")?, &dir)?;
+        nodes.iter_mut().for_each(|node| node.settings.extend_from_slice(settings));
         let proxy = Proxy::new(seed);
         let doors: Vec<String> = nodes.iter().enumerate().map(|(place, node)| proxy.open(place, &node.peer)).collect();
         layout::behind(&mut nodes, &doors);
         let running = nodes::start(&nodes, Some(copies))?;
         let described = running.described();
         // The nodes have it from the environment.
-        let password = std::env::var(keyval_client::password_variable()).ok();
+        let password = keyval_client::password_from_environment();
         let own = Own { nodes, running, copies, proxy, dir };
         let mut target = Self { nodes: described, manners: near(password), keeper: Keeper::Own(Box::new(own)) };
         target

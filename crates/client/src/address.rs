@@ -8,6 +8,8 @@ use percent_encoding::percent_decode_str;
 /// The client port of a node with default settings.
 const CLIENT_PORT: u16 = 6234;
 
+const TLS_SCHEMES: [&str; 2] = ["rediss", "valkeys"];
+
 /// The name of the environment variable that holds the client password. Like a node, the tools accept single underscores.
 pub fn password_variable() -> &'static str {
     let names = ["KEYVAL__CLIENT__PASSWORD", "KEYVAL_CLIENT_PASSWORD"];
@@ -35,10 +37,12 @@ pub struct Endpoint {
     pub address: String,
     /// The client password, if there is one.
     pub password: Option<String>,
+    /// Whether the URL's scheme asks for TLS. None for a bare address.
+    pub tls: Option<bool>,
 }
 
 impl Endpoint {
-    /// Parses an address or a `redis://` URL. A password in the URL overrides `password`.
+    /// Parses an address or a `redis://` or `rediss://` URL. A password in the URL overrides `password`.
     ///
     /// # Errors
     /// What is wrong with the text. The message does not repeat it, because it may hold a password.
@@ -53,16 +57,18 @@ impl Endpoint {
         };
         let address = with_default_port(&host, CLIENT_PORT)
             .ok_or("--at: expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT]")?;
-        Ok(Self { address, password: from_url.or(password.map(str::to_owned)) })
+        let tls = text
+            .split_once("://")
+            .map(|(scheme, _)| TLS_SCHEMES.contains(&scheme.trim().to_ascii_lowercase().as_str()));
+        Ok(Self { address, password: from_url.or(password.map(str::to_owned)), tls })
     }
 }
 
 /// The host (with its port, if any) and the password of a URL.
 fn split_url<'a>(scheme: &str, rest: &'a str) -> Result<(&'a str, Option<String>), &'static str> {
     match scheme.to_ascii_lowercase().as_str() {
-        "redis" | "valkey" => {}
-        "rediss" | "valkeys" => return Err("keyval's client port has no TLS; use redis://"),
-        _ => return Err("a URL must start with redis:// or valkey://"),
+        "redis" | "valkey" | "rediss" | "valkeys" => {}
+        _ => return Err("a URL must start with redis://, rediss://, valkey:// or valkeys://"),
     }
     let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
@@ -103,9 +109,15 @@ mod tests {
     }
 
     #[test]
+    fn the_scheme_decides_about_tls() {
+        let tls = |text| Endpoint::parse(text, None).unwrap().tls;
+        let texts = ["db", "redis://db", "REDISS://db", " valkeys://db"];
+        assert_eq!(texts.map(tls), [None, Some(false), Some(true), Some(true)]);
+    }
+
+    #[test]
     fn a_refusal_names_the_cause_and_not_the_password() {
         for (text, why) in [
-            ("rediss://:hunter2@db", "TLS"),
             ("http://db", "redis://"),
             ("redis://:hunter2@db/3", "database 0"),
             ("redis://bob:hunter2@db", "default"),

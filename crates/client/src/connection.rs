@@ -1,6 +1,6 @@
 //! A blocking RESP connection to one node. Every wait has a timeout.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -9,6 +9,9 @@ use serde::de::DeserializeOwned;
 
 use keyval_engine::resp;
 use keyval_messages::client::Reply;
+use keyval_tls::Connector;
+
+use crate::transport::Transport;
 
 /// Why a command did not return the expected reply.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +48,7 @@ fn hint(error: &io::Error) -> &'static str {
 /// A connection to one node.
 pub struct Client {
     at: String,
-    stream: TcpStream,
+    stream: Transport,
     input: BytesMut,
     timeout: Duration,
 }
@@ -56,9 +59,23 @@ impl Client {
     /// # Errors
     /// When the node cannot be reached or refuses the password.
     pub fn connect(at: &str, password: Option<&str>, timeout: Duration) -> Result<Self, ClientError> {
+        Self::connect_with(crate::tls::connector().as_ref(), at, password, timeout)
+    }
+
+    /// Like [`Self::connect`], with this TLS configuration instead of the process's.
+    ///
+    /// # Errors
+    /// As [`Self::connect`], and when the TLS handshake fails.
+    pub fn connect_with(
+        tls: Option<&Connector>,
+        at: &str,
+        password: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
         let failed = |error| ClientError::Io { at: at.to_owned(), error };
         let stream = dial(at, timeout).map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
+        let stream = Transport::new(stream, at, tls, timeout).map_err(failed)?;
         let mut client = Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout };
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             client.call(&["AUTH", password])?;
@@ -112,7 +129,7 @@ impl Client {
     /// # Errors
     /// When the connection breaks.
     pub fn send(&mut self, commands: &[u8]) -> Result<(), ClientError> {
-        self.stream.set_write_timeout(Some(self.timeout)).map_err(|error| self.failed(error))?;
+        self.stream.socket().set_write_timeout(Some(self.timeout)).map_err(|error| self.failed(error))?;
         self.stream.write_all(commands).map_err(|error| self.failed(error))
     }
 
@@ -137,7 +154,7 @@ impl Client {
             return Err(self.failed(io::ErrorKind::TimedOut.into()));
         }
         let mut piece = [0; 16 << 10];
-        let read = self.stream.set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut piece));
+        let read = self.stream.socket().set_read_timeout(Some(left)).and_then(|()| self.stream.read(&mut piece));
         match read {
             Ok(0) => Err(self.failed(io::ErrorKind::UnexpectedEof.into())),
             Ok(length) => {

@@ -42,7 +42,7 @@ pub fn watch(nodes: Vec<NodeInfo>, tell: UnboundedSender<News>) {
 
 fn look_until_ready(mut nodes: Vec<NodeInfo>, tell: &UnboundedSender<News>) {
     // The nodes have these from the environment too, so the password is the same.
-    let password = std::env::var(keyval_client::password_variable()).ok();
+    let password = keyval_client::password_from_environment();
     let password = password.as_deref();
     let (mut late, mut known) = (Instant::now() + LATE, Vec::new());
     loop {

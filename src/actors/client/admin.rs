@@ -16,6 +16,7 @@ use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
+use crate::actors::state::security;
 use crate::commands::mesh;
 use crate::messages::client::Reply;
 use crate::messages::ownership::Order;
@@ -56,6 +57,8 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         evicts: node.effective_settings().memory.policy.evicts(),
         asking,
         idle_meshes: &node.health.idle_meshes.get(),
+        security_problems: &security::problems(node),
+        tls: node.tls.as_deref().map(security::tls_status).as_ref(),
         chronicle: &chronicle,
     })
 }

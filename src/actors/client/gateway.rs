@@ -12,20 +12,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
-use actix_rt::time::sleep;
+use actix_rt::time::{sleep, timeout};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use crate::actors::client::announcer;
 use crate::actors::client::router::Router;
 use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
-use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
+use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::addresses::{GatewayAddress, for_client};
 use crate::actors::state::clients::Client;
 use crate::actors::state::messages::{Close, Evict, Unblock};
 use crate::actors::state::node::Node;
+use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
 use crate::commands::errors;
 use crate::commands::view::Door;
@@ -37,6 +38,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most connections per port that are being rejected at once. They use file descriptors of the node's reserve.
 const MAX_REJECTIONS: usize = 16;
+
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or a rediss:// URL\r\n";
 
 /// A new connection for the gateway of its worker.
 #[derive(Debug, Message)]
@@ -121,7 +126,13 @@ impl Gateway {
     }
 }
 
-async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<Addr<Gateway>>) {
+async fn listen(
+    node: Arc<Node>,
+    listener: Listener,
+    port: Door,
+    gateways: Rc<[Addr<Gateway>]>,
+    handshakes: Rc<Handshakes>,
+) {
     let mut listener = match listener.open() {
         Ok(listener) => listener,
         Err(error) => return node.fail(format!("cannot listen on a client port: {error}")),
@@ -137,16 +148,46 @@ async fn listen(node: Arc<Node>, listener: Listener, port: Door, gateways: Vec<A
                 continue;
             }
         };
-        if let Some(refusal) = refusal(&node, from) {
+        if let Some(tls) = node.tls.clone() {
+            // Handshakes may use the file descriptors of the clients that are not connected.
+            let free = node.server.max_clients().saturating_sub(node.clients.count());
+            let permit = handshakes.admit(free + MAX_REJECTIONS).await;
+            let accepting = accept_tls(node.clone(), tls, stream, from, port, gateways.clone());
+            actix_rt::spawn(permit.run(timeout(TLS_HANDSHAKE_TIMEOUT, accepting)));
+        } else if let Some(refusal) = refusal(&node, from) {
             let permit = rejections.clone().acquire_owned().await.expect("the semaphore is never closed");
-            actix_rt::spawn(reject(stream, refusal, permit));
-            continue;
+            actix_rt::spawn(async move {
+                reject(stream, refusal).await;
+                drop(permit);
+            });
+        } else {
+            hand_over(&node, stream, from, port, &gateways);
         }
-        let local = stream.local_addr().unwrap_or(from);
-        let Ok(stream) = stream.pack() else { continue };
-        let client = node.clients.register(from, local, port, node.now().wall_ms);
-        deliver(for_client(&gateways, client.id), Accepted { stream, client });
     }
+}
+
+async fn accept_tls(
+    node: Arc<Node>,
+    tls: Arc<Tls>,
+    stream: Stream,
+    from: SocketAddr,
+    port: Door,
+    gateways: Rc<[Addr<Gateway>]>,
+) {
+    let Ok(stream) = tls.accept(stream, Port::Client, TLS_REQUIRED).await else { return };
+    match refusal(&node, from) {
+        Some(refusal) => reject(stream, refusal).await,
+        None if node.is_closing() => {}
+        None => hand_over(&node, stream, from, port, &gateways),
+    }
+}
+
+/// Registers a client, and passes its connection to the gateway of its worker.
+fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: Door, gateways: &[Addr<Gateway>]) {
+    let local = stream.local_addr().unwrap_or(from);
+    let Ok(stream) = stream.pack() else { return };
+    let client = node.clients.register(from, local, port, node.now().wall_ms);
+    deliver(for_client(gateways, client.id), Accepted { stream, client });
 }
 
 /// The error with which to reject a new connection, if any.
@@ -161,7 +202,7 @@ fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
     (!open).then(errors::protected)
 }
 
-async fn reject(mut stream: Stream, refusal: Reply, _permit: OwnedSemaphorePermit) {
+async fn reject(mut stream: Stream, refusal: Reply) {
     let mut output = bytes::BytesMut::new();
     resp::encode(&refusal, Protocol::Resp2, &mut output);
     let _ = stream.write_all(&output).await;
@@ -186,10 +227,12 @@ impl Handler<Open> for Gateway {
     type Result = ();
 
     fn handle(&mut self, Open { listeners, gateways }: Open, context: &mut Context<Self>) {
+        let (gateways, handshakes) = (Rc::<[_]>::from(gateways), Rc::new(Handshakes::default()));
         for (listener, port) in listeners {
-            context.spawn(listen(self.node.clone(), listener, port, gateways.clone()).into_actor(self));
+            let listening = listen(self.node.clone(), listener, port, gateways.clone(), handshakes.clone());
+            context.spawn(listening.into_actor(self));
         }
-        let recipients = gateways.into_iter().map(Addr::recipient).collect();
+        let recipients = gateways.iter().cloned().map(Addr::recipient).collect();
         context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
     }
 }

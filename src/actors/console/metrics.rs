@@ -1,11 +1,13 @@
 //! Renders the node's metrics in the Prometheus text format.
 
 use std::fmt::Write;
+use std::sync::atomic::Ordering;
 
 use keyval_machines::availability::Availability;
 
 use crate::actors::state::info::facts;
 use crate::actors::state::node::Node;
+use crate::actors::state::security::tls_status;
 
 pub fn render(node: &Node) -> String {
     let facts = facts(node);
@@ -30,6 +32,14 @@ pub fn render(node: &Node) -> String {
     metric("commands_total", "counter", "Commands received from clients.", facts.commands as f64);
     metric("client_bytes_in_total", "counter", "Bytes received from clients.", facts.bytes_in as f64);
     metric("client_bytes_out_total", "counter", "Bytes sent to clients.", facts.bytes_out as f64);
+    if let Some(tls) = &node.tls {
+        let expiry = tls_status(tls).expires_at as f64;
+        metric("tls_certificate_expiry_timestamp_seconds", "gauge", "When the certificate in use expires.", expiry);
+        let is_stale = f64::from(u8::from(tls.reload_error.get().is_some()));
+        metric("tls_reload_failed", "gauge", "1 if the TLS files on disk cannot be used, else 0.", is_stale);
+        let failures = tls.failed_handshakes.load(Ordering::Relaxed) as f64;
+        metric("tls_handshake_failures_total", "counter", "Inbound TLS handshakes that failed.", failures);
+    }
     let Some(published) = published else { return text };
     let dictionary = &published.dictionary;
     let me = (node.me.id, node.me.incarnation);

@@ -11,14 +11,18 @@ use actix_rt::time::timeout;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::metrics;
-use crate::actors::runtime::accept::accept_loop;
+use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::state::node::Node;
+use crate::actors::state::tls::Port;
 use crate::io::streams::{Listener, Stream};
 
-const MAX_CONNECTIONS: usize = 16;
+const MAX_CONNECTIONS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for the request line and headers.
 const MAX_REQUEST_BYTES: usize = 4096;
+
+const TLS_REQUIRED: &[u8] =
+    b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nthis port requires TLS; use https://\n";
 
 pub struct Console {
     node: Arc<Node>,
@@ -41,11 +45,10 @@ impl Actor for Console {
 }
 
 async fn listen(node: Arc<Node>, listener: Listener) {
-    let serve = |stream, permit| {
+    let serve = |stream, permit: Permit| {
         let node = node.clone();
         async move {
-            let _ = timeout(REQUEST_TIMEOUT, respond(&node, stream)).await;
-            drop(permit);
+            permit.run(timeout(REQUEST_TIMEOUT, respond(&node, stream))).await;
         }
     };
     let error = accept_loop(listener, MAX_CONNECTIONS, drop, serve).await;
@@ -53,6 +56,9 @@ async fn listen(node: Arc<Node>, listener: Listener) {
 }
 
 async fn respond(node: &Node, mut stream: Stream) -> std::io::Result<()> {
+    if let Some(tls) = &node.tls {
+        stream = tls.accept(stream, Port::Console, TLS_REQUIRED).await?;
+    }
     let mut request = Vec::with_capacity(512);
     while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
         if stream.read_buf(&mut request).await? == 0 {

@@ -21,7 +21,7 @@ use crate::machines::ownership::{self, Effect, Input};
 use crate::machines::{election, heartbeat, store};
 use crate::messages::joining::JoinAnswer;
 use crate::messages::ownership::OwnershipMessage;
-use crate::messages::peer::PeerMessage;
+use crate::messages::peer::{PeerKey, PeerMessage};
 use crate::messages::status::Verification;
 use crate::types::RangeId;
 
@@ -42,6 +42,7 @@ impl Ownership {
     pub fn new(node: Arc<Node>, seed: u64) -> Self {
         let budget = node.settings.placement.budget as u64;
         let machine = ownership::Ownership::new(node.me.clone(), seed).within((budget > 0).then_some(budget));
+        let machine = machine.with_peer_key(PeerKey(node.environment.random()));
         Self {
             node,
             driver: Driver::new(machine),

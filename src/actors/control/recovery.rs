@@ -3,6 +3,8 @@
 use crate::io::journal::Journal;
 use crate::machines::dictionary::Dictionary;
 use crate::messages::election::{Payload, Recovered};
+use crate::messages::ownership::Command;
+use crate::messages::peer::PeerKey;
 use crate::wire::codec;
 
 /// The dictionary as of the last entry known to be committed, or `None` if the node has none yet.
@@ -25,4 +27,18 @@ pub fn peer_addresses(journal: &Journal) -> Result<Vec<String>, String> {
     let roster = committed_dictionary(&recovered)?.map(|dictionary| dictionary.roster).unwrap_or_default();
     let others = roster.into_iter().filter(|(id, _)| *id != me);
     Ok(others.map(|(_, member)| member.node.addresses.peer).collect())
+}
+
+/// The stored peer key. The recorded commit index may lag, so an entry beyond it counts too.
+pub fn peer_key(recovered: &Recovered) -> Option<PeerKey> {
+    let in_snapshot = codec::decode::<Dictionary>(&recovered.snapshot.as_ref()?.data).ok()?.peer_key;
+    in_snapshot.or_else(|| {
+        recovered.entries.iter().find_map(|entry| match &entry.payload {
+            Payload::Command(data) => match codec::decode(data) {
+                Ok(Command::SetPeerKey(key)) => Some(key),
+                _ => None,
+            },
+            _ => None,
+        })
+    })
 }

@@ -53,6 +53,8 @@ pub enum CloseReason {
     /// The peer has restarted, was removed or has a new address.
     #[error("the peer has restarted, moved or left")]
     Superseded,
+    #[error("the peer has proved no key, which the mesh now requires")]
+    NoKey,
     #[error("idle")]
     Idle,
     /// A mailbox stayed full for too long.
@@ -72,14 +74,14 @@ pub struct Connection {
 impl Connection {
     /// Runs until either direction fails. Also returns the frames of which no byte was written.
     pub async fn run(self, dispatcher: &Dispatcher) -> (CloseReason, Vec<FrameKind>) {
-        let (reader, writer) = self.stream.split();
+        let (reader, mut writer) = self.stream.split();
         let mut in_flight = InFlight::default();
         let reason = tokio::select! {
             biased;
             reason = read(reader, self.input, self.remote, dispatcher, &self.outbox, &self.last_received) => reason,
-            reason = write(writer, self.remote.lane, dispatcher.node(), &self.outbox, &mut in_flight) => reason,
+            reason = write(&mut writer, self.remote.lane, dispatcher.node(), &self.outbox, &mut in_flight) => reason,
         };
-        (reason, in_flight.frames.kinds_from(in_flight.written).collect())
+        (reason, in_flight.frames.kinds_from(in_flight.written + writer.unconfirmed()).collect())
     }
 }
 
@@ -155,7 +157,7 @@ struct InFlight {
     written: usize,
 }
 
-async fn write(mut writer: Writer, lane: Lane, node: &Node, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
+async fn write(writer: &mut Writer, lane: Lane, node: &Node, outbox: &Outbox, in_flight: &mut InFlight) -> CloseReason {
     let mut is_patient = false;
     loop {
         let taken = outbox.take(&mut in_flight.frames).await;

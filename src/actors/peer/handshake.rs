@@ -14,9 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::lookup_host;
 
 use crate::actors::state::node::Node;
+use crate::actors::state::tls::Port;
 use crate::io::streams::Stream;
-use crate::messages::peer::{Lane, PeerRefusal};
+use crate::messages::peer::{Answer, Lane, MAGIC, PeerRefusal};
 use crate::types::NodeId;
+use crate::wire::frame;
 use crate::wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
 
 /// The time limit for the TCP connect, which precedes the handshake.
@@ -85,11 +87,23 @@ pub async fn connect_to_address(
     to: Option<NodeId>,
     lane: Lane,
 ) -> Result<Established, ConnectError> {
+    let mut stream = dial(node, address).await?;
+    if let Some(tls) = &node.tls {
+        let secured = timeout(TIME_LIMIT, tls.connect(stream, node.me.id)).await;
+        stream = match secured.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?? {
+            Some(secured) => secured,
+            None => dial(node, address).await?,
+        };
+    }
+    timeout(TIME_LIMIT, initiate(node, stream, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
+}
+
+async fn dial(node: &Node, address: SocketAddr) -> Result<Stream, ConnectError> {
     let stream = timeout(CONNECT_TIMEOUT, node.environment.connect(address))
         .await
         .map_err(|_| ConnectError::Timeout(CONNECT_TIMEOUT))??;
     stream.tune_peer(node.peer_ack_timeout())?;
-    timeout(TIME_LIMIT, initiate(node, stream, to, lane)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
+    Ok(stream)
 }
 
 async fn initiate(
@@ -109,6 +123,7 @@ async fn initiate(
         }
         let result = caller.hear(&known, &mut input, &mut output);
         if let Some(peer) = result? {
+            node.note_key_demand(&peer);
             stream.write_all_buf(&mut output).await?;
             return Ok(Established { peer, stream, input });
         }
@@ -121,7 +136,18 @@ pub async fn accept(node: &Arc<Node>, stream: Stream) -> Result<Established, Con
     timeout(TIME_LIMIT, respond(node, stream)).await.map_err(|_| ConnectError::Timeout(TIME_LIMIT))?
 }
 
+/// The reply to a caller without TLS, in a form that every release can log.
+fn tls_required() -> BytesMut {
+    let refusal = PeerRefusal::Malformed("this node requires TLS; set tls.cert, tls.key and tls.ca".into());
+    let mut output = BytesMut::from(&MAGIC[..]);
+    frame::push(&Answer::Refused(refusal), frame::HANDSHAKE_LIMIT, &mut output).expect("a refusal fits in a frame");
+    output
+}
+
 async fn respond(node: &Arc<Node>, mut stream: Stream) -> Result<Established, ConnectError> {
+    if let Some(tls) = &node.tls {
+        stream = tls.accept(stream, Port::Peer, &tls_required()).await?;
+    }
     let mut output = BytesMut::new();
     let mut input = BytesMut::with_capacity(512);
     // Take one snapshot, because both proofs sign the state at the start of the handshake.

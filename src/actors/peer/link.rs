@@ -225,6 +225,7 @@ impl LinkTask {
             result = connection.run(&self.dispatcher) => result,
             () = self.address.changed_from(&self.dialled) => (CloseReason::Superseded, Vec::new()),
             () = superseded => (CloseReason::Superseded, Vec::new()),
+            () = self.node.key_overdue(peer.shares_key) => (CloseReason::NoKey, Vec::new()),
             () = self.idle() => (CloseReason::Idle, Vec::new()),
         };
         let idle = matches!(why, CloseReason::Idle);

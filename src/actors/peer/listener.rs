@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
 use crate::actors::peer::dispatcher::Dispatcher;
 use crate::actors::peer::handshake::{ConnectError, Established, accept};
-use crate::actors::runtime::accept::accept_loop;
+use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::connections::{Inbound, LastReceived};
 use crate::actors::state::messages::JoinRequest;
@@ -62,11 +62,10 @@ impl Actor for PeerListener {
 }
 
 async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
-    let serve = |stream, permit| {
+    let serve = |stream, permit: Permit| {
         let (node, stores) = (node.clone(), stores.clone());
         async move {
-            let handshake = accept(&node, stream).await;
-            drop(permit);
+            let Some(handshake) = permit.run(accept(&node, stream)).await else { return };
             on_handshake(node, stores, handshake).await;
         }
     };
@@ -103,6 +102,8 @@ async fn answer_join(node: &Arc<Node>, inbound: Established) -> Result<(), Conne
     } else if peer.version < accepted().0 {
         // The feature level was raised after the handshake.
         JoinAnswer::Refused(PeerRefusal::BadVersion { mine: accepted() }.to_string())
+    } else if !peer.shares_key && node.requires_peer_key() {
+        JoinAnswer::Refused(PeerRefusal::BadSecret.to_string())
     } else {
         let (sender, receiver) = oneshot::channel();
         offer(&node.actors().joins, JoinRequest { candidate, answer: sender });
@@ -138,7 +139,7 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
     let remote = Remote { node: peer.node, incarnation: peer.incarnation, lane: peer.lane };
     if remote.lane == Lane::Control {
         let dispatcher = Dispatcher::new(node.clone(), stores, None);
-        actix_rt::spawn(serve(node, dispatcher, remote, stream, input));
+        actix_rt::spawn(serve(node, dispatcher, remote, peer.shares_key, stream, input));
         return;
     }
     let stream = match stream.pack() {
@@ -150,13 +151,20 @@ fn spawn_connection(node: Arc<Node>, stores: Stores, inbound: Established) {
     let dispatcher = Dispatcher::new(node.clone(), stores, Some(worker));
     threads[worker].clone().spawn(async move {
         match stream.unpack() {
-            Ok(stream) => serve(node, dispatcher, remote, stream, input).await,
+            Ok(stream) => serve(node, dispatcher, remote, peer.shares_key, stream, input).await,
             Err(error) => tracing::warn!(%error, "cannot move a peer connection to a worker"),
         }
     });
 }
 
-async fn serve(node: Arc<Node>, dispatcher: Dispatcher, remote: Remote, stream: Stream, input: BytesMut) {
+async fn serve(
+    node: Arc<Node>,
+    dispatcher: Dispatcher,
+    remote: Remote,
+    shares_key: bool,
+    stream: Stream,
+    input: BytesMut,
+) {
     let replies = Outbox::for_lane(remote.lane, LinkState::Up);
     let last_received = Arc::new(LastReceived::new(node.now().instant));
     let entry =
@@ -169,6 +177,7 @@ async fn serve(node: Arc<Node>, dispatcher: Dispatcher, remote: Remote, stream: 
         biased;
         (reason, _) = connection.run(&dispatcher) => reason,
         () = superseded => CloseReason::Superseded,
+        () = node.key_overdue(shares_key) => CloseReason::NoKey,
     };
     replies.set_state(LinkState::Down);
     if remote.lane == Lane::Data {

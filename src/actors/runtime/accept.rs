@@ -1,34 +1,102 @@
-//! An accept loop with a limit on concurrent connections.
+//! Accepts connections, and bounds how many are in their handshake at once.
+//!
+//! At the limit, the oldest connection is closed for the new one, so connections that stall cannot lock others out.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
-use actix_rt::time::sleep;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use actix_rt::time::{Instant, sleep, timeout};
+use tokio::sync::{Notify, oneshot};
+use tokio::task::yield_now;
 
 use crate::io::streams::{Listener, Stream};
 
 /// The pause after a failed accept. The usual cause is the open file limit, which clears as connections close.
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Spawns `serve` for each connection. A connection counts toward `limit` until its permit is dropped; further ones
-/// wait in the kernel's backlog. Returns only if the listener cannot be registered with the runtime.
+/// A younger connection is not closed for a new one, so that a burst waits in the kernel's backlog instead.
+const MIN_HANDSHAKE_TIME: Duration = Duration::from_millis(100);
+
+/// The connections that are in their handshake.
+#[derive(Default)]
+pub struct Handshakes {
+    /// In the order of arrival. Dropping a sender cancels the handshake.
+    pending: RefCell<BTreeMap<u64, (Instant, oneshot::Sender<()>)>>,
+    last_id: Cell<u64>,
+    finished: Notify,
+}
+
+/// One connection's place among the [`Handshakes`].
+pub struct Permit {
+    handshakes: Rc<Handshakes>,
+    id: u64,
+    cancelled: oneshot::Receiver<()>,
+}
+
+impl Handshakes {
+    /// Makes room for one more connection. `limit` is at least 1.
+    pub async fn admit(self: &Rc<Self>, limit: usize) -> Permit {
+        while let Some(age) = self.age_of_oldest_if_full(limit) {
+            if age < MIN_HANDSHAKE_TIME {
+                let _ = timeout(MIN_HANDSHAKE_TIME - age, self.finished.notified()).await;
+            } else {
+                self.pending.borrow_mut().pop_first();
+                // Lets the cancelled task close its socket.
+                yield_now().await;
+            }
+        }
+        let (id, (cancel, cancelled)) = (self.last_id.get() + 1, oneshot::channel());
+        self.last_id.set(id);
+        self.pending.borrow_mut().insert(id, (Instant::now(), cancel));
+        Permit { handshakes: self.clone(), id, cancelled }
+    }
+
+    fn age_of_oldest_if_full(&self, limit: usize) -> Option<Duration> {
+        let pending = self.pending.borrow();
+        pending.values().next().filter(|_| pending.len() >= limit).map(|(since, _)| since.elapsed())
+    }
+}
+
+impl Permit {
+    /// Runs a handshake. None if it was cancelled for a newer connection.
+    pub async fn run<T>(mut self, handshake: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = handshake => Some(result),
+            _ = &mut self.cancelled => None,
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.handshakes.pending.borrow_mut().remove(&self.id);
+        self.handshakes.finished.notify_waiters();
+    }
+}
+
+/// Spawns `serve` for each connection. A connection counts toward `limit` until [`Permit::run`] returns. Returns only if the listener
+/// cannot be registered with the runtime.
 pub async fn accept_loop<F: Future<Output = ()> + 'static>(
     listener: Listener,
     limit: usize,
     on_error: impl Fn(io::Error),
-    serve: impl Fn(Stream, OwnedSemaphorePermit) -> F,
+    serve: impl Fn(Stream, Permit) -> F,
 ) -> io::Error {
     let mut listener = match listener.open() {
         Ok(listener) => listener,
         Err(error) => return error,
     };
-    let permits = Arc::new(Semaphore::new(limit));
+    let handshakes = Rc::new(Handshakes::default());
     loop {
-        let permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         match listener.accept().await {
-            Ok((stream, _)) => drop(actix_rt::spawn(serve(stream, permit))),
+            Ok((stream, _)) => {
+                let permit = handshakes.admit(limit).await;
+                actix_rt::spawn(serve(stream, permit));
+            }
             Err(error) => {
                 on_error(error);
                 sleep(ACCEPT_RETRY_DELAY).await; // not a guess: retry delay

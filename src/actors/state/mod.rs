@@ -20,5 +20,7 @@ pub mod outbox;
 pub mod pubsub;
 pub mod pushes;
 pub mod scripts;
+pub mod security;
 pub mod server;
 pub mod stats;
+pub mod tls;

@@ -12,17 +12,20 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
 
 use crate::actors::control::joining::{Joined, Joining};
-use crate::actors::control::{discovery, transfer_notices};
+use crate::actors::control::{discovery, recovery, transfer_notices};
 use crate::actors::runtime::environment::{Environment, Thread};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::state::messages::Shutdown;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
+use crate::actors::state::security;
+use crate::actors::state::tls::Tls;
 use crate::archive::Archive;
 use crate::io::journal::Journal;
 use crate::io::streams::Listener;
 use crate::machines::dictionary::Dictionary;
 use crate::machines::election;
 use crate::messages::ownership::Role;
+use crate::messages::peer::PeerKey;
 use crate::settings::Settings;
 use crate::types::MeshId;
 
@@ -33,6 +36,7 @@ pub struct Resources {
     pub journal: Journal,
     pub archive: Option<Arc<dyn Archive>>,
     pub listeners: Listeners,
+    pub tls: Option<Arc<Tls>>,
 }
 
 /// The node's four ports.
@@ -54,11 +58,12 @@ pub struct Supervisor {
 impl Supervisor {
     /// Starts the supervisor on the current thread, and all other actors below it.
     pub fn launch(resources: Resources) -> Arc<Node> {
-        let Resources { settings, environment, journal, archive, listeners } = resources;
+        let Resources { settings, environment, journal, archive, listeners, tls } = resources;
         let context = Context::new();
         let me = settings.candidate(journal.identity().node, journal.identity().incarnation);
-        let node = Arc::new(Node::new(settings, environment, me, context.address().recipient()));
+        let node = Arc::new(Node::new(settings, environment, tls, me, context.address().recipient()));
         log_start(&node);
+        security::log_problems(&node);
         let control = node.environment.new_thread();
         startup::start_actors(&node, &control, archive, listeners);
         context.run(Self { node: node.clone(), control, journal: Some(journal), is_exiting: false });
@@ -79,7 +84,8 @@ impl Supervisor {
             );
         }
         let mesh = MeshId(u128::from_be_bytes(node.environment.random()));
-        let dictionary = Dictionary::found(mesh, node.settings.mesh_settings(), node.me.clone());
+        let mut dictionary = Dictionary::found(mesh, node.settings.mesh_settings(), node.me.clone());
+        dictionary.peer_key = Some(PeerKey(node.environment.random()));
         let journal = self.journal();
         let first = election::founding(&dictionary);
         journal.write(&[first]).and_then(|()| journal.set_mesh(mesh)).map_err(|error| error.to_string())?;
@@ -95,6 +101,9 @@ impl Supervisor {
             Err(error) => return self.exit(&error.to_string(), Exit::Error),
         };
         let node = &self.node;
+        if let Some(key) = recovery::peer_key(&recovered) {
+            node.recover_peer_key(key);
+        }
         node.set_mesh(mesh);
         if let Some(archive) = node.archive() {
             archive.backend.join(mesh);

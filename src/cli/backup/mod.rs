@@ -60,7 +60,7 @@ use crate::messages::client::Reply;
 use crate::messages::follow::Followed;
 use crate::messages::status::{Map, Status};
 use crate::types::{MeshId, RangeId};
-use keyval_client::{ClientError, Endpoint};
+use keyval_client::{ClientError, Endpoint, TlsArguments};
 
 /// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
 const FRESH: Duration = Duration::from_secs(3600);
@@ -127,12 +127,14 @@ pub(super) struct Arguments {
     /// The id of the lost mesh, or its first digits, if the database has several.
     #[arg(long, value_name = "ID")]
     mesh: Option<String>,
-    /// Client address of any node of the mesh to restore into, or a redis:// URL.
+    /// Client address of any node of the mesh to restore into, or a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
     /// Restore even if the mesh is not empty, overwriting keys of the same name.
     #[arg(long)]
     over: bool,
@@ -220,9 +222,9 @@ impl Drop for Line {
 
 /// `keyval restore`.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let endpoint = Endpoint::parse(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
     let resolved =
-        endpoint.map(|Endpoint { address, password }| Arguments { at: address, password, ..arguments.clone() });
+        endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
     match resolved.and_then(|arguments| restore(&arguments)) {
         Ok(done) => {
             done.tell(arguments.json, &mut io::stdout());

@@ -22,7 +22,7 @@ use super::backup::{self, Failure, Target};
 use super::output::{complain, say, say_to};
 use crate::messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
 use crate::settings;
-use keyval_client::{Client, ClientError, Endpoint};
+use keyval_client::{Client, ClientError, TlsArguments};
 
 /// Longer than any order takes to reach the commander and to be agreed.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const LOOK: Duration = Duration::from_millis(200);
 /// Arguments of `keyval ctl`.
 #[derive(Debug, Args)]
 pub(super) struct Arguments {
-    /// Client address of any node, or a redis:// URL. The port defaults to 6234.
+    /// Client address of any node, or a redis:// or rediss:// URL. The port defaults to 6234.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -52,6 +52,8 @@ pub(super) struct Arguments {
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true, global = true)]
     password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -236,7 +238,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
 
 /// Whether nothing is wrong.
 fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
-    let endpoint = Endpoint::parse(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
     let patience = if let Verb::Verify { .. } = arguments.verb { COMPARING } else { PATIENCE };
     let mut client = Client::connect(at, password, patience)?;
@@ -382,7 +384,8 @@ mod tests {
 
     fn order(verb: Verb, answer: &'static str) -> (Result<bool, Failure>, String) {
         let (at, said) = door(answer);
-        let heard = obey(&Arguments { at, json: true, password: None, verb }, &mut Vec::new());
+        let heard =
+            obey(&Arguments { at, json: true, password: None, tls: TlsArguments::default(), verb }, &mut Vec::new());
         (heard, said.join().unwrap())
     }
 
@@ -407,6 +410,7 @@ mod tests {
             ranges: RangeCounts::default(),
             progress: None,
             feature_level: None,
+            tls: None,
             well,
             problems: Vec::new(),
         };
@@ -437,7 +441,13 @@ mod tests {
         let (heard, _) = order(Verb::Status, "HTTP/1.1 400 Bad Request\r\n\r\n");
         assert!(heard.unwrap_err().to_string().contains("not the client port"));
         let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let asked = Arguments { at: nobody.clone(), json: false, password: None, verb: Verb::Nodes };
+        let asked = Arguments {
+            at: nobody.clone(),
+            json: false,
+            password: None,
+            tls: TlsArguments::default(),
+            verb: Verb::Nodes,
+        };
         let error = obey(&asked, &mut Vec::new()).unwrap_err().to_string();
         assert!(error.starts_with(&nobody) && error.contains("--at"), "{error}");
     }
@@ -445,7 +455,8 @@ mod tests {
     #[test]
     fn the_password_is_said_first() {
         let (at, said) = door("-WRONGPASS no\r\n");
-        let asked = Arguments { at, json: false, password: Some("p".into()), verb: Verb::Nodes };
+        let asked =
+            Arguments { at, json: false, password: Some("p".into()), tls: TlsArguments::default(), verb: Verb::Nodes };
         assert_eq!(obey(&asked, &mut Vec::new()).unwrap_err().to_string(), "WRONGPASS no");
         assert_eq!(said.join().unwrap(), "*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n");
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use crate::cli::output::table;
 use crate::messages::status::{
     Compared, EventStatus, Explanation, FeatureLevelStatus, HolderCompared, HolderStatus, Location, Map, NodeStatus,
-    Nodes, OrderDone, Problem, RangeCompared, Run, Status, Verification,
+    Nodes, OrderDone, Problem, RangeCompared, Run, Status, TlsStatus, Verification,
 };
 
 /// `keyval ctl status`.
@@ -32,6 +32,7 @@ pub(super) fn status(status: &Status) -> String {
         lines.push(format!("ranges     {}, {} served{moving}", ranges.total, ranges.served));
     }
     lines.extend(status.feature_level.as_ref().map(|level| format!("features   {}", feature_level(level))));
+    lines.extend(status.tls.as_ref().map(tls));
     lines.push(String::new());
     for problem in &status.problems {
         let mark = if problem.grave { "WRONG" } else { "note " };
@@ -42,6 +43,11 @@ pub(super) fn status(status: &Status) -> String {
         lines.push("The mesh is healthy.".to_owned());
     }
     lines.join("\n")
+}
+
+fn tls(TlsStatus { mode, expires_at }: &TlsStatus) -> String {
+    let expiry = humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(*expires_at));
+    format!("tls        {mode}; this node's certificate expires at {expiry}")
 }
 
 fn feature_level(FeatureLevelStatus { committed, supported, held_back_by }: &FeatureLevelStatus) -> String {
@@ -70,8 +76,9 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 /// What speaks against starting another node anew: all that is wrong, and all that is under way. What will always be so is not.
 pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
-        !problem.grave
-            && ["few-voters", "address-differs", "memory-full", "archive-other-mesh"].contains(&&*problem.code)
+        let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh"];
+        let security = ["peer-port-open", "tls-optional", "tls-expiring"];
+        !problem.grave && capacity.iter().chain(&security).any(|code| *code == problem.code)
     };
     status.problems.iter().filter(|problem| !lasts(problem)).collect()
 }
@@ -255,6 +262,7 @@ mod tests {
             ranges: RangeCounts { total: 1024, served: 700, unserved: 324, loading: 2, leaving: 0 },
             progress: None,
             feature_level: None,
+            tls: None,
             well: false,
             problems: vec![Problem {
                 code: code.into(),

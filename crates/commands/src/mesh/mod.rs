@@ -22,7 +22,7 @@ use keyval_machines::heartbeat::Leases;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{Full, Progress};
 use keyval_messages::ownership::{Candidate, Order};
-use keyval_messages::status::{ArchiveChecked, Status, Verification, Watched};
+use keyval_messages::status::{ArchiveChecked, Problem, Status, TlsStatus, Verification, Watched};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
@@ -55,6 +55,10 @@ pub struct View<'a> {
     pub asking: &'a [String],
     /// Other meshes that have keys in the shared archive and are not writing to it.
     pub idle_meshes: &'a [MeshId],
+    /// What is wrong with this node's peer authentication or certificate.
+    pub security_problems: &'a [Problem],
+    /// This node's TLS state, if it has a certificate.
+    pub tls: Option<&'a TlsStatus>,
     /// What has happened.
     pub chronicle: &'a Chronicle,
 }
@@ -213,6 +217,7 @@ pub fn status(view: &View<'_>) -> Status {
         well: !problems.iter().any(|problem| problem.grave),
         problems,
         feature_level: view.published.map(|agreed| describe::feature_level(&agreed.dictionary)),
+        tls: view.tls.cloned(),
     }
 }
 

@@ -39,6 +39,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
     full(view, &mut found);
     ailing(view, &mut found);
     found.extend(view.idle_meshes.iter().map(idle_mesh));
+    found.extend_from_slice(view.security_problems);
     found.sort_by_key(|problem| !problem.grave);
     found
 }

@@ -123,6 +123,8 @@ impl World {
             evicts: false,
             asking: &[],
             idle_meshes: &[],
+            security_problems: &[],
+            tls: None,
             chronicle: &self.chronicle,
         }
     }

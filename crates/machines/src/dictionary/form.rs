@@ -12,6 +12,7 @@ use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
+use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
 
@@ -42,6 +43,9 @@ pub(super) struct Form {
     /// Present after a `CONFIG SET`, which needs feature level 5.
     #[serde(default, skip_serializing_if = "RuntimeConfig::is_default")]
     config: RuntimeConfig,
+    /// Present from feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    peer_key: Option<PeerKey>,
 }
 
 /// The first field of a snapshot.
@@ -96,6 +100,7 @@ impl From<Dictionary> for Form {
             expired: dictionary.expired,
             scripts: dictionary.scripts,
             config: dictionary.config,
+            peer_key: dictionary.peer_key,
             lives: lives.list,
             causes,
             chains,
@@ -142,6 +147,7 @@ impl TryFrom<Form> for Dictionary {
             expired: form.expired,
             scripts: form.scripts,
             config: form.config,
+            peer_key: form.peer_key,
         })
     }
 }

@@ -14,6 +14,7 @@ mod config;
 mod databases;
 mod feature_level;
 mod form;
+mod peer_key;
 mod roster;
 pub mod scripts;
 mod settings;
@@ -35,6 +36,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
     Applied, Candidate, Cause, Chain, Command, Holder, HolderState, Member, MeshSettings, Pause, Role, Standing,
 };
+use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
@@ -60,6 +62,8 @@ pub struct Dictionary {
     pub scripts: Arc<Scripts>,
     /// What `CONFIG SET` has set.
     pub config: RuntimeConfig,
+    /// The random key with which members authenticate each other. It never changes once it is set.
+    pub peer_key: Option<PeerKey>,
     /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
     expired: BTreeSet<NodeId>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
@@ -153,6 +157,7 @@ impl Dictionary {
             gone: BTreeMap::new(),
             scripts: Arc::default(),
             config: RuntimeConfig::default(),
+            peer_key: None,
             expired: BTreeSet::new(),
             feature_level,
             reported: ReportedLevels::default(),
@@ -182,6 +187,7 @@ impl Dictionary {
             gone,
             scripts,
             config: RuntimeConfig::default(),
+            peer_key: None,
             expired,
             feature_level,
             reported,
@@ -209,6 +215,7 @@ impl Dictionary {
             Command::CreateRanges { first, chains } => self.create_ranges(*first, chains),
             Command::ChangeScripts { revision, change } => self.change_scripts(*revision, change),
             Command::ChangeConfig(changes) => self.change_config(changes),
+            Command::SetPeerKey(key) => self.set_peer_key(*key),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

@@ -51,6 +51,7 @@ use keyval_messages::chain::Counted;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Order, OwnershipMessage};
+use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
 pub use contract::{Effect, Input};
@@ -78,6 +79,8 @@ pub struct Ownership {
     reign: Option<Reign>,
     /// How fast ranges move while this node commands.
     moving: Pace,
+    /// The key that this node proposes as commander if the mesh has none.
+    peer_key: Option<PeerKey>,
     errands: Errands,
     verifications: Verifications,
     /// Questions of commanders that are with the local stores: who asked, and its name for it.
@@ -102,6 +105,7 @@ impl Ownership {
             numbers,
             reign: None,
             moving: Pace::default(),
+            peer_key: None,
             errands: Errands::default(),
             verifications: Verifications::default(),
             questions: BTreeMap::new(),
@@ -124,6 +128,13 @@ impl Ownership {
         self
     }
 
+    /// Supplies a random key, which this node proposes as commander if the mesh has no peer key.
+    #[must_use]
+    pub fn with_peer_key(mut self, key: PeerKey) -> Self {
+        self.peer_key = Some(key);
+        self
+    }
+
     /// What the mesh is doing about what is not as it should be, a line each. Known to the commander alone.
     pub fn doing(&self) -> Vec<String> {
         match (&self.reign, &self.published) {
@@ -143,7 +154,9 @@ impl Ownership {
             Some(reign) if published.commanding && reign.term == published.term => reign.follow(now, pace),
             _ if published.commanding => {
                 self.end_reign(effects);
-                self.reign = Some(Reign::new(self.own_life(), published.term, self.moving, now));
+                let life = self.own_life();
+                let reign = self.reign.insert(Reign::new(life, published.term, self.moving, now));
+                reign.desk.peer_key = self.peer_key;
                 self.present_at = now;
             }
             _ => self.end_reign(effects),

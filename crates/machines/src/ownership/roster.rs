@@ -11,6 +11,7 @@ use crate::election::Published;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
+use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::ScriptChange;
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, RangeId};
 
@@ -48,6 +49,8 @@ pub(super) struct Desk {
     done: Vec<Asker>,
     /// The committed level at the last review.
     feature_level: Option<FeatureLevel>,
+    /// The key to store if the mesh has none.
+    pub peer_key: Option<PeerKey>,
 }
 
 /// Who gave an order, and its name for it.
@@ -270,6 +273,7 @@ impl Desk {
         bury_expired(dictionary, watch)
             .or_else(|| self.next_drop(now, dictionary, watch))
             .or_else(|| stand(dictionary, watch, Standing::Suspect))
+            .or_else(|| self.peer_key.filter(|_| dictionary.lacks_peer_key()).map(Command::SetPeerKey))
             .or_else(|| self.wish.map(Command::Pause))
             .or_else(|| self.brief.filter(|(_, end)| now >= *end).map(|_| Command::Pause(None)))
             .or_else(|| self.wishes.next(dictionary))

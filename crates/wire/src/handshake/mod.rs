@@ -7,6 +7,9 @@
 //! side. Without a secret the key is empty and the flow is the same. What follows the handshake is not signed: who can change
 //! packets between two nodes can speak for either.
 //!
+//! From feature level 6 the caller also proves each [`PeerKey`] that it has, and the called side then proves the one that they share.
+//! The caller goes first, so that a stranger who calls gets nothing against which to test password guesses.
+//!
 //! Whatever does not fit has its own refusal, said to the other side and in both logs; nothing else is heard before the
 //! welcome. [`Caller`] and [`Called`] are told bytes as they come and answer with bytes to be sent: no socket, no clock, no
 //! randomness. The postman brings fresh nonces, ends what takes longer than [`TIME_LIMIT`], sends what is to be sent even
@@ -25,8 +28,9 @@ use bytes::{Buf, BytesMut};
 
 use super::codec;
 use super::frame::{self, Frames, HANDSHAKE_LIMIT};
-use keyval_messages::peer::{Answer, Greeting, Lane, MAGIC, PeerRefusal, Proof};
+use keyval_messages::peer::{Answer, Credentials, Greeting, Lane, MAGIC, PeerKey, PeerRefusal, Proof};
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
+pub use proof::key_of_password;
 use proof::{Direction, Said};
 
 /// A handshake that takes longer is ended by the postman, with no word: whoever is there is not one of us, or not well.
@@ -48,6 +52,10 @@ pub struct Known {
     pub incarnation: Incarnation,
     /// `mesh.secret`; empty when none is set.
     pub secret: Vec<u8>,
+    /// The peer keys that this node proves and accepts.
+    pub keys: Vec<PeerKey>,
+    /// Whether a peer that proves none of `keys` is refused.
+    pub requires_key: bool,
     /// The version of the dictionary that `roster` is of.
     pub version: Version,
     /// The nodes of the roster with their listed incarnations. None while this node has no dictionary: then whoever is
@@ -77,6 +85,10 @@ pub struct Peer {
     pub version: u16,
     /// Whether the caller belongs to no mesh: only [`keyval_messages::joining::JoinMessage`] may travel then.
     pub joining: bool,
+    /// Whether both sides have proved the same peer key.
+    pub shares_key: bool,
+    /// Whether the called side has told the caller that it requires a peer key.
+    pub requires_key: bool,
 }
 
 /// Which side would not speak with the other.
@@ -123,7 +135,8 @@ pub struct Caller {
 enum CallerState {
     Magic,
     Challenge,
-    Welcome(Peer),
+    /// With the called side's nonce.
+    Welcome(Peer, Nonce),
 }
 
 impl Caller {
@@ -166,27 +179,37 @@ impl Caller {
                 }
                 CallerState::Challenge => match take::<Answer>(input)? {
                     None => return Ok(None),
-                    Some(answer) => self.state = CallerState::Welcome(self.on_challenge(known, answer, output)?),
+                    Some(answer) => self.state = self.on_challenge(known, answer, output)?,
                 },
-                CallerState::Welcome(peer) => {
-                    return match take::<Answer>(input)? {
-                        None => Ok(None),
-                        Some(Answer::Welcome) => Ok(Some(*peer)),
-                        Some(Answer::Refused(why)) => Err(Refused { by: Side::Theirs, why }),
-                        Some(Answer::Challenge { .. }) => Err(PeerRefusal::Unexpected.into()),
-                    };
+                CallerState::Welcome(peer, nonce) => {
+                    return take(input)?.map(|answer| self.on_welcome(known, *peer, *nonce, answer)).transpose();
                 }
             }
         }
     }
 
-    fn on_challenge(&self, known: &Known, answer: Answer, output: &mut BytesMut) -> Result<Peer, Refused> {
+    fn on_welcome(&self, known: &Known, peer: Peer, nonce: Nonce, answer: Answer) -> Result<Peer, Refused> {
+        match answer {
+            Answer::Welcome if known.requires_key => Err(PeerRefusal::BadSecret.into()),
+            Answer::Welcome => Ok(peer),
+            Answer::KeyedWelcome { proof, is_required } => {
+                let Peer { version, mesh, node, incarnation, .. } = peer;
+                let said = Said { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
+                said.proven_key(&known.keys, Direction::FromCalled, &[Proof(proof)]).ok_or(PeerRefusal::BadSecret)?;
+                Ok(Peer { shares_key: true, requires_key: is_required, ..peer })
+            }
+            Answer::Refused(why) => Err(Refused { by: Side::Theirs, why }),
+            Answer::Challenge { .. } => Err(PeerRefusal::Unexpected.into()),
+        }
+    }
+
+    fn on_challenge(&self, known: &Known, answer: Answer, output: &mut BytesMut) -> Result<CallerState, Refused> {
         let (version, mesh, node, incarnation, nonce, proof) = match answer {
             Answer::Challenge { version, mesh, node, incarnation, nonce, proof } => {
                 (version, mesh, node, incarnation, nonce, proof)
             }
             Answer::Refused(why) => return Err(Refused { by: Side::Theirs, why }),
-            Answer::Welcome => return Err(PeerRefusal::Unexpected.into()),
+            Answer::Welcome | Answer::KeyedWelcome { .. } => return Err(PeerRefusal::Unexpected.into()),
         };
         if !(known.versions.0..=known.versions.1).contains(&version) {
             return Err(PeerRefusal::BadVersion { mine: known.versions }.into());
@@ -203,9 +226,8 @@ impl Caller {
             // Our own proof is kept back: whoever is there has not shown that it is one of us.
             return Err(PeerRefusal::BadSecret.into());
         }
-        say(&Proof(said.proof(&known.secret, Direction::FromCaller)), output);
-        let joining = self.greeting.mesh.is_none();
-        Ok(Peer { node, incarnation, mesh, lane: self.greeting.lane, version, joining })
+        say(&said.credentials(&known.secret, &known.keys), output);
+        Ok(CallerState::Welcome(Peer { node, incarnation, mesh, ..peer_of(&self.greeting, version) }, nonce))
     }
 }
 
@@ -265,14 +287,17 @@ impl Called {
                     Some(greeting) => self.on_greeting(known, greeting, output)?,
                 },
                 CalledState::Proof(greeting, version) => {
-                    let Some(Proof(proof)) = take(input)? else { return Ok(None) };
-                    if !self.said(known, greeting, *version).proves(&known.secret, Direction::FromCaller, &proof) {
-                        return Err(PeerRefusal::BadSecret.into());
-                    }
+                    let Some(credentials) = take(input)? else { return Ok(None) };
+                    let said = self.said(known, greeting, *version);
+                    let key = known.authenticate(&said, credentials)?;
                     // Time has passed since the greeting: who was removed meanwhile is not welcomed.
                     known.check_greeting(greeting)?;
-                    say(&Answer::Welcome, output);
-                    return Ok(Some(peer_of(greeting, *version)));
+                    let keyed_welcome = |key: PeerKey| Answer::KeyedWelcome {
+                        proof: said.proof(&key.0, Direction::FromCalled),
+                        is_required: known.requires_key,
+                    };
+                    say(&key.map_or(Answer::Welcome, keyed_welcome), output);
+                    return Ok(Some(Peer { shares_key: key.is_some(), ..peer_of(greeting, *version) }));
                 }
             }
         }
@@ -303,6 +328,19 @@ impl Called {
 }
 
 impl Known {
+    /// Checks a caller's proofs, and returns the peer key that both sides have.
+    fn authenticate(&self, said: &Said<'_>, credentials: Credentials) -> Result<Option<PeerKey>, PeerRefusal> {
+        let (Proof(secret), proofs) = match credentials {
+            Credentials::Secret(secret) => (secret, Vec::new()),
+            Credentials::Keyed { secret, keys } => (secret, keys),
+        };
+        let key = said.proven_key(&self.keys, Direction::FromCaller, &proofs);
+        if !said.proves(&self.secret, Direction::FromCaller, &secret) || self.requires_key && key.is_none() {
+            return Err(PeerRefusal::BadSecret);
+        }
+        Ok(key)
+    }
+
     fn check_greeting(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
         // A node that asks at a name which stands for many addresses also meets itself there.
         let is_self = (greeting.node, greeting.incarnation) == (self.node, self.incarnation);
@@ -372,7 +410,7 @@ impl fmt::Debug for Known {
 
 fn peer_of(greeting: &Greeting, version: u16) -> Peer {
     let Greeting { mesh, node, incarnation, lane, .. } = *greeting;
-    Peer { node, incarnation, mesh, lane, version, joining: mesh.is_none() }
+    Peer { node, incarnation, mesh, lane, version, joining: mesh.is_none(), shares_key: false, requires_key: false }
 }
 
 /// The newest version that both ranges hold.

@@ -1,11 +1,22 @@
-//! Proofs that a side knows the mesh secret.
+//! Proofs that a side knows the mesh secret or a peer key.
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
 use super::Nonce;
-use keyval_messages::peer::{Greeting, Lane};
-use keyval_types::{Incarnation, MeshId, NodeId};
+use keyval_messages::peer::{Credentials, Greeting, Lane, PeerKey, Proof};
+use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId};
+
+/// Makes each password guess against a recorded proof cost tens of milliseconds.
+const PBKDF2_ROUNDS: u32 = 100_000;
+
+/// The peer key of nodes that have this client password. The salt is fixed, because a joining node knows nothing else of the mesh.
+pub fn key_of_password(password: &[u8]) -> PeerKey {
+    let mut key = [0; 32];
+    pbkdf2::pbkdf2::<Hmac<Sha256>>(password, b"keyval peer key", PBKDF2_ROUNDS, &mut key)
+        .expect("HMAC accepts a key of any length");
+    PeerKey(key)
+}
 
 /// Who proves. Each direction signs under a name of its own, so that a proof is worth nothing to the side that receives it.
 #[derive(Clone, Copy)]
@@ -33,6 +44,20 @@ impl Said<'_> {
     /// Compares in constant time.
     pub(super) fn proves(&self, secret: &[u8], direction: Direction, proof: &[u8; 32]) -> bool {
         self.mac(secret, direction).verify_slice(proof).is_ok()
+    }
+
+    /// The caller's proofs, in a form that the negotiated version can read.
+    pub(super) fn credentials(&self, secret: &[u8], keys: &[PeerKey]) -> Credentials {
+        let prove = |key: &[u8]| Proof(self.proof(key, Direction::FromCaller));
+        if keys.is_empty() || self.version < FeatureLevel::SECURITY.protocol_version() {
+            return Credentials::Secret(prove(secret));
+        }
+        Credentials::Keyed { secret: prove(secret), keys: keys.iter().map(|key| prove(&key.0)).collect() }
+    }
+
+    /// The first of `keys` that one of `proofs` proves.
+    pub(super) fn proven_key(&self, keys: &[PeerKey], direction: Direction, proofs: &[Proof]) -> Option<PeerKey> {
+        keys.iter().copied().find(|key| proofs.iter().any(|proof| self.proves(&key.0, direction, &proof.0)))
     }
 
     // Every part has a fixed length, so no two sets of parts run together to the same bytes.

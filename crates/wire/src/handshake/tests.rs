@@ -18,6 +18,8 @@ fn known(node: NodeId) -> Known {
         node,
         incarnation: Incarnation(5),
         secret: b"hush".to_vec(),
+        keys: Vec::new(),
+        requires_key: false,
         version: Version(9),
         roster: Some(BTreeMap::from([(A, Incarnation(5)), (B, Incarnation(5))])),
         gone: BTreeSet::new(),
@@ -95,6 +97,8 @@ fn two_nodes_of_a_roster_know_each_other() {
             lane,
             version: PROTOCOL.1,
             joining: false,
+            shares_key: false,
+            requires_key: false,
         };
         assert_eq!(talk.caller, Ok(Some(peer(B))));
         assert_eq!(talk.called, Ok(Some(peer(A))));
@@ -234,6 +238,63 @@ fn bad_secret() {
     say(&Proof(proof), &mut input);
     assert_eq!(called.hear(&known(B), &mut input, &mut output), Err(PeerRefusal::BadSecret.into()));
     assert_eq!(take::<Answer>(&mut output), Ok(Some(Answer::Refused(PeerRefusal::BadSecret))));
+}
+
+/// A node without a mesh secret.
+fn keyed(node: NodeId, keys: &[u8], requires_key: bool) -> Known {
+    Known {
+        secret: Vec::new(),
+        keys: keys.iter().map(|key| PeerKey([*key; 32])).collect(),
+        requires_key,
+        ..known(node)
+    }
+}
+
+#[test]
+fn one_shared_key_is_enough() {
+    for (callers, calleds) in [(&[1, 2][..], &[1, 3][..]), (&[2], &[1, 2]), (&[1, 2], &[2])] {
+        let talk = talk(&keyed(A, callers, true), &keyed(B, calleds, true), Some(B), Lane::Data);
+        let (caller, called) = (talk.caller.unwrap().unwrap(), talk.called.unwrap().unwrap());
+        assert!(caller.shares_key && caller.requires_key && called.shares_key);
+    }
+}
+
+#[test]
+fn a_caller_without_a_required_key_can_neither_join_nor_pass_as_a_member() {
+    for keys in [&[][..], &[9]] {
+        let member = keyed(A, keys, false);
+        let newer = Known { node: NodeId(0xc), version: Version(99), ..member.clone() };
+        let joiner = Known { mesh: None, roster: None, ..newer.clone() };
+        let released = Known { versions: (3, 3), ..member.clone() };
+        for caller in [member, newer, joiner, released] {
+            let talk = talk(&caller, &keyed(B, &[1, 2], true), None, Lane::Control);
+            assert_eq!(refused_by_called(talk), PeerRefusal::BadSecret);
+        }
+    }
+}
+
+#[test]
+fn a_caller_that_requires_a_key_refuses_a_welcome_without_one() {
+    let talk = talk(&keyed(A, &[1], true), &keyed(B, &[9], false), Some(B), Lane::Data);
+    assert_eq!(talk.caller, Err(PeerRefusal::BadSecret.into()));
+}
+
+#[test]
+fn a_caller_refuses_its_own_key_proof_as_a_welcome() {
+    let (a, mut there, mut back) = (keyed(A, &[1], true), BytesMut::new(), BytesMut::new());
+    let mut caller = Caller::new(&a, Some(B), Lane::Control, [1; 16], &mut there);
+    Called::new([2; 16]).hear(&keyed(B, &[], false), &mut there, &mut back).unwrap();
+    caller.hear(&a, &mut back, &mut there).unwrap();
+    let Ok(Some(Credentials::Keyed { keys, .. })) = take(&mut there) else { panic!("no key proofs") };
+    say(&Answer::KeyedWelcome { proof: keys[0].0, is_required: true }, &mut back);
+    assert_eq!(caller.hear(&a, &mut back, &mut there), Err(PeerRefusal::BadSecret.into()));
+}
+
+#[test]
+fn keys_are_not_offered_to_an_older_node() {
+    let released = Known { versions: (3, 3), ..keyed(B, &[1], false) };
+    let talk = talk(&keyed(A, &[1], false), &released, Some(B), Lane::Data);
+    assert!(!talk.caller.unwrap().unwrap().shares_key && !talk.called.unwrap().unwrap().shares_key);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod config;
 mod exit;
 mod mesh;
+mod peer_keys;
 mod peers;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +32,7 @@ use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
+use crate::actors::state::tls::Tls;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
 use crate::machines::election;
@@ -41,6 +43,7 @@ use crate::types::{Instant, Now};
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
 use mesh::MeshView;
+use peer_keys::PeerKeys;
 
 pub struct Node {
     pub settings: Settings,
@@ -64,12 +67,15 @@ pub struct Node {
     /// One per worker.
     pub stats: Vec<WorkerStats>,
     pub health: Health,
+    /// None if the node has no certificate.
+    pub tls: Option<Arc<Tls>>,
     /// Recent events, for operators.
     pub events: Mutex<Chronicle>,
     pub event_recorded: Notify,
     #[cfg(test)]
     pub faults: Faults,
     view: MeshView,
+    peer_keys: PeerKeys,
     lifecycle: Lifecycle,
     supervisor: Recipient<Shutdown>,
     actors: OnceLock<Actors>,
@@ -79,7 +85,13 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(settings: Settings, environment: Environment, me: Candidate, supervisor: Recipient<Shutdown>) -> Self {
+    pub fn new(
+        settings: Settings,
+        environment: Environment,
+        tls: Option<Arc<Tls>>,
+        me: Candidate,
+        supervisor: Recipient<Shutdown>,
+    ) -> Self {
         let workers = settings.workers();
         Self {
             identity: Arc::new(identity(&settings, &me)),
@@ -89,8 +101,10 @@ impl Node {
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
+            peer_keys: PeerKeys::new(&settings),
             settings,
             environment,
+            tls,
             me,
             workers,
             connections: ConnectionTable::default(),

@@ -59,6 +59,8 @@ impl Node {
             node: self.me.id,
             incarnation: self.me.incarnation,
             secret: self.settings.mesh.secret.bytes().to_vec(),
+            keys: self.peer_keys(),
+            requires_key: self.requires_peer_key(),
             version: dictionary.map_or(Version(0), |dictionary| dictionary.version),
             roster: dictionary.map(|dictionary| {
                 dictionary.roster.iter().map(|(id, member)| (*id, member.node.incarnation)).collect()

@@ -1,0 +1,77 @@
+//! The keys with which nodes authenticate each other in a mesh without `mesh.secret`.
+//!
+//! Members use the random key in the dictionary, so a password can change node by node. A node that has not received that key yet
+//! uses one derived from `client.password`. A node with a password refuses peers that prove neither, once the mesh is at feature
+//! level 6: older nodes cannot prove a key.
+
+use std::future::pending;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use actix_rt::time::sleep;
+
+use super::Node;
+use crate::messages::peer::PeerKey;
+use crate::settings::Settings;
+use crate::types::FeatureLevel;
+use crate::wire::handshake::{Peer, key_of_password};
+
+pub(super) struct PeerKeys {
+    of_password: Option<PeerKey>,
+    /// The stored key as found in the journal, for the time until the log has been applied.
+    recovered: OnceLock<PeerKey>,
+    /// A peer has reported that the mesh requires keys, which a node without a dictionary cannot know otherwise.
+    is_demanded: AtomicBool,
+}
+
+impl PeerKeys {
+    pub(super) fn new(settings: &Settings) -> Self {
+        let password = &settings.client.password;
+        let of_password =
+            (password.is_set() && !settings.mesh.secret.is_set()).then(|| key_of_password(password.bytes()));
+        Self { of_password, recovered: OnceLock::new(), is_demanded: AtomicBool::new(false) }
+    }
+}
+
+impl Node {
+    pub fn recover_peer_key(&self, key: PeerKey) {
+        let _ = self.peer_keys.recovered.set(key);
+    }
+
+    /// Records the outcome of an outbound handshake.
+    pub fn note_key_demand(&self, peer: &Peer) {
+        self.peer_keys.is_demanded.fetch_or(peer.requires_key, Ordering::SeqCst);
+    }
+
+    /// The keys that this node proves and accepts.
+    pub(super) fn peer_keys(&self) -> Vec<PeerKey> {
+        if self.settings.mesh.secret.is_set() {
+            return Vec::new();
+        }
+        self.stored_peer_key().into_iter().chain(self.peer_keys.of_password).collect()
+    }
+
+    pub fn requires_peer_key(&self) -> bool {
+        let PeerKeys { of_password, recovered, is_demanded } = &self.peer_keys;
+        let level = self.published().map(|published| published.dictionary.feature_level());
+        of_password.is_some()
+            && (level >= Some(FeatureLevel::SECURITY)
+                || recovered.get().is_some()
+                || is_demanded.load(Ordering::SeqCst))
+    }
+
+    /// Completes when a connection that proved no key must close. A member with another password, or none, gets time to receive the
+    /// stored key over it first.
+    pub async fn key_overdue(&self, shares_key: bool) {
+        if shares_key || self.peer_keys.of_password.is_none() {
+            return pending().await;
+        }
+        self.wait_until(|node| node.stored_peer_key().is_some()).await;
+        sleep(self.peer_ack_timeout()).await; // not a guess: the grace period
+    }
+
+    fn stored_peer_key(&self) -> Option<PeerKey> {
+        let published = self.published().and_then(|published| published.dictionary.peer_key);
+        published.or(self.peer_keys.recovered.get().copied())
+    }
+}

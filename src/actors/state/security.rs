@@ -1,0 +1,85 @@
+//! What the log and `MESH STATUS` report about an open peer port and about the certificate.
+
+use std::time::{Duration, SystemTime};
+
+use humantime::format_rfc3339_seconds;
+
+use crate::actors::state::node::Node;
+use crate::actors::state::tls::Tls;
+use crate::messages::status::{Problem, TlsStatus};
+use crate::settings::TlsMode;
+use crate::types::FeatureLevel;
+
+/// Status warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
+const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+
+pub fn problems(node: &Node) -> Vec<Problem> {
+    let mut found: Vec<Problem> = open_peer_port(node).into_iter().collect();
+    let Some(tls) = &node.tls else { return found };
+    found.extend(expiry(tls, SystemTime::UNIX_EPOCH + Duration::from_millis(node.now().wall_ms)));
+    found.extend(tls.reload_error.get().map(|error| {
+        note(
+            "tls-reload-failed",
+            error.to_string(),
+            "this node keeps its old certificate; fix the file before it restarts",
+        )
+    }));
+    if tls.mode == TlsMode::Optional {
+        let what = "this node also accepts connections without TLS".into();
+        found.push(note("tls-optional", what, "set tls.mode = \"required\" once all nodes and clients use TLS"));
+    }
+    found
+}
+
+pub fn log_problems(node: &Node) {
+    for Problem { what, doing, .. } in problems(node) {
+        tracing::warn!("{what}; {doing}");
+    }
+}
+
+pub fn tls_status(tls: &Tls) -> TlsStatus {
+    let mode = if tls.mode == TlsMode::Optional { "optional" } else { "required" };
+    let expires_at = tls.config().valid_until.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+    TlsStatus { mode: mode.into(), expires_at }
+}
+
+/// Reports a peer port at which a stranger could join.
+fn open_peer_port(node: &Node) -> Option<Problem> {
+    let settings = &node.settings;
+    if settings.mesh.secret.is_set() {
+        return None;
+    }
+    if settings.client.password.is_set() {
+        let level = FeatureLevel::SECURITY;
+        let what = format!(
+            "the password does not protect the peer port before feature level {level}: anyone who reaches it can join"
+        );
+        let doing = "upgrade all nodes, then check `keyval ctl nodes` for strangers";
+        return node.published().filter(|_| !node.requires_peer_key()).map(|_| note("peer-port-open", what, doing));
+    }
+    let listen = settings.peer.listen;
+    let what = format!(
+        "the peer port {listen} has no secret: any node that can connect may join, and read or change all data"
+    );
+    let doing = "set mesh.secret or client.password on every node";
+    (!listen.ip().to_canonical().is_loopback()).then(|| note("peer-port-open", what, doing))
+}
+
+fn expiry(tls: &Tls, now: SystemTime) -> Option<Problem> {
+    let config = tls.config();
+    let lifetime = config.valid_until.duration_since(config.valid_from).unwrap_or_default();
+    let (date, doing) =
+        (format_rfc3339_seconds(config.valid_until), "replace tls.cert and tls.key; no restart is needed");
+    match config.valid_until.duration_since(now) {
+        Ok(left) if left > EXPIRY_WARNING.min(lifetime / 5) => None,
+        Ok(_) => Some(note("tls-expiring", format!("this node's certificate expires at {date}"), doing)),
+        Err(_) => {
+            let what = format!("this node's certificate expired at {date}, so new connections fail");
+            Some(Problem { grave: true, ..note("tls-expired", what, doing) })
+        }
+    }
+}
+
+fn note(code: &str, what: String, doing: &str) -> Problem {
+    Problem { code: code.into(), grave: false, what, doing: doing.into() }
+}

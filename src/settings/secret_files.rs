@@ -1,0 +1,27 @@
+//! Fills the secret settings from the files that their `_file` settings name.
+
+use std::path::Path;
+
+use super::{Secret, Settings, SettingsError};
+
+pub(super) fn read(settings: &mut Settings) -> Result<(), SettingsError> {
+    let Settings { client, mesh, archive, .. } = settings;
+    fill("client.password", &mut client.password, client.password_file.as_deref())?;
+    fill("mesh.secret", &mut mesh.secret, mesh.secret_file.as_deref())?;
+    fill("archive.url", &mut archive.url, archive.url_file.as_deref())?;
+    archive.url.0 = archive.url.0.trim().to_owned();
+    Ok(())
+}
+
+fn fill(key: &str, secret: &mut Secret, file: Option<&Path>) -> Result<(), SettingsError> {
+    let Some(file) = file else { return Ok(()) };
+    if secret.is_set() {
+        return Err(SettingsError::Inconsistent {
+            keys: format!("{key}, {key}_file"),
+            why: "set only one of them".into(),
+        });
+    }
+    let unusable = |why| SettingsError::File { path: format!("{key}_file {}", file.display()), why };
+    secret.0 = keyval_client::read_secret(file).map_err(unusable)?;
+    Ok(())
+}

@@ -1,0 +1,33 @@
+//! The `[tls]` section.
+
+use std::path::PathBuf;
+
+use keyval_tls::NodeFiles;
+
+/// `[tls]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct TlsSettings {
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
+    pub mode: TlsMode,
+    pub require_client_cert: bool,
+}
+
+/// Whether a node with a certificate also uses plain connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsMode {
+    /// TLS only.
+    #[default]
+    Required,
+    /// Both kinds, on the same ports.
+    Optional,
+}
+
+impl TlsSettings {
+    /// The certificate files, if TLS is on.
+    pub(crate) fn files(&self) -> Option<NodeFiles> {
+        Some(NodeFiles { cert: self.cert.clone()?, key: self.key.clone(), ca: self.ca.clone() })
+    }
+}
