@@ -53,6 +53,7 @@ mod roster;
 mod ruler;
 mod s3;
 mod scripts;
+mod security;
 mod shared;
 mod shift;
 mod siege;

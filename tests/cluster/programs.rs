@@ -2,7 +2,7 @@
 
 mod client_errors;
 mod failover;
-mod process;
+pub mod process;
 mod snippets;
 
 use std::time::Duration;

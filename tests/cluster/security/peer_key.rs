@@ -1,0 +1,135 @@
+//! A password without a mesh secret protects the peer port.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+
+use bytes::BytesMut;
+use keyval::messages::peer::{Lane, PROTOCOL, PeerRefusal};
+use keyval::types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
+use keyval::wire::handshake::{Caller, Known, key_of_password};
+
+use super::*;
+use crate::upgrade::builds;
+
+const PLAIN: Access = Access(None);
+
+fn start(mesh: &mut Mesh, password: &str) {
+    for _ in 0..3 {
+        mesh.add_with(0, &[(PASSWORD, password)]);
+    }
+    PLAIN.until_settled(mesh, &[0, 1, 2]);
+}
+
+/// Connects to the first node as a member that was admitted by a newer dictionary.
+fn pose_as_member(mesh: &Mesh, password: Option<&str>) -> Result<TcpStream, PeerRefusal> {
+    let id = PLAIN.status(mesh, 0).and_then(|status| status.mesh).expect("a mesh id");
+    let known = Known {
+        versions: PROTOCOL,
+        mesh: Some(MeshId(u128::from_str_radix(&id, 16).expect("hexadecimal"))),
+        node: NodeId(7),
+        incarnation: Incarnation(1),
+        secret: Vec::new(),
+        keys: password.map(|password| key_of_password(password.as_bytes())).into_iter().collect(),
+        requires_key: false,
+        version: Version(u64::MAX),
+        roster: None,
+        gone: BTreeSet::new(),
+        expired: BTreeSet::new(),
+        living: BTreeMap::new(),
+    };
+    let mut socket = TcpStream::connect(&mesh.nodes[0].peer).expect("the node listens");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    let (mut input, mut output, mut piece) = (BytesMut::new(), BytesMut::new(), [0; 512]);
+    let mut caller = Caller::new(&known, None, Lane::Control, [1; 16], &mut output);
+    while caller.hear(&known, &mut input, &mut output).map_err(|refused| refused.why)?.is_none() {
+        socket.write_all(&output.split()).expect("an open connection");
+        let count = socket.read(&mut piece).expect("an answer");
+        assert!(count > 0, "closed without an answer");
+        input.extend_from_slice(&piece[..count]);
+    }
+    Ok(socket)
+}
+
+fn assert_locked_out(mesh: &mut Mesh, password: Option<&str>) {
+    assert_eq!(pose_as_member(mesh, password).err(), Some(PeerRefusal::BadSecret));
+    let roster = PLAIN.status(mesh, 0).expect("a status").nodes.roster;
+    let stranger = mesh.add_with(0, &[(PASSWORD, password.unwrap_or_default())]);
+    until_logged(mesh, stranger, "BadSecret");
+    assert_eq!(mesh.ended(stranger), Some(1));
+    assert_eq!(PLAIN.status(mesh, 0).expect("a status").nodes.roster, roster);
+}
+
+#[test]
+fn a_node_without_the_password_can_neither_join_nor_pass_as_a_member() {
+    let mut mesh = Mesh::without_nodes(plan(3));
+    start(&mut mesh, "right");
+    assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open"));
+    assert!(pose_as_member(&mesh, Some("right")).is_ok());
+    assert_locked_out(&mut mesh, None);
+    assert_locked_out(&mut mesh, Some("wrong"));
+}
+
+#[test]
+fn a_password_is_added_and_changed_node_by_node() {
+    let mut mesh = Mesh::without_nodes(plan(3));
+    start(&mut mesh, "");
+    PLAIN.connect(&mesh, 0).unwrap().call(&["SET", "key", "value"]).unwrap();
+    for password in ["first", "second"] {
+        for node in 0..3 {
+            restart_with(&mut mesh, node, &[(PASSWORD, password)]);
+            PLAIN.until_settled(&mesh, &[0, 1, 2]);
+        }
+    }
+    let joiner = mesh.add_with(0, &[(PASSWORD, "second")]);
+    PLAIN.until_settled(&mesh, &[0, 1, 2, joiner]);
+    assert_eq!(PLAIN.connect(&mesh, joiner).unwrap().call(&["GET", "key"]).unwrap(), bulk("value"));
+    assert_locked_out(&mut mesh, Some("first"));
+}
+
+#[test]
+#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+fn an_upgrade_closes_the_peer_port_when_the_feature_level_is_committed() {
+    let (old, new) = builds();
+    let mut mesh = Mesh::without_nodes(plan(3));
+    mesh.binary = old;
+    start(&mut mesh, "right");
+    PLAIN.connect(&mesh, 0).unwrap().call(&["SET", "key", "value"]).unwrap();
+    mesh.binary = new;
+    for node in 0..2 {
+        restart_with(&mut mesh, node, &[]);
+        PLAIN.until_settled(&mesh, &[0, 1, 2]);
+        assert!(PLAIN.has_problem(&mesh, node, "peer-port-open"));
+    }
+    let mut early = pose_as_member(&mesh, None).expect("0.1.0 cannot prove a key, so nobody has to");
+    restart_with(&mut mesh, 2, &[]);
+    until_every(POLL, "the level is committed", TIMEOUT, || {
+        let level = |node| Some(PLAIN.status(&mesh, node)?.feature_level?.committed);
+        (0..3).all(|node| level(node) == Some(FeatureLevel::HIGHEST.0))
+    });
+    assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open"));
+    let closed = early.read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(closed, Ok(0) | Err(ErrorKind::ConnectionReset)), "{closed:?}");
+
+    PLAIN.until_settled(&mesh, &[0, 1, 2]);
+    restart_with(&mut mesh, 1, &[(PASSWORD, "changed")]);
+    PLAIN.until_settled(&mesh, &[0, 1, 2]);
+    assert_eq!(PLAIN.connect(&mesh, 1).unwrap().call(&["GET", "key"]).unwrap(), bulk("value"));
+    assert_locked_out(&mut mesh, None);
+}
+
+#[test]
+fn an_unprotected_peer_port_beyond_loopback_is_reported() {
+    let mut mesh = Mesh::without_nodes(plan(1));
+    mesh.add(0);
+    PLAIN.until_settled(&mesh, &[0]);
+    assert!(!PLAIN.has_problem(&mesh, 0, "peer-port-open") && !log(&mesh, 0).contains("has no secret"));
+
+    let everywhere = mesh.peer_address(0).replace("127.0.0.1", "0.0.0.0");
+    restart_with(&mut mesh, 0, &[("KEYVAL__PEER__LISTEN", &everywhere)]);
+    PLAIN.until_settled(&mesh, &[0]);
+    assert!(log(&mesh, 0).contains("has no secret"));
+    let ctl = |verb: &[&str]| succeeded(keyval(&[&["ctl", "--at", &mesh.nodes[0].client], verb].concat(), &[]));
+    assert!(ctl(&["status"]).contains("[peer-port-open]"));
+    ctl(&["rolling", "--check"]);
+}
