@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Compares the data types of keyval and Valkey on one node each, and prints Markdown tables. docs/performance.md has the method.
 #
-#   benches/data-types.sh [cpu] [memory] [stalls]
+#   benches/data-types.sh [cpu] [memory] [stalls] [tls]
 #
-# KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH.
+# KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH, and openssl for tls.
 set -euo pipefail
 
 keyval=${KEYVAL_BINARY:-target/release/keyval}
@@ -12,6 +12,8 @@ requests=${REQUESTS:-300000}
 port=${PORT:-36230}
 folder=$(mktemp -d)
 pids=()
+# The TLS and login options of valkey-cli and valkey-benchmark.
+access=()
 trap 'stop_all; rm -rf "$folder"' EXIT
 
 stop_all() {
@@ -23,7 +25,7 @@ stop_all() {
 # wait_for PORT
 wait_for() {
   for _ in $(seq 300); do
-    [ "$(valkey-cli -p "$1" DEL ready 2>/dev/null)" != 0 ] || return 0
+    [ "$(valkey-cli -p "$1" "${access[@]}" DEL ready 2>/dev/null)" != 0 ] || return 0
     sleep 0.1
   done
   echo "the server on port $1 did not start" >&2
@@ -66,13 +68,13 @@ cost() {
   local server=$1 before
   shift
   before=$(cpu_ns "${pids[$server]}")
-  taskset -c 0 valkey-benchmark -p $((port + server)) -c 50 -P 16 -n "$requests" -r 100000 -q "$@" >/dev/null 2>&1 ||
+  taskset -c 0 valkey-benchmark -p $((port + server)) "${access[@]}" -c 50 -P 16 -n "$requests" -r 100000 -q "$@" >/dev/null 2>&1 ||
     echo "the benchmark failed: $*" >&2
   echo $((($(cpu_ns "${pids[$server]}") - before) / requests))
 }
 
-cpu() {
-  start_both
+# Prints the CPU table for the commands on the standard input.
+compare_costs() {
   printf '| Command | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
   local command arguments
   while read -r command; do
@@ -82,7 +84,12 @@ cpu() {
     done >"$folder/costs"
     printf "| \`%s\` | %s | %s | %s |\n" "$command" "$(awk '{ print $1 / 1000 }' "$folder/costs" | median)" \
       "$(awk '{ print $2 / 1000 }' "$folder/costs" | median)" "$(awk '{ print $1 / $2 }' "$folder/costs" | median)"
-  done <<'COMMANDS'
+  done
+}
+
+cpu() {
+  start_both
+  compare_costs <<'COMMANDS'
 set key:N value
 get key:N
 hset user:N name value
@@ -103,6 +110,28 @@ setbit bits:N 7 1
 pfadd visitors N
 geoadd places 13.3 38.1 place:N
 COMMANDS
+  stop_all
+}
+
+# GET over TLS, as a user who may only read and write the keys of the benchmark.
+tls() {
+  local cert=$folder/node.crt key=$folder/node.key server
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout "$key" -out "$cert" -subj /CN=localhost 2>/dev/null
+  start_keyval "$port" mesh.found=true replication.factor=1 "tls.cert=$cert" "tls.key=$key"
+  taskset -c 1 valkey-server --bind 127.0.0.1 --port 0 --tls-port $((port + 1)) --tls-cert-file "$cert" --tls-key-file "$key" \
+    --tls-auth-clients no --save '' --dir "$folder" >/dev/null &
+  pids+=($!)
+  access=(--tls --cacert "$cert")
+  for server in 0 1; do
+    wait_for $((port + server))
+    valkey-cli -e -p $((port + server)) "${access[@]}" ACL SETUSER bench on '>bench' '~key:*' +get +set >/dev/null
+  done
+  access+=(--user bench -a bench)
+  for server in 0 1; do
+    cost "$server" set key:__rand_int__ value >/dev/null
+  done
+  compare_costs <<<'get key:N'
+  access=()
   stop_all
 }
 
@@ -145,12 +174,13 @@ stalls() {
   stop_all
 }
 
-[ $# -gt 0 ] || set -- cpu memory stalls
+[ $# -gt 0 ] || set -- cpu memory stalls tls
 for part in "$@"; do
   case $part in
     cpu) cpu ;;
     memory) memory ;;
     stalls) stalls ;;
+    tls) tls ;;
     *) echo "unknown part: $part" >&2 && exit 2 ;;
   esac
   echo
