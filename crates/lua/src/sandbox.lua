@@ -157,12 +157,25 @@ end
 
 -- A long sort compares in Lua, where the instruction hook can stop it.
 
+local function is_long_string(value)
+  return type(value) == "string" and #value > 4096
+end
+
 local function less(a, b)
+  if is_long_string(a) then charge_elements(#a / 256) end
   return a < b
 end
 
+local function is_quick_to_sort(table)
+  if #table >= 256 then return false end
+  for index = 1, #table do
+    if is_long_string(rawget(table, index)) then return false end
+  end
+  return true
+end
+
 function table.sort(table, compare)
-  if type(table) ~= "table" or #table < 256 then return sort(table, compare) end
+  if type(table) ~= "table" or is_quick_to_sort(table) then return sort(table, compare) end
   return sort(table, compare and function(a, b) return (compare(a, b)) end or less)
 end
 

@@ -139,10 +139,18 @@ fn endless_work_is_stopped_wherever_it_runs() {
             "string.find(string.rep('a', 100), string.rep('a*', 30) .. 'b')",
             "string.gsub('a', 'a', function() while true do end end)",
             "local t = {} for i = 1, 5e4 do t[i] = -i end table.sort(t)",
+            "local t, s = {}, ('x'):rep(2e6) for i = 1, 255 do t[i] = s end table.sort(t)",
             "local t = {} for i = 1, 40 do t = {t, t} end cjson.encode(t)",
             "local t = {} for i = 1, 9 do t[i] = t end cmsgpack.pack(t)",
         ],
     );
+}
+
+#[test]
+fn a_source_that_would_take_long_to_compile_is_refused() {
+    let alternatives = |count| run(&mut vm(), &format!("local a return {} 1", "a or ".repeat(count)));
+    assert_eq!(alternatives(1_000), Ok(Reply::Integer(1)));
+    assert!(matches!(alternatives(10_001), Err(Error::Failed(text)) if text.contains("more than 10000")));
 }
 
 #[test]

@@ -44,8 +44,21 @@ pub(crate) fn natives(lua: &Lua, state: &Rc<State>) -> Result<Table> {
     Ok(module.table)
 }
 
+/// Lua's compiler takes time quadratic in the jumps of one expression or block, and no hook can stop it.
+const MAX_JUMPS: usize = 10_000;
+
+/// An upper bound, which also counts strings and comments.
+fn jumps(source: &[u8]) -> usize {
+    let words = source.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break")).count()
+}
+
 /// Compiles source text. Bytecode is refused, because Lua does not verify it.
 pub(crate) fn compile(lua: &Lua, source: &[u8], name: &str, environment: Table) -> Result<Function> {
+    if jumps(source) > MAX_JUMPS {
+        let message = format!("the source has more than {MAX_JUMPS} of the words and, or, elseif and break");
+        return Err(mlua::Error::SyntaxError { message, incomplete_input: false });
+    }
     lua.load(source).set_mode(ChunkMode::Text).set_name(name).set_environment(environment).into_function()
 }
 
