@@ -146,6 +146,18 @@ fn a_long_script_in_a_transaction_is_applied_once_on_all_replicas() {
 }
 
 #[test]
+fn a_stopped_script_rolls_back_its_whole_transaction() {
+    let mesh = settled(Plan::of(1, 1));
+    let mut client = connect(&mesh, 0);
+    for words in [&["MULTI"][..], &["INCR", "k"], &["EVAL", "local function f() f() end f()", "1", "k"]] {
+        client.ask(words).expect("a reply");
+    }
+    let reply = show(client.ask(&["EXEC"]).expect("a reply"));
+    assert!(reply.contains("EXECABORT") && reply.contains("stack overflow"), "{reply}");
+    assert_eq!(ask(&mesh, 0, &["EXISTS", "k"]), "0");
+}
+
+#[test]
 fn libraries_come_back_from_a_backup_and_from_both_export_forms() {
     let (mesh, folder) = (settled(Plan::of(1, 1)), tempfile::tempdir().expect("a folder"));
     let path = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();

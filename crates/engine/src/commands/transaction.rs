@@ -134,6 +134,9 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     for call in calls {
         let start = txn.savepoint();
         let result = txn.run(call);
+        if txn.scripting().is_some_and(|scripting| scripting.was_stopped()) {
+            return Err(aborted(&result));
+        }
         changed_bytes += txn.changed_bytes_since(start);
         reply_bytes += result.weight().max(result.footprint());
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {

@@ -162,6 +162,7 @@ impl Attempt<'_, '_> {
             Stop::Memory => format!("its memory, writes or reply exceeded the limit of {} MiB", limits.memory >> 20),
             Stop::Depth => format!("it nested values more than {} levels deep", limits.depth),
         };
+        self.scripting.was_stopped.set(true);
         CommandError::other(format!("ERR the script was stopped and rolled back: {cause}"))
     }
 }

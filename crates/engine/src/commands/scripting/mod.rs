@@ -76,6 +76,7 @@ pub struct Scripting {
     can_move: bool,
     retry: Cell<Option<Retry>>,
     was_killed: Cell<bool>,
+    was_stopped: Cell<bool>,
 }
 
 /// Why a command must be rolled back and run again.
@@ -110,12 +111,18 @@ impl Scripting {
             can_move: false,
             retry: Cell::new(None),
             was_killed: Cell::new(false),
+            was_stopped: Cell::new(false),
         }
     }
 
     /// Whether the command must be rolled back and run again. Its reply is meaningless then.
     pub fn retry(&self) -> Option<Retry> {
         self.retry.get()
+    }
+
+    /// Whether a limit or the kill flag has stopped a script for good.
+    pub fn was_stopped(&self) -> bool {
+        self.was_stopped.get() || self.was_killed()
     }
 
     /// Whether the kill flag has stopped a script.
