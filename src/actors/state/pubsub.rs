@@ -19,7 +19,7 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
 use crate::machines::dictionary::Dictionary;
 use crate::messages::peer::PeerMessage;
-use crate::messages::pubsub::{PubSubMessage, Topic};
+use crate::messages::pubsub::{Announcement, PubSubMessage, Topic};
 use crate::types::{Incarnation, Instant, NodeId};
 
 #[derive(Debug)]
@@ -67,6 +67,12 @@ impl PubSub {
     /// Calls the broker and performs its effects.
     pub fn with<T>(&self, act: impl FnOnce(&mut Broker, &mut Vec<Effect>) -> T) -> T {
         self.change(|state| act(&mut state.broker, &mut state.effects))
+    }
+
+    /// Sends what a head has released. It goes in parts, because the broker makes one effect per message and subscriber before any
+    /// output limit applies.
+    pub fn announce(&self, announcements: &[Announcement]) {
+        announcements.chunks(64).for_each(|part| self.with(|broker, effects| broker.announce(part, effects)));
     }
 
     fn change<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {

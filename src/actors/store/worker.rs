@@ -293,7 +293,7 @@ impl Worker {
                 }
                 self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records });
             }
-            Effect::Announce(_, all) => self.node.pubsub.with(|broker, effects| broker.announce(&all, effects)),
+            Effect::Announce(_, all) => self.node.pubsub.announce(&all),
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
             Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
             Effect::Counted { asker, id, counted } => {
