@@ -73,7 +73,10 @@ fn assert_script(client: &mut Client, tag: &str) {
         .iter()
         .for_each(|(line, _)| client.send(&line.replace('@', tag).split(' ').collect::<Vec<_>>()).expect("sent"));
     for (line, expected) in SCRIPT {
-        assert_eq!(flat(&client.reply().expect("a reply")), expected.replace('@', tag), "{line} for {tag}");
+        let reply = flat(&client.reply().expect("a reply"));
+        // The client port adds advice to CROSSSLOT.
+        let reply = reply.split_once(". Database 0 is sharded").map_or(&*reply, |(error, _)| error);
+        assert_eq!(reply, expected.replace('@', tag), "{line} for {tag}");
     }
 }
 
