@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use super::process::sources;
 
 #[test]
 fn the_manual_shows_the_marked_lines_of_each_program() {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/clients.md")).expect("a readable page");
+    let page =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/clients.md")).expect("a readable page");
     let files = ["python", "javascript", "ruby"].map(|folder| fs::read_dir(sources().join(folder)).expect("a folder"));
     let texts = files.into_iter().flatten().filter_map(|file| fs::read_to_string(file.ok()?.path()).ok());
     let marked: BTreeMap<String, String> = texts.filter_map(|text| marked_lines(&text)).collect();
