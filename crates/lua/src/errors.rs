@@ -54,7 +54,7 @@ pub(crate) fn line(bytes: &[u8]) -> String {
     text(bytes.split(|byte| *byte == 0).next().unwrap_or_default()).replace(['\r', '\n'], " ")
 }
 
-/// Like [`line`], without trailing line breaks.
+/// Like [`line()`], without trailing line breaks.
 pub(crate) fn error_line(bytes: &[u8]) -> String {
     let end = bytes.iter().rposition(|byte| !matches!(byte, b'\r' | b'\n')).map_or(0, |last| last + 1);
     line(&bytes[..end])
