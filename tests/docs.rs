@@ -143,7 +143,7 @@ fn differences_of(heading: &str) -> String {
 fn heading_of(path: &Path) -> String {
     let anchor = match path.file_stem().unwrap().to_str().unwrap() {
         "dump" | "sort" => "keys".to_owned(),
-        "databases" => "server".to_owned(),
+        "acl" | "databases" => "server".to_owned(),
         "blocking" => "lists".to_owned(),
         name => name.replace('_', "-"),
     };

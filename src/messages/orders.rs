@@ -95,4 +95,6 @@ pub enum Order {
     Scripts(Option<ScriptChange>),
     /// Commits the changes of one `CONFIG SET`. The answer is a dictionary version that has them. Needs feature level 5.
     Config(Vec<ConfigChange>),
+    /// Commits a change of the users, or only asks. The answer is their revision. Needs feature level 6.
+    Users(Option<keyval_acl::UserChange>),
 }

@@ -491,6 +491,8 @@ pub enum Command {
     ChangeConfig(Vec<ConfigChange>),
     /// Store the key with which members authenticate each other. No effect if there is one. Needs feature level 6.
     SetPeerKey(crate::peer::PeerKey),
+    /// Change the users. Needs feature level 6.
+    ChangeUsers(keyval_acl::UserChange),
 }
 
 /// An operator's word that clients' writes shall wait.

@@ -81,6 +81,8 @@ keys! {
     Node "client.query_limit" client.query_limit as Bytes,
     Node "client.memory_limit" client.memory_limit as Bytes,
     Node "client.idle_timeout" client.idle_timeout,
+    Node "acl.file" acl.file,
+    Node "acl.protect_monitoring" acl.protect_monitoring,
     Node "cluster.listen" cluster.listen,
     Node "cluster.announce" cluster.announce,
     Node "console.listen" console.listen,

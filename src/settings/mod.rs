@@ -44,6 +44,7 @@ pub const PREFIX: &str = "KEYVAL";
 pub struct Settings {
     pub node: NodeSettings,
     pub client: ClientSettings,
+    pub acl: AclSettings,
     pub cluster: DoorSettings,
     pub console: DoorSettings,
     pub peer: DoorSettings,
@@ -97,6 +98,15 @@ pub struct ClientSettings {
     pub memory_limit: usize,
     /// None: never.
     pub idle_timeout: Option<Duration>,
+}
+
+/// `[acl]`: users.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AclSettings {
+    /// The path of the ACL file. Empty: none.
+    pub file: String,
+    /// Whether `/health` and `/metrics` need a user too.
+    pub protect_monitoring: bool,
 }
 
 /// `[cluster]`, `[console]`, `[peer]`: where a door listens.
@@ -539,6 +549,7 @@ impl Default for Settings {
         Self {
             node: NodeSettings::default(),
             client: ClientSettings::default(),
+            acl: AclSettings::default(),
             cluster: door(7234),
             console: door(8234),
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.

@@ -2,6 +2,7 @@
 
 /// Common directives, each with the matching setting if there is one.
 const DIRECTIVES: &[(&str, Option<&str>)] = &[
+    ("aclfile", Some("acl.file")),
     ("appendfsync", Some("archive.mode")),
     ("appendonly", Some("archive.mode")),
     ("bind", Some("client.listen")),

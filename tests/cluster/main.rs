@@ -61,6 +61,7 @@ mod topology;
 mod transactions;
 mod typed_commands;
 mod upgrade;
+mod users;
 mod whole_mesh;
 
 use keyval::cli::chaos::proxy;

@@ -2,6 +2,7 @@
 //!
 //! `runner.rs` lists the environment variables, and `generator.rs` describes the templates. `KEYVAL_BINARY` selects another build.
 
+mod acl;
 mod blocking;
 mod compare;
 mod config;

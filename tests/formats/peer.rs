@@ -171,6 +171,7 @@ fn ownership_messages_keep_their_bytes() {
         Configure { key: "node_expiry".into(), value: "1h".into() },
         Scripts(None),
         Config(Vec::new()),
+        Users(None),
     );
     let refused = case("OwnershipMessage::Ordered/refused", OwnershipMessage::Ordered { id, result: Err("no".into()) });
     let tasks = wrap(variants!(Task: Adopt(VERSION), Save, Compact), |task| OwnershipMessage::Task { id, task });

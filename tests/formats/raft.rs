@@ -13,6 +13,7 @@ use keyval::messages::peer::PeerKey;
 use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
 use keyval::types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
 use keyval::wire::codec;
+use keyval_acl::{User, UserChange, UserEdit};
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
@@ -54,6 +55,7 @@ fn log_entries_keep_their_bytes() {
         ChangeScripts { revision: 4, change: ScriptChange::FlushScripts },
         ChangeConfig(Vec::new()),
         SetPeerKey(PeerKey([7; 32])),
+        ChangeUsers(UserChange { id: 7, revision: 4, edit: UserEdit::Delete(Vec::new()) }),
     );
     let payloads = variants!(Payload:
         Empty,
@@ -187,4 +189,21 @@ fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
     apply(&mut dictionary, &Command::SetPeerKey(PeerKey([7; 32])));
     assert!(matches!(dictionary.apply(&Command::SetPeerKey(PeerKey([8; 32]))).0, Applied::Nothing(_)));
     Golden::open("stored-peer-key.txt").cbor(case("Dictionary/peer_key", dictionary)).finish();
+}
+
+#[test]
+fn users_keep_their_bytes() {
+    let rules = "on >p skip-sanitize-payload %R~a* &c db=0,3 +@read -get (~* &* +@all)".split(' ').map(str::as_bytes);
+    let user =
+        User::default().with_rules(&rules.collect::<Vec<_>>(), &keyval::commands::acl::find_name).expect("valid");
+    let edits = variants!(UserEdit:
+        Replace([("old".into(), User::default())].into()),
+        Put("app".into(), user.clone()),
+        Delete(vec!["old".into()]),
+    );
+    let mut dictionary = Dictionary::found_at(FeatureLevel::SECURITY, MESH, settings(), candidate(A));
+    for (revision, (_, edit)) in (0..).zip(&edits) {
+        apply(&mut dictionary, &Command::ChangeUsers(UserChange { id: 7 + revision, revision, edit: edit.clone() }));
+    }
+    Golden::open("users.txt").cbor(edits).cbor(case("Dictionary/users", dictionary)).finish();
 }

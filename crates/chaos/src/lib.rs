@@ -93,6 +93,9 @@ pub struct Arguments {
     /// Print only the result, as JSON.
     #[arg(long)]
     json: bool,
+    /// The user to log in as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
@@ -181,6 +184,7 @@ impl Arguments {
     }
 
     fn target(&self, name: &str, faults: &[Fault], seed: u64, stop: &Stop) -> Result<Target, String> {
+        keyval_client::log_in_as(self.user.as_deref(), self.at.as_deref().unwrap_or_default());
         match (&self.dir, &self.at) {
             (Some(dir), _) => {
                 self.tls.connect_locally()?;

@@ -76,10 +76,7 @@ fn split_url<'a>(scheme: &str, rest: &'a str) -> Result<(&'a str, Option<String>
         return Err("keyval has only database 0, and its URLs take no options");
     }
     // As in redis-cli, credentials without a colon are the password.
-    let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
-    if !matches!(user, "" | "default") {
-        return Err("keyval has only the user \"default\"");
-    }
+    let (_, password) = credentials.split_once(':').unwrap_or(("", credentials));
     let password = percent_decode_str(password).decode_utf8().map_err(|_| "the password is not valid UTF-8")?;
     Ok((host, (!password.is_empty()).then(|| password.into_owned())))
 }
@@ -120,7 +117,6 @@ mod tests {
         for (text, why) in [
             ("http://db", "redis://"),
             ("redis://:hunter2@db/3", "database 0"),
-            ("redis://bob:hunter2@db", "default"),
             ("hunter2@db", "HOST:PORT"),
             ("db:port", "HOST:PORT"),
             ("", "HOST:PORT"),

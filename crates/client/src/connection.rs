@@ -77,8 +77,8 @@ impl Client {
         stream.set_nodelay(true).map_err(failed)?;
         let stream = Transport::new(stream, at, tls, timeout).map_err(failed)?;
         let mut client = Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout };
-        if let Some(password) = password.filter(|password| !password.is_empty()) {
-            client.call(&["AUTH", password])?;
+        if let Some(login) = crate::user::login_command(password) {
+            client.call(&login.iter().map(String::as_str).collect::<Vec<_>>())?;
         }
         Ok(client)
     }

@@ -8,9 +8,11 @@ mod secret;
 mod slot_map;
 mod tls;
 mod transport;
+mod user;
 
 pub use address::{Endpoint, password_variable, with_default_port};
 pub use connection::{Client, ClientError, command};
 pub use secret::{password_from_environment, password_or_file, read_secret};
 pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses};
 pub use tls::TlsArguments;
+pub use user::{USER_VARIABLE, log_in_as};

@@ -120,6 +120,7 @@ pub struct BlockingCommand {
     /// Why the last attempt was not run.
     refusal: Option<Reply>,
     interruption: Option<Interruption>,
+    error: Option<Reply>,
 }
 
 impl Machine for BlockingCommand {
@@ -172,6 +173,7 @@ impl BlockingCommand {
             has_joined: false,
             refusal: None,
             interruption: None,
+            error: None,
         }
     }
 
@@ -235,6 +237,16 @@ impl BlockingCommand {
         }
     }
 
+    /// The client's command.
+    pub fn arguments(&self) -> &Words {
+        &self.arguments
+    }
+
+    /// Makes [`Interruption::Error`] end the command with this reply.
+    pub fn set_error(&mut self, error: Reply) {
+        self.error = Some(error);
+    }
+
     fn interrupt(&mut self, interruption: Interruption, effects: &mut Vec<Effect>) {
         if self
             .interruption
@@ -260,7 +272,9 @@ impl BlockingCommand {
         effects.push(Effect::Finish(match interruption {
             Interruption::Timeout if self.has_joined => Some(Reply::NullArray),
             Interruption::Timeout => self.refusal.take(),
-            Interruption::Error => Some(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")),
+            Interruption::Error => {
+                self.error.take().or(Some(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")))
+            }
             Interruption::Close => None,
         }));
     }

@@ -23,6 +23,8 @@ pub enum Action {
     Pause(Duration, PauseMode),
     /// Ends a pause.
     Unpause,
+    /// Acts on the users.
+    Acl(super::acl::AclAction),
     /// Ends the blocking command of the connection with this id.
     Unblock(u64, Interruption),
     /// Acts on the node or the mesh.
@@ -178,7 +180,11 @@ fn kill(state: &ConnectionState, view: &View, options: &[Bytes]) -> Result<Ran, 
         let client = view.clients.iter().find(|client| client.address == *address);
         (vec![client.ok_or_else(|| Reply::error("ERR No such client"))?.state.id], Reply::ok())
     } else {
-        let ids: Vec<u64> = ClientFilter::parse(options, true)?.select(view, state.id).map(|it| it.state.id).collect();
+        let ids: Vec<u64> = ClientFilter::parse(options, true)?
+            .check_users(view)?
+            .select(view, state.id)
+            .map(|it| it.state.id)
+            .collect();
         let count = Reply::Integer(ids.len() as i64);
         (ids, count)
     };

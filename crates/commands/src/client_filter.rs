@@ -33,6 +33,7 @@ enum Condition<'a> {
     MinAgeSeconds(u64),
     MinIdleSeconds(u64),
     Redirects,
+    User(&'a [u8]),
     Constant(bool),
 }
 
@@ -54,6 +55,19 @@ impl<'a> ClientFilter<'a> {
             filter.conditions.push((name, is_negated, condition));
         }
         Ok(filter)
+    }
+
+    /// Refuses a filter that names an unknown user.
+    pub fn check_users(self, view: &View) -> Result<Self, Reply> {
+        for (_, _, condition) in &self.conditions {
+            if let Condition::User(name) = condition
+                && view.user(name).is_none()
+            {
+                let shown = String::from_utf8_lossy(&name[..name.len().min(128)]);
+                return Err(Reply::error(format!("ERR No such user '{shown}'")));
+            }
+        }
+        Ok(self)
     }
 
     /// The selected clients. `caller` is the id of the client that asks.
@@ -79,6 +93,7 @@ impl Condition<'_> {
             Self::MinAgeSeconds(seconds) => seconds_since(client.since_ms) >= *seconds,
             Self::MinIdleSeconds(seconds) => seconds_since(client.active_ms) >= *seconds,
             Self::Redirects => client.state.accepts_redirects,
+            Self::User(name) => client.state.user_name() == *name,
             Self::Constant(holds) => *holds,
         }
     }
@@ -100,8 +115,7 @@ fn condition<'a>(kind: &[u8], is_negated: bool, value: &'a [u8]) -> Result<Condi
             b"MASTER" | b"PRIMARY" | b"REPLICA" | b"SLAVE" => Condition::Constant(false),
             _ => return refuse(format!("ERR Unknown client type '{shown}'")),
         },
-        b"USER" if value == b"default" => Condition::Constant(true),
-        b"USER" => return refuse(format!("ERR No such user '{shown}'")),
+        b"USER" => Condition::User(value),
         b"FLAGS" if value.iter().all(|letter| FLAG_LETTERS.contains(letter)) => {
             Condition::Flags(value.iter().copied().collect())
         }

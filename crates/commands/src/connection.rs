@@ -1,8 +1,9 @@
 //! Commands that concern the connection alone: who is it, what does it speak, is anyone there.
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use keyval_acl::DEFAULT_USER;
 
+use super::acl::log_in;
 use super::client_control::{self, Action};
 use super::client_filter::ClientFilter;
 use super::errors;
@@ -291,7 +292,7 @@ fn ping(state: &mut ConnectionState, _: &View, words: &[Bytes]) -> Ran {
 
 fn reset(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     let library = (std::mem::take(&mut state.library), std::mem::take(&mut state.library_version));
-    *state = ConnectionState::new(state.id, view.me.password.is_some());
+    *state = ConnectionState::new(state.id, view.users().require_login(view.me.password.as_deref()));
     (state.library, state.library_version) = library;
     Reply::Simple("RESET".into()).into()
 }
@@ -303,31 +304,17 @@ fn reads(state: &mut ConnectionState, readonly: bool) -> Ran {
 
 fn auth(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
     ran(match &words[1..] {
-        [password] if view.me.password.is_some() => check(state, view, b"default", password),
+        [password] if view.user(DEFAULT_USER).is_some_and(|user| !user.is_nopass()) => {
+            log_in(state, view, DEFAULT_USER, password)
+        }
         [_] => Err(Reply::error(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
              configuration is correct?",
         )),
-        [user, password] => check(state, view, user, password),
+        [user, password] => log_in(state, view, user, password),
         _ => Err(errors::syntax()),
     }
     .map(|()| Reply::ok()))
-}
-
-/// There is one user, and, where no password is set, any will do.
-fn check(state: &mut ConnectionState, view: &View, user: &[u8], password: &[u8]) -> Result<(), Reply> {
-    let is_right = view.me.password.as_ref().is_none_or(|right| is_same(right.as_bytes(), password));
-    if user != b"default" || !is_right {
-        return Err(errors::wrong_pass());
-    }
-    state.authenticated = true;
-    Ok(())
-}
-
-/// Compares in a time that depends on neither: what is compared are hashes, all bytes of them.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
-    let (one, other) = (Sha256::digest(one), Sha256::digest(other));
-    one.iter().zip(other.iter()).fold(0, |different, (one, other)| different | (one ^ other)) == 0
 }
 
 fn hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
@@ -354,7 +341,7 @@ fn read_hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Resu
     while let [name, rest @ ..] = options {
         options = match (&name.to_ascii_uppercase()[..], rest) {
             (b"AUTH", [user, password, rest @ ..]) => {
-                check(state, view, user, password)?;
+                log_in(state, view, user, password)?;
                 rest
             }
             (b"SETNAME", [name, rest @ ..]) => {
@@ -439,21 +426,21 @@ fn printable(bytes: &[u8], what: &str) -> Result<String, Reply> {
 
 fn info(state: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     let known = view.clients.iter().find(|client| client.state.id == state.id).cloned().unwrap_or_default();
-    Reply::Verbatim(line(&ClientInfo { state: state.clone(), ..known }, view)).into()
+    Reply::Verbatim(describe(&ClientInfo { state: state.clone(), ..known }, view.now.wall_ms)).into()
 }
 
 fn list(state: &ConnectionState, view: &View, arguments: &[Bytes]) -> Result<Reply, Reply> {
-    let filter = ClientFilter::parse(&arguments[2..], false)?;
-    Ok(Reply::Verbatim(filter.select(view, state.id).map(|client| line(client, view)).collect()))
+    let filter = ClientFilter::parse(&arguments[2..], false)?.check_users(view)?;
+    Ok(Reply::Verbatim(filter.select(view, state.id).map(|client| describe(client, view.now.wall_ms)).collect()))
 }
 
 /// A client in one line. Fields whose matter we do not have tell what a client at rest would.
-fn line(client: &ClientInfo, view: &View) -> String {
+pub fn describe(client: &ClientInfo, wall_ms: u64) -> String {
     let state = &client.state;
-    let seconds = |since: u64| view.now.wall_ms.saturating_sub(since) / 1000;
+    let seconds = |since: u64| wall_ms.saturating_sub(since) / 1000;
     format!(
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} multi={} watch={} qbuf={} \
-         qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user=default \
+         qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem={} events=r cmd={} user={} \
          redir={} resp={} lib-name={} lib-ver={}\n",
         state.id,
         client.address,
@@ -472,6 +459,7 @@ fn line(client: &ClientInfo, view: &View) -> String {
         client.output_bytes,
         client.input_bytes + client.output_bytes,
         if client.command.is_empty() { "NULL" } else { &client.command },
+        String::from_utf8_lossy(state.user_name()),
         tracking::redirection(state),
         state.protocol.number(),
         state.library,

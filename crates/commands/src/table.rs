@@ -26,6 +26,7 @@ const FAMILIES: &[&[Spec]] = &[
     transaction::COMMANDS,
     super::scripting::COMMANDS,
     super::pubsub::COMMANDS,
+    super::acl::COMMANDS,
     DATA_COMMANDS,
 ];
 

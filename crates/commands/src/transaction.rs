@@ -21,11 +21,17 @@ use keyval_messages::client::{Reply, Request, WordList};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
 use super::errors;
-use super::spec::{Flags, Spec, Work};
+use super::spec::{DEFAULTS, Flags, Spec, Work};
 use exec::LocalCommands;
 use queue::Queue;
 pub(super) use table::COMMANDS;
 use watches::Watches;
+
+/// Takes the place of a queued command that must not run. Its only argument is its error.
+static WITHDRAWN: Spec = Spec {
+    work: Work::Connection(|_, _, arguments| Reply::error(String::from_utf8_lossy(&arguments[0]).into_owned()).into()),
+    ..DEFAULTS
+};
 
 /// The commands that control a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,6 +114,15 @@ impl Transaction {
     /// The queued commands.
     pub fn commands(&self) -> impl Iterator<Item = (&Spec, &[Bytes])> {
         self.queue.iter().flat_map(|queue| &queue.commands).map(|(spec, arguments)| (*spec, &arguments[..]))
+    }
+
+    /// Lets `revise` change each queued command. A command for which it returns an error reply gets that reply instead of running.
+    pub fn revise(&mut self, mut revise: impl FnMut(&'static Spec, &mut WordList) -> Result<(), Reply>) {
+        for command in self.queue.iter_mut().flat_map(|queue| &mut queue.commands) {
+            if let Err(Reply::Error(text)) = revise(command.0, &mut command.1) {
+                *command = (&WITHDRAWN, std::iter::once(Bytes::from(text.into_owned())).collect());
+            }
+        }
     }
 
     /// Whether a queued command may write.

@@ -36,6 +36,8 @@ pub struct ConnectionState {
     pub protocol: Protocol,
     /// Whether it may use commands: always, where no password is set.
     pub authenticated: bool,
+    /// The user that it has logged in as. None is the default user.
+    pub user: Option<bytes::Bytes>,
     /// The name it gave itself.
     pub name: String,
     /// The name of its library.

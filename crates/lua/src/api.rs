@@ -36,12 +36,13 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    /// Executes the command, or only checks that it exists.
+    /// Executes the command, or only checks that it is allowed.
     pub fn serve(&self, host: &mut dyn Host, meter: &Meter, executes: bool) -> Result<()> {
         let (bytes, ends) = (self.bytes.borrow(), self.ends.borrow());
         let starts = std::iter::once(&0).chain(ends.iter());
         let args: SmallVec<[&[u8]; 8]> = starts.zip(ends.iter()).map(|(start, end)| &bytes[*start..*end]).collect();
-        let reply = if executes { host.call(&args) } else { Ok(Reply::Boolean(host.has_command(&args))) };
+        let reply =
+            if executes { host.call(&args) } else { Ok(host.is_allowed(&args).map_or(Reply::Null, Reply::Boolean)) };
         self.reply.set(Some(reply.map_err(|reason| meter.stop(reason))?));
         Ok(())
     }
@@ -125,10 +126,9 @@ fn common<'a>(lua: &'a Lua, state: &'a Rc<State>) -> Result<Module<'a>> {
     Ok(module)
 }
 
-/// There is one user, who may run every command.
 fn acl_check_cmd(call: &Call<'_>) -> Result<bool> {
     match call.state.exchange.send(call, false)? {
-        Reply::Boolean(true) => Ok(true),
+        Reply::Boolean(is_allowed) => Ok(is_allowed),
         Reply::Error(text) => Err(mlua::Error::external(ErrorReply(text.into_owned()))),
         _ => Err(api_error("Invalid command passed to server.acl_check_cmd()")),
     }

@@ -38,8 +38,8 @@ pub trait Host {
     /// To stop the script. A command that fails returns an error reply instead.
     fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop>;
 
-    /// Whether a command with this name exists.
-    fn has_command(&self, args: &[&[u8]]) -> bool;
+    /// Whether the script's user may run a command. None if there is no such command.
+    fn is_allowed(&self, args: &[&[u8]]) -> Option<bool>;
 }
 
 /// Appends a double in the form that the store's replies use.

@@ -17,8 +17,8 @@ impl Host for Echo {
         Ok(self.0.clone().unwrap_or_else(echo))
     }
 
-    fn has_command(&self, args: &[&[u8]]) -> bool {
-        args[0] == b"get"
+    fn is_allowed(&self, args: &[&[u8]]) -> Option<bool> {
+        (args[0] == b"get").then_some(true)
     }
 }
 

@@ -5,6 +5,7 @@
 mod database;
 mod eviction;
 mod feature_level;
+pub mod glob;
 mod ids;
 mod keyspace_events;
 pub mod near;

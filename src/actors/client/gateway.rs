@@ -16,6 +16,7 @@ use actix_rt::time::{sleep, timeout};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 
+use crate::actors::client::acl_actions;
 use crate::actors::client::announcer;
 use crate::actors::client::router::Router;
 use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
@@ -24,7 +25,7 @@ use crate::actors::runtime::environment::Thread;
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::addresses::{GatewayAddress, for_client};
 use crate::actors::state::clients::Client;
-use crate::actors::state::messages::{Close, Evict, Unblock};
+use crate::actors::state::messages::{Close, Evict, Unblock, UsersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
@@ -101,6 +102,7 @@ impl Gateway {
             close: gateway.clone().recipient(),
             evict: gateway.clone().recipient(),
             unblock: gateway.clone().recipient(),
+            users_changed: gateway.clone().recipient(),
         };
         node.set_gateways(gateways.iter().map(address).collect());
         let listeners = vec![(client, Door::Plain), (cluster, Door::Cluster)];
@@ -198,7 +200,7 @@ fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
         return Some(errors::max_clients());
     }
     let is_local = from.ip().to_canonical().is_loopback();
-    let open = !settings.protected || settings.password.is_set() || is_local;
+    let open = !settings.protected || is_local || node.known_users().require_login(node.password());
     (!open).then(errors::protected)
 }
 
@@ -228,6 +230,7 @@ impl Handler<Open> for Gateway {
 
     fn handle(&mut self, Open { listeners, gateways }: Open, context: &mut Context<Self>) {
         let (gateways, handshakes) = (Rc::<[_]>::from(gateways), Rc::new(Handshakes::default()));
+        context.spawn(acl_actions::load_at_start(self.node.clone()).into_actor(self));
         for (listener, port) in listeners {
             let listening = listen(self.node.clone(), listener, port, gateways.clone(), handshakes.clone());
             context.spawn(listening.into_actor(self));
@@ -279,6 +282,14 @@ impl Handler<Evict> for Gateway {
         if let Some((_, session)) = self.sessions.get(&evict.0) {
             deliver(session, evict);
         }
+    }
+}
+
+impl Handler<UsersChanged> for Gateway {
+    type Result = ();
+
+    fn handle(&mut self, changed: UsersChanged, _context: &mut Context<Self>) {
+        self.sessions.values().for_each(|(_, session)| deliver(session, changed));
     }
 }
 

@@ -1,4 +1,5 @@
 //! The HTTP console: health checks and Prometheus metrics.
 
+mod login;
 mod metrics;
 pub mod server;

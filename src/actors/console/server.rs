@@ -2,18 +2,22 @@
 //!
 //! `/health` returns 200 if this node is on the roster, knows a commander and has no problem of its own. Otherwise it
 //! returns 503 with the reasons.
+//!
+//! Once a password is set, every other path needs a user. `acl.protect_monitoring` extends that to these two.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, AsyncContext, Context, WrapFuture};
-use actix_rt::time::timeout;
+use actix_rt::time::{sleep, timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use super::login::{self, Verdict};
 use super::metrics;
 use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::Port;
+use crate::actors::state::users::FAILED_LOGIN_DELAY;
 use crate::io::streams::{Listener, Stream};
 
 const MAX_CONNECTIONS: usize = 64;
@@ -23,6 +27,9 @@ const MAX_REQUEST_BYTES: usize = 4096;
 
 const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nthis port requires TLS; use https://\n";
+
+const UNAUTHORIZED: &[u8] = b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"keyval\"\r\n\
+    Content-Length: 0\r\nConnection: close\r\n\r\n";
 
 pub struct Console {
     node: Arc<Node>,
@@ -68,6 +75,15 @@ async fn respond(node: &Node, mut stream: Stream) -> std::io::Result<()> {
     let line = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let path =
         std::str::from_utf8(line).unwrap_or_default().strip_prefix("GET ").and_then(|rest| rest.split(' ').next());
+    let is_open = matches!(path, Some("/health" | "/metrics")) && !node.settings.acl.protect_monitoring;
+    let verdict = if is_open { Verdict::Allowed } else { login::check(node, &request) };
+    if verdict == Verdict::Wrong {
+        sleep(FAILED_LOGIN_DELAY).await; // not a guess: it slows guessing down
+    }
+    if verdict != Verdict::Allowed {
+        stream.write_all(UNAUTHORIZED).await?;
+        return stream.shutdown().await;
+    }
     let (status, content_type, body) = match path {
         Some("/health") => health(node),
         Some("/metrics") => ("200 OK", "text/plain; version=0.0.4", metrics::render(node)),

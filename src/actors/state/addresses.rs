@@ -7,7 +7,7 @@ use actix::Recipient;
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
-    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, Unblock, VerifyRequest,
+    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, Unblock, UsersChanged, VerifyRequest,
 };
 use crate::machines::{door, heartbeat, ownership, store};
 
@@ -37,6 +37,7 @@ pub struct GatewayAddress {
     pub close: Recipient<Close>,
     pub evict: Recipient<Evict>,
     pub unblock: Recipient<Unblock>,
+    pub users_changed: Recipient<UsersChanged>,
 }
 
 /// The element of a per-worker list that serves this client.

@@ -80,3 +80,8 @@ pub struct Unblock {
     pub client: u64,
     pub interruption: Interruption,
 }
+
+/// The users have changed, or the node has learned them.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct UsersChanged;

@@ -24,3 +24,4 @@ pub mod security;
 pub mod server;
 pub mod stats;
 pub mod tls;
+pub mod users;

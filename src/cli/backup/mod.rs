@@ -130,6 +130,9 @@ pub(super) struct Arguments {
     /// Client address of any node of the mesh to restore into, or a redis:// or rediss:// URL.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
     at: String,
+    /// The user to log in as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
     password: Option<String>,
@@ -222,6 +225,7 @@ impl Drop for Line {
 
 /// `keyval restore`.
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
     let resolved =
         endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });

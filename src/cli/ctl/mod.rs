@@ -49,6 +49,9 @@ pub(super) struct Arguments {
     /// Print the node's reply as JSON.
     #[arg(long, global = true)]
     json: bool,
+    /// The user to log in as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true, global = true)]
+    user: Option<String>,
     /// The client password, if one is set.
     #[arg(long, env = keyval_client::password_variable(), hide_env_values = true, global = true)]
     password: Option<String>,
@@ -223,6 +226,7 @@ enum Verb {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
     match obey(arguments, &mut io::stdout()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -384,8 +388,10 @@ mod tests {
 
     fn order(verb: Verb, answer: &'static str) -> (Result<bool, Failure>, String) {
         let (at, said) = door(answer);
-        let heard =
-            obey(&Arguments { at, json: true, password: None, tls: TlsArguments::default(), verb }, &mut Vec::new());
+        let heard = obey(
+            &Arguments { at, json: true, user: None, password: None, tls: TlsArguments::default(), verb },
+            &mut Vec::new(),
+        );
         (heard, said.join().unwrap())
     }
 
@@ -444,6 +450,7 @@ mod tests {
         let asked = Arguments {
             at: nobody.clone(),
             json: false,
+            user: None,
             password: None,
             tls: TlsArguments::default(),
             verb: Verb::Nodes,
@@ -455,8 +462,14 @@ mod tests {
     #[test]
     fn the_password_is_said_first() {
         let (at, said) = door("-WRONGPASS no\r\n");
-        let asked =
-            Arguments { at, json: false, password: Some("p".into()), tls: TlsArguments::default(), verb: Verb::Nodes };
+        let asked = Arguments {
+            at,
+            json: false,
+            user: None,
+            password: Some("p".into()),
+            tls: TlsArguments::default(),
+            verb: Verb::Nodes,
+        };
         assert_eq!(obey(&asked, &mut Vec::new()).unwrap_err().to_string(), "WRONGPASS no");
         assert_eq!(said.join().unwrap(), "*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n");
     }

@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             arity: 2,
             summary: "Checks the integrity of this node's archive.",
             complexity: "O(N) in the number of keys of the node",
-            ..TELL
+            ..ORDER
         },
         Spec { name: "mesh|watch", summary: "Returns new events.", ..TELL },
         Spec { name: "mesh|stepdown", summary: "Transfers leadership, optionally to a given node.", ..ORDER },

@@ -61,6 +61,7 @@ pub(super) fn is_local(spec: &Spec) -> bool {
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
     match spec.work {
         _ if spec.name == "select" => check_select(&arguments[1], routing.database),
+        _ if crate::acl::is_refused_in_transaction(spec, arguments) => Err(errors::not_in_transaction(spec.name)),
         // It spans all databases.
         _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
         // Its reply waits for the commander.

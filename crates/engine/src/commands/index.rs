@@ -29,7 +29,7 @@ pub const fn concat<W, const N: usize>(families: &[&'static [CommandSpec<W>]]) -
 }
 
 /// At least twice the number of commands, so that probe sequences stay short.
-const BUCKETS: usize = 1_024;
+pub(super) const BUCKETS: usize = 1_024;
 
 /// A hash table from case-insensitive names to commands, with linear probing.
 #[derive(Debug)]
@@ -65,6 +65,16 @@ impl<W> NameIndex<W> {
             }
             bucket = (bucket + 1) % BUCKETS;
         }
+    }
+
+    /// A number below [`BUCKETS`] that is unique to the command with exactly this name.
+    #[inline]
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        let mut bucket = hash(name.as_bytes());
+        while self.buckets[bucket]?.name != name {
+            bucket = (bucket + 1) % BUCKETS;
+        }
+        Some(bucket)
     }
 }
 

@@ -54,12 +54,14 @@ static COMMANDS: [DataCommand; 2] = [
     DataCommand {
         name: "keys",
         arity: 2,
+        categories: &["keyspace", "dangerous"],
         flags: Flags::READONLY,
         work: DataWork::new(Route::Every(Join::Each), keys),
         ..DataCommand::DEFAULTS
     },
     DataCommand {
         name: "randomkey",
+        categories: &["keyspace"],
         flags: Flags::READONLY,
         work: DataWork::new(Route::Every(Join::Each), random_key),
         ..DataCommand::DEFAULTS

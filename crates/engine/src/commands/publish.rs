@@ -23,7 +23,7 @@ fn publish<const IS_SHARDED: bool>(
 const PUBLISH: DataCommand = DataCommand {
     name: "publish",
     arity: 3,
-    flags: Flags::MAY_WRITE,
+    flags: Flags::MAY_WRITE.and(Flags::PUBSUB).and(Flags::FAST),
     work: DataWork::typed(publish::<false>).with_level(FeatureLevel::TRANSACTIONS),
     ..DataCommand::DEFAULTS
 };

@@ -259,6 +259,11 @@ impl<W> CommandSpec<W> {
     }
 }
 
+/// The names of all ACL categories.
+pub fn category_names() -> impl Iterator<Item = &'static str> {
+    CATEGORIES.into_iter().map(|(name, _)| name)
+}
+
 /// ACL categories, and the flag that implies them.
 const CATEGORIES: [(&str, Option<Flags>); 21] = [
     ("keyspace", None),

@@ -53,7 +53,7 @@ pub const COMMANDS: [&DataCommand; count(FAMILIES)] = concat(FAMILIES);
 /// Every data subcommand, named `parent|subcommand`.
 pub const SUBCOMMANDS: [&DataCommand; count(SUBCOMMAND_FAMILIES)] = concat(SUBCOMMAND_FAMILIES);
 
-static INDEX: NameIndex<DataWork> = NameIndex::new(&COMMANDS);
+pub(super) static INDEX: NameIndex<DataWork> = NameIndex::new(&COMMANDS);
 
 /// The default limit on the arguments of a command for one key. Options may be repeated, and all are parsed in one step.
 const MAX_ARGUMENTS: usize = 64;

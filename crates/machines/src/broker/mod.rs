@@ -259,7 +259,8 @@ impl Broker {
         }))
     }
 
-    fn names_of(&self, client: u64, topic: Topic) -> Vec<Bytes> {
+    /// The names of a topic that a client listens to.
+    pub fn names_of(&self, client: u64, topic: Topic) -> Vec<Bytes> {
         self.clients.get(&client).into_iter().flat_map(|names| &names[topic as usize]).cloned().collect()
     }
 

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keyval_acl::Users;
 use keyval_engine::commands::scripting::{Clock, Retry, Scripting};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
@@ -87,6 +88,7 @@ pub struct ScriptJob {
     scope: KeyScope,
     out_of_memory: Option<Reply>,
     scripts: Arc<Scripts>,
+    users: Option<Arc<Users>>,
     audience: Option<Arc<dyn Audience>>,
     clock: Clock,
     stop: Arc<AtomicBool>,
@@ -100,7 +102,8 @@ impl ScriptJob {
     pub fn run(&mut self) {
         let args = arg_list(&self.arguments);
         let call = Call::new(Args(&args)).or_else(|| exec_call(Args(&args))).expect("the command has run before");
-        let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone());
+        let scripting = Scripting::on_own_thread(self.scripts.clone(), self.clock, self.stop.clone())
+            .with_users(self.users.clone());
         let (mut txn, mut reply) = (Txn::new(&mut self.keyspace, &mut self.log, self.now), ReplyWriter::building());
         txn.configure(self.options);
         txn.count_reads(self.counts_reads);
@@ -131,9 +134,13 @@ impl Around {
         self.dictionary.as_ref().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
     }
 
+    fn users(&self) -> Option<Arc<Users>> {
+        self.dictionary.as_ref().map(|dictionary| dictionary.users.clone())
+    }
+
     /// What the scripts of a command on this worker run with.
     pub(super) fn scripting(&self, is_direct: bool) -> Scripting {
-        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct)
+        Scripting::on_worker(self.stored_scripts(), self.scripts.clock, is_direct).with_users(self.users())
     }
 
     /// If the request that is being executed has run as a job, makes the job's changes those of the command and returns its reply.
@@ -169,6 +176,7 @@ impl RangeReplica {
             scope: self.key_scope(ctx),
             out_of_memory: self.refuse_growth(ctx),
             scripts: ctx.around.stored_scripts(),
+            users: ctx.around.users(),
             audience: ctx.around.listening.audience.clone(),
             keyspace: std::mem::take(&mut self.keyspace),
             log: ChangeLog::default(),

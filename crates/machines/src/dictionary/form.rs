@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
+use keyval_acl::Users;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
 use keyval_messages::peer::PeerKey;
@@ -46,6 +47,9 @@ pub(super) struct Form {
     /// Present from feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     peer_key: Option<PeerKey>,
+    /// Present once a user was stored, which needs feature level 6.
+    #[serde(default, skip_serializing_if = "Users::is_unused")]
+    users: Arc<Users>,
 }
 
 /// The first field of a snapshot.
@@ -101,6 +105,7 @@ impl From<Dictionary> for Form {
             scripts: dictionary.scripts,
             config: dictionary.config,
             peer_key: dictionary.peer_key,
+            users: dictionary.users,
             lives: lives.list,
             causes,
             chains,
@@ -148,6 +153,7 @@ impl TryFrom<Form> for Dictionary {
             scripts: form.scripts,
             config: form.config,
             peer_key: form.peer_key,
+            users: form.users,
         })
     }
 }

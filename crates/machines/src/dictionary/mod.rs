@@ -20,7 +20,8 @@ pub mod scripts;
 mod settings;
 mod successor;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod users;
 
 pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
@@ -31,6 +32,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use keyval_acl::Users;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{
@@ -64,6 +66,8 @@ pub struct Dictionary {
     pub config: RuntimeConfig,
     /// The random key with which members authenticate each other. It never changes once it is set.
     pub peer_key: Option<PeerKey>,
+    /// The users. Versions that do not change them share them.
+    pub users: Arc<Users>,
     /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
     expired: BTreeSet<NodeId>,
     /// Follows from `chains`; kept with each change so that nobody has to count.
@@ -158,6 +162,7 @@ impl Dictionary {
             scripts: Arc::default(),
             config: RuntimeConfig::default(),
             peer_key: None,
+            users: Arc::default(),
             expired: BTreeSet::new(),
             feature_level,
             reported: ReportedLevels::default(),
@@ -188,6 +193,7 @@ impl Dictionary {
             scripts,
             config: RuntimeConfig::default(),
             peer_key: None,
+            users: Arc::default(),
             expired,
             feature_level,
             reported,
@@ -216,6 +222,7 @@ impl Dictionary {
             Command::ChangeScripts { revision, change } => self.change_scripts(*revision, change),
             Command::ChangeConfig(changes) => self.change_config(changes),
             Command::SetPeerKey(key) => self.set_peer_key(*key),
+            Command::ChangeUsers(change) => self.change_users(change),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

@@ -6,7 +6,7 @@ use super::*;
 use keyval_messages::ownership::{Addresses, SetChain};
 use keyval_wire::codec;
 
-pub(super) fn candidate(id: u64, life: u64) -> Candidate {
+pub(crate) fn candidate(id: u64, life: u64) -> Candidate {
     Candidate {
         id: NodeId(id),
         incarnation: Incarnation(life),

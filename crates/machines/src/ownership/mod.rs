@@ -32,6 +32,7 @@ mod settings;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod users;
 mod verify;
 mod watch;
 mod wishes;

@@ -50,6 +50,7 @@ impl Ownership {
             Order::Configure { key, value } => reign.desk.configure(asker, (key, value), &published.dictionary),
             Order::Scripts(change) => reign.desk.change_scripts(asker, change, &published.dictionary),
             Order::Config(changes) => reign.desk.change_config(asker, changes),
+            Order::Users(change) => reign.desk.change_users(asker, change, &published.dictionary),
             Order::Drain { node } => reign.want(asker, node, Want::Leave(true), published),
             Order::Abort { node } => reign.want(asker, node, Want::Leave(false), published),
             Order::Rest { node, incarnation } => {

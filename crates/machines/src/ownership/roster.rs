@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::dictionary::Dictionary;
 use crate::election::Published;
+use keyval_acl::UserChange;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, Cause, Chain, Command, Holder, Member, Pause, Standing};
@@ -20,6 +21,7 @@ use super::config::ConfigOrders;
 use super::drain::{self, Drained};
 use super::scripts::ScriptOrders;
 use super::settings::Settings;
+use super::users::UserOrders;
 use super::watch::Watch;
 use super::wishes::{Want, Wishes};
 
@@ -38,6 +40,7 @@ pub(super) struct Desk {
     settings: Settings,
     scripts: ScriptOrders,
     config: ConfigOrders,
+    users: UserOrders,
     drained: Drained,
     /// Whether clients' writes shall be paused, where that is not so yet; and who waits to hear how it stands.
     wish: Option<Option<Pause>>,
@@ -145,6 +148,11 @@ impl Desk {
         self.replies.extend(self.config.receive(asker, changes));
     }
 
+    /// A client changes the users, or asks for their revision. Answered by [`Desk::take_replies`].
+    pub fn change_users(&mut self, asker: Asker, change: Option<UserChange>, dictionary: &Dictionary) {
+        self.replies.extend(self.users.receive(asker, change, dictionary));
+    }
+
     /// An operator pauses clients' writes, or lets them go on. The last word counts; an old one that comes again does not.
     pub fn wish(&mut self, asker: Asker, pause: Option<Pause>) {
         // One that ends by itself does not take the place of one that is to last.
@@ -246,6 +254,7 @@ impl Desk {
             self.replies.extend(self.settings.settle(dictionary));
             self.replies.extend(self.scripts.settle(dictionary));
             self.replies.extend(self.config.settle(dictionary));
+            self.replies.extend(self.users.settle(dictionary));
         }
         for (node, Drop { askers, alone }) in self.drops.extract_if(.., |node, _| !dictionary.roster.contains_key(node))
         {
@@ -285,6 +294,7 @@ impl Desk {
             .or_else(|| remove_replaced(dictionary, watch))
             .or_else(|| self.drained.next(now, dictionary))
             .or_else(|| self.raise_feature_level(dictionary))
+            .or_else(|| self.users.next(dictionary))
             .or_else(|| self.config.next(dictionary))
             .or_else(|| self.scripts.next(dictionary))
     }

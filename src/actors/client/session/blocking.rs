@@ -13,7 +13,7 @@ use crate::actors::state::messages::Unblock;
 use crate::commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
 use crate::commands::{Flags, Plan, Reach, Spec, plan_in};
 use crate::machines::{Machine, door};
-use crate::messages::client::{Reply, WordList};
+use crate::messages::client::{Reply, WordList, Words};
 use crate::types::{FeatureLevel, Instant};
 
 /// A session's state for blocking commands.
@@ -83,6 +83,19 @@ impl Session {
         if self.closing {
             self.step_blocking(Input::Interrupt(Interruption::Close), context);
         }
+    }
+
+    /// The command that is running.
+    pub(super) fn blocked_arguments(&self) -> Option<Words> {
+        self.blocking.command.as_ref().map(|command| command.arguments().clone())
+    }
+
+    /// Ends the command with an error, unless an attempt that is under way brings a result.
+    pub(super) fn deny_blocking(&mut self, error: Reply, context: &mut Context<Self>) {
+        if let Some(command) = &mut self.blocking.command {
+            command.set_error(error);
+        }
+        self.step_blocking(Input::Interrupt(Interruption::Error), context);
     }
 
     /// Takes the command out of line, because the session has stopped.

@@ -148,7 +148,9 @@ impl Session {
         };
         let map = self.worker.store().key_map(self.connection.database())?;
         if let Some(key) = call.routing_key_in(map) {
-            if call.command.work.is_compound && !self.knows_script(call) {
+            if !self.login.allows(call, self.connection.database())
+                || call.command.work.is_compound && !self.knows_script(call)
+            {
                 return None;
             }
             let writes = call.command.writes();

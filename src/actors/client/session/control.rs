@@ -62,6 +62,7 @@ impl Session {
 
     pub(super) fn perform(&self, action: Action) {
         match action {
+            Action::Acl(_) => unreachable!("these commands run alone, and a transaction refuses them"),
             Action::Kill(ids) => ids.into_iter().for_each(|id| self.node.kill_client(id)),
             Action::Pause(length, mode) => self.node.clients.pause.begin(self.node.now().instant, length, mode),
             // A transaction refuses the commands whose replies would have to wait.

@@ -66,7 +66,10 @@ impl Session {
     /// Returns false if nothing happened.
     #[inline(always)]
     fn execute_call(&mut self, call: &DirectCall<'_>, store: &mut Store, turn: &mut Turn) -> bool {
-        if !self.has_room() || self.batch.may_have_request(call.range()) {
+        if !self.has_room()
+            || self.batch.may_have_request(call.range())
+            || !self.login.allows(call.call, self.connection.database())
+        {
             return false;
         }
         let (client, protocol) = (self.direct_client(turn), self.connection.protocol());
@@ -90,7 +93,7 @@ impl Session {
     /// Whether a command whose keys span slots can run once per key, with the replies concatenated. `MGET` is such a command.
     pub(super) fn runs_per_key(&self, call: Call<'_>) -> bool {
         let is_joined_read = call.command.work.route == Route::Split(Join::Values) && !call.command.writes();
-        is_joined_read && self.connection.forwards()
+        is_joined_read && self.connection.forwards() && self.login.allows(call, self.connection.database())
     }
 
     /// Runs a command once per key, if this store can read all of them now. Returns false, without any output, if not.

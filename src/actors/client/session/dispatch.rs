@@ -13,6 +13,7 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
+use crate::commands::acl;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
 use crate::commands::server::runs_alone;
@@ -40,9 +41,9 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// A new connection.
-    pub fn new(node: &Node, client: &Client) -> Self {
-        let state = ConnectionState::new(client.id, node.settings.client.password.is_set());
+    /// A new connection, which has not authenticated.
+    pub fn new(client: &Client) -> Self {
+        let state = ConnectionState::new(client.id, true);
         Self {
             state,
             door: client.door,
@@ -159,11 +160,13 @@ impl Connection {
 impl Session {
     /// Answers a command, or adds its requests to the batch.
     pub(super) fn dispatch(&mut self, arguments: WordList, context: &mut Context<Self>) {
+        self.follow_users(context);
         let spec = match admit(&self.connection.state, &arguments) {
             Ok(spec) => spec,
             Err(reply) => return self.refuse(&arguments, reply),
         };
         self.connection.command = spec.name;
+        let Some(arguments) = self.authorize(spec, arguments, context) else { return };
         // The head checks this too, but an older head would only report an unknown command.
         if let (Work::Data(_, command), Some(published)) = (spec.work, &self.connection.published)
             && let Err(refusal) = published.dictionary.check_command(command)
@@ -175,6 +178,9 @@ impl Session {
             _ => Some(arguments),
         };
         let Some(arguments) = arguments else { return };
+        if spec.name == "exec" {
+            self.authorize_transaction();
+        }
         self.track_reads(spec, &arguments);
         if let Work::Data(_, command) = spec.work
             && let Some(timeout) = self.blocking_timeout(command, &arguments)
@@ -190,6 +196,10 @@ impl Session {
                 self.on_data(spec, may_lack_keys || matches!(route, Route::Every(_) | Route::Scan), arguments);
             }
             Work::Walk(_) => self.on_data(spec, true, arguments),
+            Work::Connection(_) if acl::login_name(spec, &arguments).is_some() => {
+                self.on_login(spec, arguments, context)
+            }
+            Work::Connection(_) if acl::runs_alone(spec) => self.on_acl(spec, arguments, context),
             Work::Mesh => self.on_mesh(&arguments, context),
             Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
             Work::Scripting(handler) => self.on_scripting(spec, handler, arguments, context),
@@ -210,6 +220,9 @@ impl Session {
             self.stop_listening();
         }
         let reply = self.run_locally(spec, arguments);
+        if spec.name == "reset" {
+            self.switch_user();
+        }
         self.reply(reply);
     }
 
@@ -270,7 +283,8 @@ impl Session {
         self.batch.encoded(bytes, 0);
     }
 
-    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, arguments: WordList) {
+    fn on_data(&mut self, spec: &'static Spec, covers_all_ranges: bool, mut arguments: WordList) {
+        self.mark_script(spec, &mut arguments);
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
         if self.connection.door == Door::Cluster && covers_all_ranges {

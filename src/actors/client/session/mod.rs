@@ -14,6 +14,7 @@ mod dispatch;
 mod draining;
 mod large_reply;
 mod large_value;
+mod login;
 mod pipeline;
 mod pubsub;
 mod read_ahead;
@@ -55,6 +56,7 @@ use blocking::Blocking;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
+use login::Login;
 use pubsub::Listening;
 use read_ahead::ReadAhead;
 use reading::Reading;
@@ -137,6 +139,7 @@ pub struct Session {
     /// The memory last reported for this client, in bytes.
     held: usize,
     connection: Connection,
+    login: Login,
     transaction: Transaction,
     listening: Listening,
     /// The command that `CLIENT PAUSE` holds.
@@ -184,7 +187,8 @@ impl Session {
         (reply_cache, worker): (Rc<RefCell<ReplyCache>>, Rc<Worker>),
     ) -> Self {
         let (reader, writer) = stream.split();
-        let connection = Connection::new(&node, &client);
+        let mut connection = Connection::new(&client);
+        let login = Login::new(&node, &mut connection);
         let parser = Parser::new(connection.limits());
         client.set_deadline(Some(node.now().instant + FIRST_COMMAND_TIMEOUT));
         Self {
@@ -204,6 +208,7 @@ impl Session {
             parsed: 0,
             held: 0,
             connection,
+            login,
             transaction: Transaction::default(),
             listening: Listening::default(),
             held_command: None,

@@ -79,7 +79,10 @@ impl Session {
 
     /// Starts the commands at the front of `input` that need no parser. Returns their length in bytes.
     fn execute_in_place(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
-        if input.is_empty() || self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
+        if input.is_empty() || !self.follow_users(context) {
+            return 0;
+        }
+        if self.closing || !self.connection.is_authenticated() || self.transaction.is_open() {
             return 0;
         }
         if self.is_controlled(turn.now.instant) {

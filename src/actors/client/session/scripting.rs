@@ -47,6 +47,8 @@ pub(crate) enum Resume {
     Reply(Reply),
     /// The node has caught up with the commander, so this command is dispatched again.
     CaughtUp(WordList),
+    /// This command is dispatched again as if it were new.
+    Again(WordList),
 }
 
 impl Session {
@@ -164,6 +166,7 @@ impl Handler<Resume> for Session {
         match resume {
             Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,
             Resume::Reply(reply) => self.reply(reply),
+            Resume::Again(arguments) => self.suspension = Suspension::AfterBatch(Box::new(arguments)),
             // The router takes one batch of a session at a time.
             Resume::CaughtUp(arguments) => {
                 self.has_caught_up = true;

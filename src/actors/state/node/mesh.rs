@@ -49,6 +49,7 @@ impl Node {
                 );
             }
         }
+        self.follow_users();
         self.view.changed.notify_waiters();
     }
 
@@ -65,6 +66,7 @@ impl Node {
 
     pub fn observe(&self, observed: Arc<Published>) {
         *write(&self.view.observed) = Some(observed);
+        self.follow_users();
     }
 
     /// The state that clients and operators see: the adopted one, corrected by what this node observes of its peers.

@@ -7,6 +7,7 @@ mod exit;
 mod mesh;
 mod peer_keys;
 mod peers;
+mod users;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -33,6 +34,7 @@ use crate::actors::state::scripts::NodeScripts;
 use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::tls::Tls;
+use crate::actors::state::users::NodeUsers;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
 use crate::machines::election;
@@ -61,6 +63,7 @@ pub struct Node {
     /// One per worker.
     pub steps: Vec<StepCounter>,
     pub clients: Clients,
+    pub users: NodeUsers,
     pub scripts: NodeScripts,
     pub pubsub: Arc<PubSub>,
     pub server: ServerState,
@@ -110,6 +113,7 @@ impl Node {
             connections: ConnectionTable::default(),
             lost_peers: LostPeers::default(),
             clients: Clients::default(),
+            users: NodeUsers::default(),
             stats: (0..workers).map(|_| WorkerStats::default()).collect(),
             health: Health::default(),
             events: Mutex::default(),

@@ -8,6 +8,7 @@ use keyval_messages::scripts::ScriptFlags;
 use keyval_types::FeatureLevel;
 use smallvec::SmallVec;
 
+use super::caller::{self, Caller};
 use super::host::TxnHost;
 use super::{MAX_SCRIPT_TIME, Retry, Scripting, split_revision, with_vm};
 use crate::commands::{
@@ -53,6 +54,8 @@ struct Attempt<'t, 'a> {
     scripting: &'t Scripting,
     /// The command is a read-only form.
     is_read_only: bool,
+    /// None for a user without restrictions.
+    caller: Option<Caller>,
 }
 
 impl Attempt<'_, '_> {
@@ -135,7 +138,8 @@ impl Attempt<'_, '_> {
         }
         let invocation = Invocation { program, keys, arguments, seed: self.txn.random(), limits };
         self.txn.set_rules(rules);
-        let result = with_vm(|vm| vm.run(&invocation, &mut TxnHost::new(self.txn, limits.memory)));
+        let result =
+            with_vm(|vm| vm.run(&invocation, &mut TxnHost::new(self.txn, limits.memory, self.caller.as_ref())));
         self.txn.set_rules(outer);
         match result {
             Ok(reply) => Ok(reply),
@@ -189,11 +193,13 @@ fn attempt(
             &standalone
         }
     };
-    let mut attempt = Attempt { txn, scripting, is_read_only };
+    let mut attempt = Attempt { txn, scripting, is_read_only, caller: None };
     // An earlier script of the same transaction may have asked for a retry.
     if let Some(retry) = scripting.retry() {
         return Err(attempt.retry(retry));
     }
+    let Some((args, caller)) = caller::split(args, scripting) else { return Err(attempt.retry(Retry::Later)) };
+    attempt.caller = caller;
     reply.replace(match kind {
         ScriptKind::Source => attempt.eval(args)?,
         ScriptKind::Sha => attempt.evalsha(args)?,

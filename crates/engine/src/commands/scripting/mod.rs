@@ -3,6 +3,7 @@
 //! The head gives the transaction a [`Scripting`], which holds the mesh's scripts and the limits of this attempt. An attempt that
 //! cannot finish where it runs asks for a [`Retry`], and the head rolls the whole command back (docs/decisions/0018-scripts.md).
 
+mod caller;
 mod eval;
 mod host;
 #[cfg(test)]
@@ -14,9 +15,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_acl::Users;
 pub use keyval_lua::{Clock, Error, Limits, Sha, Vm};
 use keyval_messages::scripts::Scripts;
 
+pub use self::caller::caller_argument;
 pub(super) use self::eval::COMMANDS;
 pub use self::eval::{ScriptKind, no_script};
 use super::transaction::MAX_TRANSACTION_BYTES;
@@ -69,6 +72,7 @@ fn split_revision(argument: &[u8]) -> Option<(&[u8], u64)> {
 #[derive(Debug)]
 pub struct Scripting {
     scripts: Arc<Scripts>,
+    users: Option<Arc<Users>>,
     limits: Limits,
     /// The command comes straight from a client's buffer, so no session has seen its script.
     is_direct: bool,
@@ -107,12 +111,18 @@ impl Scripting {
         Self {
             scripts,
             limits,
+            users: None,
             is_direct: false,
             can_move: false,
             retry: Cell::new(None),
             was_killed: Cell::new(false),
             was_stopped: Cell::new(false),
         }
+    }
+
+    /// The same with the mesh's users, without which no script of a restricted user runs.
+    pub fn with_users(self, users: Option<Arc<Users>>) -> Self {
+        Self { users, ..self }
     }
 
     /// Whether the command must be rolled back and run again. Its reply is meaningless then.

@@ -107,15 +107,17 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// The nested command that these arguments name, whatever its arity.
+    pub fn lookup(args: Args<'_>) -> Option<&'static DataCommand> {
+        table::lookup(args).or_else(|| nested_only::lookup(args)).or_else(|| publish::lookup(args))
+    }
+
     /// The first half of [`Txn::call`].
     ///
     /// # Errors
     /// If the command may not run in this transaction.
     pub fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Refusal> {
-        let command = table::lookup(args)
-            .or_else(|| nested_only::lookup(args))
-            .or_else(|| publish::lookup(args))
-            .ok_or(Refusal::Unknown)?;
+        let command = Self::lookup(args).ok_or(Refusal::Unknown)?;
         let (call, rules) = (Call { command, args }, self.rules);
         let out_of_memory = rules.out_of_memory.filter(|_| command.flags.has(Flags::DENYOOM));
         Err(match () {

@@ -1,0 +1,32 @@
+//! The names that ACL rules may use.
+
+use keyval_acl::NameKind;
+use keyval_engine::commands::category_names;
+
+use crate::table::lookup;
+
+/// Valkey's commands that are missing from the table. Rules may name them, so that an existing ACL file loads.
+const VALKEY_COMMANDS: &str = "\
+    clusterscan cluster|bumpepoch cluster|cancelslotmigrations cluster|flushslot cluster|flushslots \
+    cluster|migrateslots cluster|saveconfig cluster|syncslots commandlog commandlog|get commandlog|help \
+    commandlog|len commandlog|reset debug failover latency latency|doctor latency|graph latency|help \
+    latency|histogram latency|history latency|latest latency|reset lolwut memory|doctor memory|malloc-stats \
+    memory|purge migrate module module|help module|list module|load module|loadex module|unload monitor move \
+    pfdebug pfselftest psync replconf replicaof restore-asking slaveof slowlog slowlog|get slowlog|help \
+    slowlog|len slowlog|reset swapdb sync";
+
+/// The [`Catalog`](keyval_acl::Catalog) of the command table.
+pub fn find_name(name: &str) -> Option<NameKind> {
+    if let Some(category) = name.strip_prefix('@') {
+        return category_names().any(|known| known == category).then_some(NameKind::Simple);
+    }
+    let spec = match name.split_once('|') {
+        Some((parent, own)) => lookup(parent.as_bytes()).and_then(|parent| parent.subcommand(own.as_bytes())),
+        None => lookup(name.as_bytes()),
+    };
+    match spec {
+        Some(spec) if !spec.subcommands.is_empty() => Some(NameKind::Container),
+        Some(_) => Some(NameKind::Simple),
+        None => VALKEY_COMMANDS.split(' ').any(|known| known == name).then_some(NameKind::Simple),
+    }
+}

@@ -1,0 +1,187 @@
+//! Runs the subcommands of `ACL` that need the commander, the ACL file or the node's log.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::task::spawn_blocking;
+use actix_rt::time::{sleep, timeout};
+use bytes::Bytes;
+use keyval_acl::file::{self, MAX_FILE_BYTES};
+use keyval_acl::{User, UserChange, UserEdit};
+
+use super::script_orders::{send_order, uncertain};
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+use crate::commands::acl::{AclAction, describe_log, find_name};
+use crate::commands::client_control::Action;
+use crate::commands::connection::{self, Ran};
+use crate::commands::view::{ConnectionState, View};
+use crate::commands::{Spec, errors};
+use crate::messages::client::{Reply, WordList};
+use crate::messages::ownership::Order;
+use crate::types::FeatureLevel;
+
+/// The ownership machine gives up on an order before this.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A node that cannot catch up in this time answers a query from what it knows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A subcommand and its connection.
+pub(super) struct AclCommand {
+    pub node: Arc<Node>,
+    pub state: ConnectionState,
+    pub view: View,
+    pub spec: &'static Spec,
+    pub arguments: WordList,
+}
+
+impl AclCommand {
+    pub async fn run(mut self) -> Reply {
+        let result = match self.spec.own_name() {
+            "setuser" | "deluser" | "load" => {
+                let result = timeout(COMMIT_TIMEOUT, self.change()).await;
+                result.unwrap_or_else(|_| Err(uncertain("the commander did not reply in time")))
+            }
+            "log" | "genpass" => self.perform().await,
+            _ => {
+                if self.node.adopted().is_some_and(|adopted| adopted.commander.is_some()) {
+                    let _ = timeout(CATCH_UP_TIMEOUT, order(&self.node, None)).await;
+                }
+                self.perform().await
+            }
+        };
+        result.unwrap_or_else(|error| error)
+    }
+
+    /// Computes the change again whenever that of another node came first.
+    async fn change(&mut self) -> Result<Reply, Reply> {
+        let node = self.node.clone();
+        let _turn = node.users.turn.lock().await;
+        loop {
+            order(&node, None).await.map_err(|error| match error {
+                Reply::Error(text) if text.starts_with("UNCERTAIN") => {
+                    Reply::error("TRYAGAIN no commander was reached; the users are unchanged")
+                }
+                other => other,
+            })?;
+            match self.perform().await {
+                Err(Reply::Error(text)) if text.starts_with("TRYAGAIN") => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn perform(&mut self) -> Result<Reply, Reply> {
+        self.view.published = self.node.observed();
+        let Ran { reply, action, .. } = connection::run(&mut self.state, &self.view, self.spec, &self.arguments);
+        let Some(Action::Acl(action)) = action else { return Ok(reply) };
+        let (node, revision) = (&self.node, self.view.users().revision());
+        match action {
+            AclAction::Edit(edit) => commit(node, revision, edit).await?,
+            AclAction::Load => commit(node, revision, UserEdit::Replace(load(node).await.map_err(not_loaded)?)).await?,
+            AclAction::Save(text) => save(node, text).await.map_err(|why| Reply::error(format!("ERR {why}")))?,
+            AclAction::ResetLog => lock(&node.users.log).clear(),
+            AclAction::ReadLog(count) => return Ok(describe_log(&lock(&node.users.log), count, node.now().wall_ms)),
+            AclAction::GeneratePassword(digits) => return Ok(Reply::text(random_digits(node, digits))),
+        }
+        Ok(reply)
+    }
+}
+
+/// Validates the ACL file when the node starts, and loads it if the mesh has never had users.
+pub(super) async fn load_at_start(node: Arc<Node>) {
+    if node.settings.acl.file.is_empty() {
+        return;
+    }
+    let users = match load(&node).await {
+        Ok(users) => users,
+        Err(why) => return node.fail(format!("acl.file: {why}")),
+    };
+    node.wait_until(|node| node.observed().is_some_and(|it| it.dictionary.feature_level() >= FeatureLevel::SECURITY))
+        .await;
+    while node.known_users().is_unused() {
+        match commit(&node, 0, UserEdit::Replace(users.clone())).await {
+            Ok(()) => return tracing::info!(users = users.len(), "loaded acl.file"),
+            Err(Reply::Error(why)) if why.starts_with("ERR") => return node.fail(format!("acl.file: {why}")),
+            Err(_) => sleep(RETRY_PAUSE).await, // not a guess: retry delay
+        }
+    }
+    tracing::info!("acl.file is not loaded, because the mesh has its users already; ACL LOAD replaces them");
+}
+
+async fn commit(node: &Node, revision: u64, edit: UserEdit) -> Result<(), Reply> {
+    let change = UserChange { id: u64::from_le_bytes(node.environment.random()), revision, edit };
+    // The commander checks the limits too, but an edit beyond them might not fit into a frame.
+    node.known_users().with(&change).map_err(Reply::error)?;
+    order(node, Some(change)).await
+}
+
+/// Sends an order, and waits until this node knows the revision in its answer.
+async fn order(node: &Node, change: Option<UserChange>) -> Result<(), Reply> {
+    let level = node.observed().ok_or_else(errors::joining)?.dictionary.require_feature_level(FeatureLevel::SECURITY);
+    level.map_err(|why| Reply::error(format!("ERR changing users {why}")))?;
+    let revision = send_order(node, Order::Users(change)).await?;
+    node.wait_until(|node| node.known_users().revision() >= revision).await;
+    Ok(())
+}
+
+fn random_digits(node: &Node, count: usize) -> String {
+    let bytes = std::iter::repeat_with(|| node.environment.random::<64>()).flatten();
+    bytes.map(|byte| char::from(b"0123456789abcdef"[usize::from(byte % 16)])).take(count).collect()
+}
+
+fn not_loaded(why: String) -> Reply {
+    Reply::error(format!(
+        "ERR {why} WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+    ))
+}
+
+async fn load(node: &Node) -> Result<BTreeMap<Bytes, User>, String> {
+    with_file(node, |path| {
+        let mut text = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
+        if read.map_err(|error| format!("cannot read {path}: {error}."))? > MAX_FILE_BYTES {
+            return Err(format!("{path} is larger than {} MiB.", MAX_FILE_BYTES >> 20));
+        }
+        file::parse(path, &text, &find_name)
+    })
+    .await
+}
+
+async fn save(node: &Node, text: Vec<u8>) -> Result<(), String> {
+    let _turn = node.users.turn.lock().await;
+    let suffix = random_digits(node, 16);
+    with_file(node, move |path| {
+        let temporary = format!("{path}.{suffix}");
+        write_private(&temporary, &text).and_then(|()| fs::rename(&temporary, path)).map_err(|error| {
+            let _ = fs::remove_file(&temporary);
+            format!("cannot write {path}: {error}")
+        })
+    })
+    .await
+}
+
+fn write_private(path: &str, text: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.write_all(text)?;
+    file.sync_all()
+}
+
+/// Runs `work` with the path of the ACL file, on a thread that may block.
+async fn with_file<T: Send + 'static>(
+    node: &Node,
+    work: impl FnOnce(&str) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let path = node.settings.acl.file.clone();
+    if path.is_empty() {
+        return Err("This instance is not configured to use an ACL file. Set acl.file.".into());
+    }
+    spawn_blocking(move || work(&path)).await.map_err(|error| error.to_string())?
+}

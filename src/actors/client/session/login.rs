@@ -1,0 +1,279 @@
+//! The session's user: logging in, checking each command, and following changes of the users.
+//!
+//! - Every command passes [`Session::authorize`], or on the direct and bundled routes [`Login::allows`].
+//! - A node that does not know the mesh's users yet runs no command that reaches the mesh.
+//! - A login from that time ends if the mesh's users would not have accepted it.
+
+use std::sync::Arc;
+
+use actix::{Context, Handler};
+use actix_rt::time::{sleep, timeout};
+use bytes::Bytes;
+use keyval_acl::User;
+use keyval_acl::log::Refusal;
+use keyval_engine::commands::permissions::{Denial, FastPermissions};
+use keyval_engine::commands::scripting::caller_argument;
+use keyval_engine::commands::{Args, Call, arg_list};
+
+use super::Session;
+use super::dispatch::Connection;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::acl_actions::AclCommand;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::UsersChanged;
+use crate::actors::state::node::Node;
+use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
+use crate::commands::{Spec, Work, acl, connection, errors, mesh, resolve};
+use crate::messages::client::{Reply, WordList};
+use crate::messages::pubsub::Topic;
+use crate::types::{Database, Instant};
+
+/// The delay of a failed login doubles this many times on one connection.
+const MAX_DELAY_DOUBLINGS: u32 = 4;
+
+/// A session's copy of its user.
+#[derive(Debug, Default)]
+pub(super) struct Login {
+    /// The node's generation and knowledge, and the revision of the users, when the copy was made.
+    generation: u64,
+    knowledge: Knowledge,
+    revision: u64,
+    user: Arc<User>,
+    /// None if the user may do everything.
+    restrictions: Option<Arc<FastPermissions>>,
+    /// Failed logins on this connection.
+    failures: u32,
+    /// The end of the last wait for the node to join.
+    waited_until: Option<Instant>,
+}
+
+impl Login {
+    /// The login of a new connection, which is authenticated if the default user is open.
+    pub fn new(node: &Node, connection: &mut Connection) -> Self {
+        let mut login = Self::default();
+        login.refresh(node, connection);
+        connection.state.authenticated = login.user.is_open();
+        login
+    }
+
+    /// Whether a call may take the direct or the bundled route.
+    #[inline(always)]
+    pub fn allows(&self, call: Call<'_>, database: Database) -> bool {
+        self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
+    }
+
+    /// Returns whether the user still exists.
+    fn refresh(&mut self, node: &Node, connection: &mut Connection) -> bool {
+        // In this order, the view is at least as new as what is recorded about it.
+        (self.generation, self.knowledge) = (node.users.generation(), node.users.knowledge());
+        connection.refresh(node);
+        self.copy_user(node, connection)
+    }
+
+    /// Returns whether the user exists. One that does not may do nothing.
+    fn copy_user(&mut self, node: &Node, connection: &Connection) -> bool {
+        let users = connection.published.as_ref().map(|it| it.dictionary.users.clone()).unwrap_or_default();
+        let name = connection.state.user_name();
+        let found = users.get(name, node.password());
+        (self.revision, self.user) = (users.revision(), found.clone().unwrap_or_default());
+        self.restrictions = (!self.user.is_unrestricted()).then(|| node.users.permissions(name, &self.user));
+        found.is_some()
+    }
+
+    /// Appends to a command that runs a script what its head must know of the user.
+    fn mark_script(&self, name: &[u8], spec: &Spec, arguments: &mut WordList) {
+        if matches!(spec.work, Work::Data(_, command) if command.work.is_compound) {
+            let restricted = self.restrictions.as_ref().map(|_| (name, self.revision));
+            let caller = caller_argument(restricted, &arguments[arguments.len() - 1]);
+            arguments.extend(caller);
+        }
+    }
+}
+
+impl Session {
+    /// Applies any change of the users. Returns whether the node knows them well enough for the fast routes.
+    #[inline]
+    pub(super) fn follow_users(&mut self, context: &mut Context<Self>) -> bool {
+        if self.login.generation != self.node.users.generation() {
+            self.on_users_changed(context);
+        }
+        self.login.knowledge == Knowledge::Current
+    }
+
+    #[cold]
+    fn on_users_changed(&mut self, context: &mut Context<Self>) {
+        let (earlier, was_provisional) = (self.login.user.clone(), self.login.knowledge != Knowledge::Current);
+        let exists = self.login.refresh(&self.node, &mut self.connection) && self.login.user.continues(&earlier);
+        let is_void = was_provisional && !self.login.user.accepts_logins_of(&earlier);
+        let state = &self.connection.state;
+        let cannot_log_in = state.subscriptions.any() || self.transaction.is_open() || self.blocking.is_running();
+        if !exists || is_void && cannot_log_in || !self.may_keep_subscriptions() {
+            (self.connection.state.authenticated, self.closing, self.answered) = (false, true, true);
+        } else if is_void {
+            self.connection.state.authenticated = false;
+        } else if let Some(reply) = self.blocked_arguments().and_then(|arguments| self.denial_of(&arguments)) {
+            self.deny_blocking(reply, context);
+        }
+    }
+
+    fn may_keep_subscriptions(&self) -> bool {
+        if self.login.restrictions.is_none() || !self.connection.state.subscriptions.any() {
+            return true;
+        }
+        [Topic::Channel, Topic::ShardChannel, Topic::Pattern].into_iter().all(|topic| {
+            let names = self.node.pubsub.with(|broker, _| broker.names_of(self.client.id, topic));
+            let allows =
+                |name: &Bytes| self.login.user.selectors().any(|it| it.allows_channel(name, topic == Topic::Pattern));
+            names.iter().all(allows)
+        })
+    }
+
+    /// The reply to a command that the user may not run, which is logged.
+    fn denial_of(&self, arguments: &[Bytes]) -> Option<Reply> {
+        let (restrictions, database) = (self.login.restrictions.as_ref()?, self.connection.database());
+        let (spec, args) = (resolve(arguments).ok()?, arg_list(arguments));
+        if matches!(spec.work, Work::Data(_, command) if restrictions.allows(Call { command, args: Args(&args) }, database))
+        {
+            return None;
+        }
+        match acl::check(&self.login.user, spec, Args(&args), database) {
+            Ok(()) if self.transaction.is_open() => None,
+            Ok(()) => acl::check_patterns(&self.login.user, spec, Args(&args), database).err(),
+            Err(denial) => {
+                self.log_denial(denial, self.transaction.is_open());
+                Some(acl::denied(denial, self.connection.state.user_name()))
+            }
+        }
+    }
+
+    /// Returns the arguments if the command may start now. Otherwise it has been refused, or waits for the node to join.
+    #[inline]
+    pub(super) fn authorize(
+        &mut self,
+        spec: &Spec,
+        arguments: WordList,
+        context: &mut Context<Self>,
+    ) -> Option<WordList> {
+        let mut refusal = self.denial_of(&arguments);
+        if refusal.is_none() && self.login.knowledge != Knowledge::Current && acl::reaches_mesh(spec) {
+            if let Some(deadline) = self.joining_deadline() {
+                let node = self.node.clone();
+                let again = async move {
+                    await_users(&node, deadline).await;
+                    Resume::Again(arguments)
+                };
+                self.suspend(again, context);
+                return None;
+            }
+            refusal = (self.login.knowledge == Knowledge::Unknown).then(|| match spec.work {
+                Work::Mesh => mesh::ordered(Err("this node belongs to no mesh".into())),
+                _ => errors::joining(),
+            });
+        }
+        let Some(refusal) = refusal else { return Some(arguments) };
+        self.refuse(&arguments, refusal);
+        None
+    }
+
+    /// Until when a command waits for the node to learn the users. None if it does not wait.
+    fn joining_deadline(&mut self) -> Option<Instant> {
+        let (now, park) = (self.node.now().instant, self.node.settings.client.park);
+        let deadline = match self.login.waited_until {
+            // Without a commander, a restarted node must go on with the stored users.
+            _ if self.login.knowledge == Knowledge::Stored => self.node.started + park,
+            // The commands of a pipeline share one wait.
+            Some(deadline) if now < deadline + park / 10 => deadline,
+            _ => *self.login.waited_until.insert(now + park),
+        };
+        (now < deadline && !self.has_caught_up).then_some(deadline)
+    }
+
+    /// Names the user in a command that runs a script.
+    #[inline]
+    pub(super) fn mark_script(&self, spec: &Spec, arguments: &mut WordList) {
+        self.login.mark_script(self.connection.state.user_name(), spec, arguments);
+    }
+
+    /// Checks the queued commands again before `EXEC`, and names the user in their scripts.
+    pub(super) fn authorize_transaction(&mut self) {
+        let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.connection.database());
+        transaction.revise(|spec, arguments| {
+            if self.login.restrictions.is_some() {
+                let args = arg_list(arguments);
+                if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {
+                    self.log_denial(denial, true);
+                    return Err(acl::denied_at_exec(denial));
+                }
+                acl::check_patterns(&self.login.user, spec, Args(&args), database)?;
+            }
+            self.mark_script(spec, arguments);
+            Ok(())
+        });
+        self.transaction = transaction;
+    }
+
+    /// Takes the user that `AUTH`, `HELLO` or `RESET` has left in the connection's state.
+    pub(super) fn switch_user(&mut self) {
+        self.login.copy_user(&self.node, &self.connection);
+    }
+
+    /// Runs `AUTH` or `HELLO`. A failed login is tried once more after its delay, in which the node may learn of a new user.
+    pub(super) fn on_login(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+        let reply = self.run_locally(spec, &arguments);
+        if !matches!(reply, Reply::Error(_)) {
+            self.switch_user();
+        }
+        if self.has_caught_up || reply != errors::wrong_pass() {
+            return self.reply(reply);
+        }
+        let (node, name) = (self.node.clone(), acl::login_name(spec, &arguments).unwrap_or_default());
+        let (now, exists) = (node.now().instant, node.known_users().get(name, None).is_some());
+        node.users.report_failed_login(now, self.client.from, exists.then_some(name));
+        self.log_refusal(Refusal::new("auth", "toplevel", spec.name.as_bytes(), name));
+        let delay = FAILED_LOGIN_DELAY * (1 << self.login.failures.min(MAX_DELAY_DOUBLINGS));
+        self.login.failures = self.login.failures.saturating_add(1);
+        let retry = async move {
+            sleep(delay).await; // not a guess: it slows guessing down
+            await_users(&node, now + node.settings.client.park).await;
+            Resume::CaughtUp(arguments)
+        };
+        self.suspend(retry, context);
+    }
+
+    /// Runs a subcommand of `ACL` in the background, once the commands before it are answered.
+    pub(super) fn on_acl(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
+        if !self.batch.is_done() {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        }
+        let (state, view) = (self.connection.state.clone(), self.connection.view(&self.node, spec));
+        let command = AclCommand { node: self.node.clone(), state, view, spec, arguments };
+        self.suspend(async { Resume::Reply(command.run().await) }, context);
+    }
+
+    fn log_denial(&self, denial: Denial<'_>, in_transaction: bool) {
+        let ((reason, object), context) = (denial.cause(), if in_transaction { "multi" } else { "toplevel" });
+        self.log_refusal(Refusal::new(reason, context, object, self.connection.state.user_name()));
+    }
+
+    fn log_refusal(&self, refusal: Refusal) {
+        let (id, wall_ms) = (self.client.id, self.node.now().wall_ms);
+        self.connection.record_activity(&self.client, wall_ms);
+        let client = self.node.clients.list(id..=id).first().map(|client| connection::describe(client, wall_ms));
+        lock(&self.node.users.log).record(refusal, client.unwrap_or_default().trim_end().into(), wall_ms);
+    }
+}
+
+/// Waits until the node knows the current users, or until the deadline.
+async fn await_users(node: &Node, deadline: Instant) {
+    let is_current = node.wait_until(|node| node.users.knowledge() == Knowledge::Current);
+    let _ = timeout(deadline.since(node.now().instant), is_current).await;
+}
+
+impl Handler<UsersChanged> for Session {
+    type Result = ();
+
+    fn handle(&mut self, _: UsersChanged, context: &mut Context<Self>) {
+        self.follow_users(context);
+    }
+}

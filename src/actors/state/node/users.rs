@@ -1,0 +1,49 @@
+//! Follows the users in the node's view of the mesh.
+
+use std::sync::Arc;
+
+use keyval_acl::Users;
+
+use super::Node;
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::messages::UsersChanged;
+use crate::actors::state::users::Knowledge;
+use crate::machines::dictionary::Dictionary;
+use crate::types::FeatureLevel;
+
+impl Node {
+    /// The users, as far as this node knows them.
+    pub fn known_users(&self) -> Arc<Users> {
+        self.observed().map(|observed| observed.dictionary.users.clone()).unwrap_or_default()
+    }
+
+    /// The value of `client.password`.
+    pub fn password(&self) -> Option<&str> {
+        self.identity.password.as_deref()
+    }
+
+    /// Whether this node has an ACL file that the mesh should start with.
+    pub fn awaits_acl_file(&self, dictionary: &Dictionary) -> bool {
+        let can_store = dictionary.feature_level() >= FeatureLevel::SECURITY;
+        can_store && dictionary.users.is_unused() && !self.settings.acl.file.is_empty()
+    }
+
+    /// Tells the sessions if the users have changed.
+    pub(super) fn follow_users(&self) {
+        let Some(observed) = self.observed() else { return };
+        if self.users.update(self.knowledge_from(&observed.dictionary), observed.dictionary.users.revision()) {
+            self.gateways().iter().for_each(|gateway| deliver(&gateway.users_changed, UsersChanged));
+        }
+    }
+
+    /// The admission of this incarnation is committed after every change from before its start.
+    fn knowledge_from(&self, dictionary: &Dictionary) -> Knowledge {
+        match dictionary.roster.get(&self.me.id) {
+            _ if self.awaits_acl_file(dictionary) => Knowledge::Unknown,
+            Some(member) if member.node.incarnation == self.me.incarnation => Knowledge::Current,
+            Some(_) => Knowledge::Stored,
+            None if dictionary.gone.contains_key(&self.me.id) => Knowledge::Stored,
+            None => Knowledge::Unknown,
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! What a node's sessions share about users: the signal that they have changed, the ACL log, and the handling of failed logins.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use keyval_acl::User;
+use keyval_acl::log::Log;
+use keyval_engine::commands::permissions::FastPermissions;
+
+use crate::actors::runtime::sync::lock;
+use crate::types::Instant;
+
+/// The delay of the reply to a failed login.
+pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
+
+/// The node's log gets at most one failed login in this time.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How well a node knows the mesh's users. It only rises.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Knowledge {
+    /// It has not joined yet, or the mesh has not loaded its ACL file yet.
+    #[default]
+    Unknown,
+    /// It has restarted, and may have missed changes.
+    Stored,
+    /// It has applied every change from before its start.
+    Current,
+}
+
+#[derive(Debug, Default)]
+pub struct NodeUsers {
+    pub log: Mutex<Log>,
+    /// Held for a change or a write of the ACL file, so that those of one node do not conflict.
+    pub turn: tokio::sync::Mutex<()>,
+    /// Rises whenever `known` changes.
+    generation: AtomicU64,
+    /// With the revision of the users.
+    known: Mutex<(Knowledge, u64)>,
+    /// By user name. Emptied when the users change.
+    permissions: Mutex<BTreeMap<Vec<u8>, Arc<FastPermissions>>>,
+    /// When a failed login may be logged again, and how many were left out.
+    reports: Mutex<(Instant, u64)>,
+}
+
+impl NodeUsers {
+    /// A session that has seen this value need not look at the users again.
+    #[inline]
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub fn knowledge(&self) -> Knowledge {
+        lock(&self.known).0
+    }
+
+    /// Records what the node knows now. Returns whether that is new.
+    pub(super) fn update(&self, knowledge: Knowledge, revision: u64) -> bool {
+        let mut known = lock(&self.known);
+        let updated = (knowledge.max(known.0), revision.max(known.1));
+        let is_new = std::mem::replace(&mut *known, updated) != updated;
+        if is_new {
+            lock(&self.permissions).clear();
+            self.generation.fetch_add(1, Ordering::Release);
+        }
+        is_new
+    }
+
+    /// The permissions of a restricted user, shared by its connections.
+    pub fn permissions(&self, name: &[u8], user: &Arc<User>) -> Arc<FastPermissions> {
+        let mut all = lock(&self.permissions);
+        let known = all.get(name).filter(|known| known.user() == user).cloned();
+        known.unwrap_or_else(|| {
+            let permissions = Arc::new(FastPermissions::new(user.clone()));
+            all.insert(name.to_vec(), permissions.clone());
+            permissions
+        })
+    }
+
+    /// Logs a failed login, unless another was logged just before. `user` is None for an unknown name, which may be a password.
+    pub fn report_failed_login(&self, now: Instant, client: impl Display, user: Option<&[u8]>) {
+        let mut reports = lock(&self.reports);
+        if now < reports.0 {
+            reports.1 += 1;
+            return;
+        }
+        let (_, unreported) = std::mem::replace(&mut *reports, (now + REPORT_INTERVAL, 0));
+        let user = user.unwrap_or(b"(unknown)").escape_ascii();
+        tracing::warn!(%client, %user, unreported, "a login failed");
+    }
+}
