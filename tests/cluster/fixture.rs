@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::backup::{keyval, verify};
 use crate::mesh::{Mesh, Plan, until};
+use crate::pinned::{self, connect, expect};
 
 const EXPIRY_MS: i64 = 4_102_444_800_000;
 const NO_EXPIRY: i64 = -1;
@@ -114,4 +115,30 @@ fn a_released_backup_and_both_export_forms_load_whole() {
         mesh.ask(0, &["FLUSHALL"]).expect("a reply");
         assert_eq!(verify(&mesh)["keys"], 0);
     }
+}
+
+/// Starts a node on a fixture of `tests/fixtures/generate-state.sh`, and checks the state that all of them have.
+fn open_state(fixture: &str) -> Mesh {
+    let mut mesh = Mesh::without_nodes(pinned::plan(1, 1).with("KEYVAL__ARCHIVE__MODE", "behind"));
+    unpack(fixture, mesh.folder());
+    mesh.add(0);
+    mesh.until_well(0, 1, TIMEOUT);
+    let exchanges = [
+        ("GET name", "db3"),
+        ("LRANGE jobs 0 -1", "[second]"),
+        ("DBSIZE", "2"),
+        ("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0", "1"),
+        ("FCALL answer 0", "42"),
+        ("CONFIG GET maxmemory-policy", "[maxmemory-policy allkeys-lru]"),
+        ("CONFIG GET hz", "[hz 20]"),
+        ("SELECT 0", "OK"),
+        ("GET name", "db0"),
+    ];
+    expect(&mut connect(&mesh.nodes[0].client, 3), &exchanges);
+    mesh
+}
+
+#[test]
+fn a_data_directory_of_feature_level_5_keeps_databases_scripts_and_parameters() {
+    open_state("state-5");
 }
