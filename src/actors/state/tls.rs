@@ -88,7 +88,7 @@ impl Tls {
         let first_byte = match timeout(FIRST_BYTE_TIMEOUT, stream.peek()).await {
             Ok(byte) => byte?.ok_or(io::ErrorKind::UnexpectedEof)?,
             Err(_) if is_optional => return Ok(stream),
-            Err(elapsed) => return Err(elapsed.into()),
+            Err(_) => stream.peek().await?.ok_or(io::ErrorKind::UnexpectedEof)?,
         };
         let accepted = match first_byte {
             HANDSHAKE_BYTE => {

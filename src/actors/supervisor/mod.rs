@@ -94,7 +94,7 @@ impl Supervisor {
     }
 
     /// Starts consensus from the state in the journal.
-    fn enter_mesh(&mut self, mesh: MeshId) {
+    fn enter_mesh(&mut self, mesh: MeshId, is_restart: bool) {
         let journal = self.journal.take().expect("a node enters a mesh once");
         let recovered = match journal.recover() {
             Ok(recovered) => recovered,
@@ -103,6 +103,8 @@ impl Supervisor {
         let node = &self.node;
         if let Some(key) = recovery::peer_key(&recovered) {
             node.recover_peer_key(key);
+        } else if is_restart && recovered.snapshot.is_none() {
+            node.demand_peer_key();
         }
         node.set_mesh(mesh);
         if let Some(archive) = node.archive() {
@@ -140,7 +142,7 @@ impl Actor for Supervisor {
 
     fn started(&mut self, context: &mut Context<Self>) {
         match self.journal().mesh() {
-            Some(mesh) => self.enter_mesh(mesh),
+            Some(mesh) => self.enter_mesh(mesh, true),
             None => {
                 let (node, supervisor) = (self.node.clone(), context.address().recipient());
                 self.control.start(move |_| Joining::new(node, supervisor));
@@ -174,7 +176,7 @@ impl Handler<Joined> for Supervisor {
             Joined::Member(mesh) => self.journal().set_mesh(mesh).map(|()| mesh).map_err(|error| error.to_string()),
         };
         match mesh {
-            Ok(mesh) => self.enter_mesh(mesh),
+            Ok(mesh) => self.enter_mesh(mesh, false),
             Err(reason) => self.exit(&reason, Exit::Error),
         }
     }

@@ -71,6 +71,16 @@ fn a_node_without_the_password_can_neither_join_nor_pass_as_a_member() {
 }
 
 #[test]
+fn a_node_with_a_password_does_not_join_a_mesh_without_one() {
+    let mut mesh = Mesh::without_nodes(plan(2));
+    mesh.add(0);
+    PLAIN.until_settled(&mesh, &[0]);
+    let joiner = mesh.add_with(0, &[(PASSWORD, "right")]);
+    until_logged(&mesh, joiner, "does not have this node's client.password");
+    assert_eq!(PLAIN.status(&mesh, 0).expect("a status").nodes.roster, 1);
+}
+
+#[test]
 fn a_password_is_added_and_changed_node_by_node() {
     let mut mesh = Mesh::without_nodes(plan(3));
     start(&mut mesh, "");

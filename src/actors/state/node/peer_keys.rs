@@ -43,6 +43,18 @@ impl Node {
         self.peer_keys.is_demanded.fetch_or(peer.requires_key, Ordering::SeqCst);
     }
 
+    /// Requires a key although the feature level is unknown, because the node stopped before it had stored any of the mesh's state.
+    pub fn demand_peer_key(&self) {
+        self.peer_keys.is_demanded.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether a node that could prove this node's password has not. This node must not join its mesh.
+    pub fn lacks_password(&self, peer: &Peer) -> bool {
+        self.peer_keys.of_password.is_some()
+            && !peer.shares_key
+            && peer.version >= FeatureLevel::SECURITY.protocol_version()
+    }
+
     /// The keys that this node proves and accepts.
     pub(super) fn peer_keys(&self) -> Vec<PeerKey> {
         if self.settings.mesh.secret.is_set() {
