@@ -142,3 +142,13 @@ fn open_state(fixture: &str) -> Mesh {
 fn a_data_directory_of_feature_level_5_keeps_databases_scripts_and_parameters() {
     open_state("state-5");
 }
+
+#[test]
+fn a_data_directory_of_feature_level_6_keeps_its_users_too() {
+    let mesh = open_state("state-6");
+    let denied = "-NOPERM User reader has no permissions to run the 'dbsize' command";
+    expect(
+        &mut connect(&mesh.nodes[0].client, 0),
+        &[("AUTH reader fixture", "OK"), ("GET name", "db0"), ("DBSIZE", denied)],
+    );
+}
