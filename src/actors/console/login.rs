@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use keyval_acl::PasswordHash;
 
 use crate::actors::state::node::Node;
+use crate::actors::state::users::Knowledge;
 
 /// What the console makes of a request's credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,9 @@ pub enum Verdict {
 pub fn check(node: &Node, request: &[u8]) -> Verdict {
     let users = node.known_users().all(node.password());
     let is_open = users.get(keyval_acl::DEFAULT_USER).is_some_and(|user| user.is_open());
-    if is_open && users.values().all(|user| user.passwords().is_empty()) {
+    let may_have_users = node.users.knowledge() == Knowledge::Unknown
+        && (node.settings.acl.protect_monitoring || !node.settings.acl.file.is_empty());
+    if is_open && !may_have_users && users.values().all(|user| user.passwords().is_empty()) {
         return Verdict::Allowed;
     }
     let Some((name, password)) = credentials(request) else { return Verdict::Missing };

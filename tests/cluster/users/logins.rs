@@ -77,3 +77,15 @@ fn ctl_logs_in_as_a_user_and_needs_admin_to_change_the_mesh() {
     assert_eq!(ctl(format!("--at {at} --user viewer --password p nodes")), "OK");
     assert!(ctl(format!("--at redis://viewer:p@{at} pause")).contains("NOPERM"));
 }
+
+#[test]
+fn a_node_that_does_not_know_the_users_cannot_be_stopped_and_protects_its_console() {
+    let mut mesh = Mesh::without_nodes(Plan::of(2, 1).with("KEYVAL__CLIENT__PARK", "200ms"));
+    let absent = mesh.peer_address(1);
+    mesh.add_with(0, &[("KEYVAL__MESH__JOIN", &absent), ("KEYVAL__ACL__PROTECT_MONITORING", "true")]);
+    let mut client = connect(&mesh, 0);
+    for line in ["SHUTDOWN", "CLIENT PAUSE 60000", "CLIENT KILL TYPE normal"] {
+        expect(&mut client, line, "CLUSTERDOWN");
+    }
+    assert_eq!(status(&mesh, 0, "/metrics", None), "401");
+}

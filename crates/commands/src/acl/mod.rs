@@ -91,11 +91,13 @@ pub(super) fn is_refused_in_transaction(spec: &Spec, arguments: &[Bytes]) -> boo
     has_action || login_name(spec, arguments).is_some()
 }
 
-/// Whether a command reads or changes what the mesh shares, so that a node must know the mesh's users before it runs it.
+/// Whether a command reads or changes what the mesh shares, or controls the node, so that a node must know the mesh's users before it runs it.
 pub fn reaches_mesh(spec: &Spec) -> bool {
     match spec.work {
         Work::Connection(_) => {
-            runs_alone(spec) || matches!(spec.name, "config|set" | "save" | "bgsave" | "bgrewriteaof")
+            // These two only read, and help to find out why a node does not join.
+            let is_admin = spec.flags.has(Flags::ADMIN) && !matches!(spec.name, "config|get" | "client|list");
+            is_admin || runs_alone(spec) || matches!(spec.name, "config|set" | "save" | "bgsave" | "bgrewriteaof")
         }
         Work::Mesh => spec.flags.has(Flags::ADMIN),
         _ => true,

@@ -165,7 +165,10 @@ impl Session {
                 self.suspend(again, context);
                 return None;
             }
-            refusal = (self.login.knowledge == Knowledge::Unknown).then(|| match spec.work {
+            // An ACL file that waits for a commander must not block the recovery that brings one back.
+            let is_recovery = spec.name == "mesh|takeover"
+                && self.node.observed().is_some_and(|observed| self.node.awaits_acl_file(&observed.dictionary));
+            refusal = (self.login.knowledge == Knowledge::Unknown && !is_recovery).then(|| match spec.work {
                 Work::Mesh => mesh::ordered(Err("this node belongs to no mesh".into())),
                 _ => errors::joining(),
             });
