@@ -177,7 +177,9 @@ fn healthy_nodes_take_over(mode: &str, copies: u8) {
     disk.set(Fault::Full, true);
     set(&mesh, &key, &"v".repeat(VALUE));
     until("the healthy nodes have all ranges", PATIENCE, || held(&mesh).is_none());
-    assert!(mesh.ctl(0, &["status"]).expect("an answer")["problems"].to_string().contains("ArchiveFailed"));
+    until("status names the failed archive", PATIENCE, || {
+        mesh.ctl(0, &["status"]).expect("an answer")["problems"].to_string().contains("ArchiveFailed")
+    });
     for at in 0..3 {
         until("every node takes writes, also the one with the full disk", PATIENCE, || {
             all_writes_succeed(&mesh, at, "new")
