@@ -41,8 +41,11 @@ impl Subject for Client {
         format!("node {node}")
     }
 
-    fn accepts(&self, _: &Command) -> bool {
-        true
+    /// Leaves out a listed difference: `COPY` to another existing database, which a mutation can produce.
+    fn accepts(&self, command: &Command) -> bool {
+        let is_other_database = |number: &[u8]| (1..16).any(|database| number == database.to_string().as_bytes());
+        let names_one = |pair: &[Vec<u8>]| pair[0].eq_ignore_ascii_case(b"DB") && is_other_database(&pair[1]);
+        !(command[0].eq_ignore_ascii_case(b"COPY") && command.windows(2).any(names_one))
     }
 
     fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
