@@ -2,6 +2,7 @@
 //!
 //! Nothing here makes decisions or knows its transport. `keyval-wire` frames peer messages, and `keyval-engine` encodes client replies.
 
+pub mod activity;
 pub mod archive;
 mod causes_once;
 pub mod chain;
