@@ -38,7 +38,7 @@ run: ## Start a three-node mesh on this machine (a quick release build; Ctrl-C s
 check: ## Check format and lints and run the fast tests; use it before each commit
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --locked --all-targets --features planted -- -D warnings
-	$(CARGO_TEST) --lib --test commands --test docs --test tidy -- --quiet $(addprefix --skip ,$(SLOWER_UNIT_TESTS))
+	$(CARGO_TEST) --lib --test command_line --test commands --test docs --test tidy -- --quiet $(addprefix --skip ,$(SLOWER_UNIT_TESTS))
 
 test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
 ifeq ($(TESTS),)

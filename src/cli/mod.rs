@@ -1,9 +1,7 @@
-//! One binary, one file a subcommand: `node` is a node of a mesh, `local` a whole mesh on this machine, `ctl` asks and orders
-//! a running one, `restore` brings a backup into one, `dump` looks into the directory of a node, `sim` plays made-up ones, `chaos` judges real ones, `bench` measures.
+//! The command line, with one module per subcommand.
 //!
-//! What a person reads goes to the standard output; what went wrong is said on the standard error, in one line that begins
-//! with the program's name. Codes: 0 all is well, 1 something is wrong or could not be done, 2 the command line was not
-//! understood.
+//! Results go to standard output. Errors go to standard error, in one line that begins with the program's name. The exit
+//! code is 0 for success, 1 for a failure and 2 for an invalid command line.
 
 mod backup;
 pub mod chaos;
@@ -11,17 +9,24 @@ pub mod client;
 mod ctl;
 mod dump;
 mod local;
+mod manual;
 mod node;
 pub mod sim;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use keyval_os::{output, parent};
+use keyval_types::FeatureLevel;
+
+/// What `--version` prints after the program's name.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (feature level {})", env!("CARGO_PKG_VERSION"), FeatureLevel::HIGHEST));
 
 /// An in-memory key-value mesh.
 #[derive(Debug, Parser)]
-#[command(name = "keyval", version, propagate_version = true, max_term_width = 110)]
+#[command(name = "keyval", version = VERSION.as_str(), propagate_version = true, max_term_width = 110)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -45,6 +50,10 @@ enum Command {
     Chaos(keyval_chaos::Arguments),
     /// Measure keyval's speed and resource use, and compare them with other servers.
     Bench(keyval_bench::Arguments),
+    /// Print a shell completion script.
+    Completions(manual::CompletionsArguments),
+    /// Write the manual pages of keyval and its subcommands to a directory.
+    Man(manual::ManArguments),
 }
 
 /// Does what the command line says.
@@ -58,13 +67,18 @@ pub fn run() -> ExitCode {
         Command::Sim(arguments) => sim::run(arguments),
         Command::Chaos(arguments) => keyval_chaos::run(&arguments),
         Command::Bench(arguments) => keyval_bench::run(&arguments),
+        Command::Completions(arguments) => exit_code(manual::print_completions(&arguments, Arguments::command())),
+        Command::Man(arguments) => exit_code(manual::write_man_pages(&arguments, Arguments::command())),
     }
+}
+
+/// Reports the error of a subcommand that failed.
+fn exit_code(result: Result<(), String>) -> ExitCode {
+    result.inspect_err(|error| output::complain(error)).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

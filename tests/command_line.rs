@@ -1,0 +1,59 @@
+//! The subcommands that need no mesh: the version, shell completions and manual pages.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use keyval_types::FeatureLevel;
+
+fn keyval(arguments: &[&str]) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_keyval")).args(arguments).output().unwrap()
+}
+
+fn stdout_of(arguments: &[&str]) -> String {
+    let output = keyval(arguments);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_version_names_the_release_and_the_feature_level() {
+    let expected = format!("keyval {} (feature level {})\n", env!("CARGO_PKG_VERSION"), FeatureLevel::HIGHEST);
+    assert_eq!(stdout_of(&["--version"]), expected);
+}
+
+#[test]
+fn each_shell_gets_a_script_that_knows_nested_subcommands() {
+    for (shell, mark) in [("bash", "complete -F"), ("zsh", "#compdef keyval"), ("fish", "complete -c keyval")] {
+        let script = stdout_of(&["completions", shell]);
+        assert!(script.contains(mark) && script.contains("step-down"), "{shell}");
+    }
+    assert_eq!(keyval(&["completions", "csh"]).status.code(), Some(2));
+}
+
+#[test]
+fn bash_completes_the_option_of_a_subcommand() {
+    let complete = r#"eval "$("$0" completions bash)"; COMP_WORDS=(keyval node --che); COMP_CWORD=2
+        _keyval keyval --che node; echo "${COMPREPLY[@]}""#;
+    let output = Command::new("bash").args(["-c", complete, env!("CARGO_BIN_EXE_keyval")]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "--check\n");
+}
+
+#[test]
+fn man_writes_a_page_for_each_subcommand_into_a_new_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let pages = directory.path().join("man/man1");
+    stdout_of(&["man", pages.to_str().unwrap()]);
+    for page in ["keyval", "keyval-node", "keyval-ctl-step-down"] {
+        let text = fs::read_to_string(pages.join(format!("{page}.1"))).unwrap();
+        assert!(text.contains(&format!(".TH {page} 1")), "{text}");
+    }
+}
+
+#[test]
+fn man_names_a_directory_that_it_cannot_write() {
+    let output = keyval(&["man", "/dev/null/man"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(
+        String::from_utf8_lossy(&output.stderr).starts_with("keyval: cannot write manual pages to /dev/null/man: ")
+    );
+}
