@@ -43,6 +43,7 @@ check: ## Check format and lints and run the fast tests; use it before each comm
 test: ## Run the quick tests in a debug build; some of them: make test TESTS="--test scenarios"
 ifeq ($(TESTS),)
 	tests/programs/install.sh python || echo "Celery and RQ are not installed; their tests need python3 with venv, and PyPI" >&2
+	tests/programs/install.sh browser || echo "Playwright is not installed; the console's browser test needs Node.js 20 and npm" >&2
 	$(CARGO_TEST) --tests --no-fail-fast
 	$(CARGO) test --locked --doc
 	$(TARGET)/debug/keyval sim run --seeds 1..37 --minutes 2

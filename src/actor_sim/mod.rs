@@ -14,6 +14,7 @@ mod disk;
 mod history;
 mod nemesis;
 mod network;
+mod protected_mode;
 mod server;
 mod tests;
 mod world;

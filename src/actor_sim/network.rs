@@ -103,13 +103,18 @@ impl Network {
     }
 
     pub async fn connect(self: Arc<Self>, from: Host, to: SocketAddr) -> io::Result<Stream> {
+        self.connect_as(from, [127, 0, 0, 1], to).await
+    }
+
+    /// Connects with this source address.
+    pub async fn connect_as(self: Arc<Self>, from: Host, source: [u8; 4], to: SocketAddr) -> io::Result<Stream> {
         let Some(host) = self.lock().listeners.get(&to).map(|(host, _)| *host) else { return Err(refused()) };
         for direction in [(from, host), (host, from)] {
             sleep(self.delay(direction)).await; // not a guess: simulated latency
             self.wait_for_path(direction).await;
         }
         let Some((_, listener)) = self.lock().listeners.get(&to).cloned() else { return Err(refused()) };
-        let from_address = SocketAddr::from(([127, 0, 0, 1], 40_000 + from.0 as u16));
+        let from_address = SocketAddr::from((source, 40_000 + from.0 as u16));
         let (ours, theirs) = self.link((from, host), from_address, to);
         listener.send((theirs, from_address)).map_err(|_| refused())?;
         Ok(ours)

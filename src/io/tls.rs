@@ -41,6 +41,10 @@ impl<S> TlsStream<S> {
         &self.socket
     }
 
+    pub(crate) fn has_peer_certificate(&self) -> bool {
+        self.session.peer_certificates().is_some()
+    }
+
     pub(super) fn map_socket<T>(self, convert: fn(S) -> io::Result<T>) -> io::Result<Box<TlsStream<T>>> {
         let Self { socket, session, unread, unconfirmed, has_ended } = self;
         Ok(Box::new(TlsStream { socket: convert(socket)?, session, unread, unconfirmed, has_ended }))

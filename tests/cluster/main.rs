@@ -15,6 +15,7 @@ mod chaos;
 mod client;
 mod client_control;
 mod collections;
+mod console;
 mod cut_link;
 mod database;
 mod disks;

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Installs the pinned libraries that the programs in this folder need, into KEYVAL_PROGRAMS (default: target/programs).
 #
-#   tests/programs/install.sh [python] [arq] [javascript] [linters]
+#   tests/programs/install.sh [python] [arq] [javascript] [browser] [linters]
 #
-# A set that is up to date is left alone. Sidekiq comes from the system: apt-get install ruby-sidekiq.
+# A set that is up to date is left alone. Sidekiq and Chromium come from the system: apt-get install ruby-sidekiq chromium.
 set -euo pipefail
 
 sources=$(cd "$(dirname "$0")" && pwd)
@@ -31,12 +31,13 @@ install_set() {
   cp "$sources/$3" "$folder/pins"
 }
 
-[ $# -gt 0 ] || set -- python arq javascript
+[ $# -gt 0 ] || set -- python arq javascript browser
 for name in "$@"; do
   case $name in
     python) install_set python with_pip python/requirements.txt ;;
     arq) install_set arq with_pip python/requirements-arq.txt ;;
     javascript) install_set javascript with_npm javascript/package-lock.json ;;
+    browser) install_set browser with_npm browser/package-lock.json ;;
     linters)
       install_set ruff with_pip linters/requirements.txt
       install_set biome with_npm linters/package-lock.json

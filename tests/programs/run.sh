@@ -29,6 +29,12 @@ case $program in
     # Imported, because a worker finds a job's function by its module's name, which must not be __main__.
     $launch python -c "import $module; $module.main()" "$@"
     ;;
+  */browser/*.js)
+    require_set browser
+    CHROMIUM=$(command -v chromium || command -v chromium-browser) || missing "install Chromium (apt-get install chromium)"
+    export CHROMIUM NODE_PATH=$installed/browser/node_modules
+    $launch node "$program" "$@"
+    ;;
   *.js)
     require_set javascript
     export NODE_PATH=$installed/javascript/node_modules

@@ -21,6 +21,7 @@ pub mod large_transfers;
 mod mailbox;
 pub mod ownership;
 pub mod placement;
+pub mod preview;
 pub mod store;
 
 /// Lets a session execute commands on a store between its steps.

@@ -35,6 +35,8 @@ pub struct NodeConfig {
     pub for_anyone: Arc<ServerConfig>,
     /// Accepts clients with a certificate.
     pub for_certified_clients: Arc<ServerConfig>,
+    /// Accepts anyone, but asks for a certificate and verifies one that is sent.
+    pub for_optional_certificates: Arc<ServerConfig>,
     /// Accepts nodes.
     pub for_peers: Arc<ServerConfig>,
     /// Connects to nodes.
@@ -69,6 +71,7 @@ impl NodeFiles {
         Ok(NodeConfig {
             for_anyone: server_config(&identity, NoClientAuth),
             for_certified_clients: server_config(&identity, trust.clone().accepting_clients()),
+            for_optional_certificates: server_config(&identity, trust.clone().accepting_clients().allowing_anonymous()),
             for_peers: server_config(&identity, trust),
             to_peers: Arc::new(to_peers),
             valid_from: validity.from,

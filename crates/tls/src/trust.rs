@@ -28,6 +28,8 @@ pub(crate) struct Trust {
     other_names: Option<Vec<ServerName<'static>>>,
     /// Accepts client certificates besides those of nodes.
     clients: Option<Arc<dyn ClientCertVerifier>>,
+    /// Whether a client may connect without a certificate.
+    allows_anonymous: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -36,7 +38,15 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities.iter().cloned());
         let algorithms = crate::provider().signature_verification_algorithms;
-        Self { roots: Arc::new(roots), pinned: authorities, own: None, other_names: None, clients: None, algorithms }
+        Self {
+            roots: Arc::new(roots),
+            pinned: authorities,
+            own: None,
+            other_names: None,
+            clients: None,
+            allows_anonymous: false,
+            algorithms,
+        }
     }
 
     pub fn with_own(self, own: Option<CertificateDer<'static>>) -> Self {
@@ -50,6 +60,10 @@ impl Trust {
     pub fn accepting_clients(self) -> Self {
         let clients = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), crate::provider()).build().ok();
         Self { clients, ..self }
+    }
+
+    pub fn allowing_anonymous(self) -> Self {
+        Self { allows_anonymous: true, ..self }
     }
 
     pub fn verify_node(
@@ -123,6 +137,10 @@ impl ServerCertVerifier for Trust {
 
 impl ClientCertVerifier for Trust {
     verify_signatures!();
+
+    fn client_auth_mandatory(&self) -> bool {
+        !self.allows_anonymous
+    }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.clients.as_ref().map_or(&[], |clients| clients.root_hint_subjects())

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
 use tokio::io::AsyncWriteExt;
+use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
 
 use crate::actors::client::acl_actions;
@@ -50,6 +52,8 @@ const TLS_REQUIRED: &[u8] = b"-ERR this port requires TLS; connect with --tls or
 struct Accepted {
     stream: Parcel,
     client: Arc<Client>,
+    /// The stream is one end of a socket pair, which has no TCP options.
+    is_in_process: bool,
 }
 
 /// Starts accepting connections and distributing them over `gateways`.
@@ -189,19 +193,47 @@ fn hand_over(node: &Node, stream: Stream, from: SocketAddr, port: Door, gateways
     let local = stream.local_addr().unwrap_or(from);
     let Ok(stream) = stream.pack() else { return };
     let client = node.clients.register(from, local, port, node.now().wall_ms);
-    deliver(for_client(gateways, client.id), Accepted { stream, client });
+    deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: false });
+}
+
+/// Starts an ordinary session on behalf of the client at `from`, and returns the client's end of its connection.
+///
+/// # Errors
+/// The reply with which the client port would reject that client.
+pub fn connect_in_process(
+    node: &Node,
+    gateways: &[Addr<Gateway>],
+    from: SocketAddr,
+    local: SocketAddr,
+) -> Result<UnixStream, Reply> {
+    if node.is_closing() {
+        return Err(Reply::error("TRYAGAIN this node is shutting down"));
+    }
+    if let Some(refusal) = refusal(node, from) {
+        return Err(refusal);
+    }
+    let pair = UnixStream::pair().and_then(|(ours, theirs)| Ok((ours, OwnedFd::from(theirs.into_std()?))));
+    let (ours, theirs) = pair.map_err(|error| Reply::error(format!("TRYAGAIN cannot open a session: {error}")))?;
+    let client = node.clients.register(from, local, Door::Plain, node.now().wall_ms);
+    // A session only reads, writes and closes its socket, which works for any address family.
+    let stream = Parcel::Socket(theirs.into());
+    deliver(for_client(gateways, client.id), Accepted { stream, client, is_in_process: true });
+    Ok(ours)
 }
 
 /// The error with which to reject a new connection, if any.
 fn refusal(node: &Node, from: SocketAddr) -> Option<Reply> {
-    let settings = &node.settings.client;
     if node.clients.count() >= node.server.max_clients() {
         node.clients.record_refusal();
         return Some(errors::max_clients());
     }
+    is_protected_from(node, from).then(errors::protected)
+}
+
+/// Whether protected mode refuses a client at this address.
+pub fn is_protected_from(node: &Node, from: SocketAddr) -> bool {
     let is_local = from.ip().to_canonical().is_loopback();
-    let open = !settings.protected || is_local || node.known_users().require_login(node.password());
-    (!open).then(errors::protected)
+    node.settings.client.protected && !is_local && !node.known_users().require_login(node.password())
 }
 
 async fn reject(mut stream: Stream, refusal: Reply) {
@@ -244,8 +276,9 @@ impl Handler<Accepted> for Gateway {
     type Result = ();
 
     fn handle(&mut self, accepted: Accepted, context: &mut Context<Self>) {
-        let Accepted { stream, client } = accepted;
-        let stream = stream.unpack().and_then(|stream| stream.tune_client().map(|()| stream));
+        let Accepted { stream, client, is_in_process } = accepted;
+        let tune = |stream: Stream| if is_in_process { Ok(stream) } else { stream.tune_client().map(|()| stream) };
+        let stream = stream.unpack().and_then(tune);
         let stream = match stream {
             Ok(stream) => stream,
             Err(error) => {

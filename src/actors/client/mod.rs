@@ -2,7 +2,7 @@
 //! and worker that own their ranges.
 
 mod acl_actions;
-mod admin;
+pub mod admin;
 mod announcer;
 pub mod gateway;
 mod pin_zero;

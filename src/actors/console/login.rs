@@ -1,46 +1,72 @@
-//! HTTP Basic authentication for the console.
+//! HTTP Basic authentication. Once any password is set, every path needs a user, except `/health` and `/metrics`.
+//! `acl.protect_monitoring` extends the rule to these two.
 
+use actix_rt::time::sleep;
+use actix_web::body::BoxBody;
+use actix_web::dev::{ServiceRequest, ServiceResponse};
+use actix_web::http::header;
+use actix_web::middleware::Next;
+use actix_web::web::Data;
+use actix_web::{HttpMessage, HttpResponse};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use keyval_acl::PasswordHash;
 
+use super::api::Backend;
 use crate::actors::state::node::Node;
-use crate::actors::state::users::Knowledge;
+use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
 
-/// What the console makes of a request's credentials.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Allowed,
-    Missing,
-    Wrong,
+/// A user name and password. A request has them as an extension once they are verified.
+#[derive(Clone)]
+pub struct Credentials {
+    pub name: Bytes,
+    pub password: Bytes,
 }
 
-/// Checks a request for a page that needs a user once any password is set. Wrong credentials are logged.
-pub fn check(node: &Node, request: &[u8]) -> Verdict {
+/// The middleware that refuses a request without the login that it needs.
+pub async fn require(request: ServiceRequest, next: Next<BoxBody>) -> actix_web::Result<ServiceResponse> {
+    let node = request.app_data::<Data<Backend>>().expect("the app has a backend").node.clone();
+    let is_public = matches!(request.path(), "/health" | "/metrics") && !node.settings.acl.protect_monitoring;
+    if is_public || !needs_login(&node) {
+        return next.call(request).await;
+    }
+    match credentials(&request) {
+        Some(credentials) if verify(&node, &credentials, &request) => {
+            request.extensions_mut().insert(credentials);
+            return next.call(request).await;
+        }
+        Some(_) => sleep(FAILED_LOGIN_DELAY).await, // not a guess: it slows guessing down
+        None => {}
+    }
+    let challenge = (header::WWW_AUTHENTICATE, "Basic realm=\"keyval\"");
+    Ok(request.into_response(HttpResponse::Unauthorized().insert_header(challenge).finish()))
+}
+
+fn needs_login(node: &Node) -> bool {
     let users = node.known_users().all(node.password());
     let is_open = users.get(keyval_acl::DEFAULT_USER).is_some_and(|user| user.is_open());
     let may_have_users = node.users.knowledge() == Knowledge::Unknown
         && (node.settings.acl.protect_monitoring || !node.settings.acl.file.is_empty());
-    if is_open && !may_have_users && users.values().all(|user| user.passwords().is_empty()) {
-        return Verdict::Allowed;
-    }
-    let Some((name, password)) = credentials(request) else { return Verdict::Missing };
-    let user = users.get(&name[..]);
-    // A user without a password would open the console to everyone.
-    if user.is_some_and(|user| user.accepts(&password) && !user.is_nopass()) {
-        return Verdict::Allowed;
-    }
-    node.users.report_failed_login(node.now().instant, "console", user.map(|_| &name[..]));
-    Verdict::Wrong
+    !is_open || may_have_users || users.values().any(|user| !user.passwords().is_empty())
 }
 
-fn credentials(request: &[u8]) -> Option<(Vec<u8>, PasswordHash)> {
-    let request = String::from_utf8_lossy(request);
-    let mut headers =
-        request.lines().skip(1).take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(':'));
-    let (_, value) = headers.find(|(name, _)| name.eq_ignore_ascii_case("authorization"))?;
+/// Logs a failure.
+fn verify(node: &Node, Credentials { name, password }: &Credentials, request: &ServiceRequest) -> bool {
+    let user = node.known_users().get(name, node.password());
+    // A user without a password would open the console to everyone.
+    let is_valid = user.as_ref().is_some_and(|user| user.accepts(&PasswordHash::of(password)) && !user.is_nopass());
+    if !is_valid {
+        let client = request.peer_addr().map_or("console".into(), |from| format!("{from} (console)"));
+        node.users.report_failed_login(node.now().instant, client, user.map(|_| &name[..]));
+    }
+    is_valid
+}
+
+fn credentials(request: &ServiceRequest) -> Option<Credentials> {
+    let value = request.headers().get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, encoded) = value.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let decoded = STANDARD.decode(encoded.trim()).ok()?;
+    let decoded = Bytes::from(STANDARD.decode(encoded.trim()).ok()?);
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    Some((decoded[..colon].to_vec(), PasswordHash::of(&decoded[colon + 1..])))
+    Some(Credentials { name: decoded.slice(..colon), password: decoded.slice(colon + 1..) })
 }

@@ -1,44 +1,61 @@
-//! A minimal HTTP server for `GET /health` and `GET /metrics`, with one request per connection.
+//! The console's actor. It accepts connections on the main thread, and has actix-web serve one request on each.
 //!
-//! `/health` returns 200 if this node is on the roster, knows a commander and has no problem of its own. Otherwise it
-//! returns 503 with the reasons.
-//!
-//! Once a password is set, every other path needs a user. `acl.protect_monitoring` extends that to these two.
+//! A connection has a deadline for its headers and another for the rest. At the connection limit the oldest one is closed for a new one,
+//! so idle and slow connections cannot lock out a health check.
 
+use std::io::{self, Cursor};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
-use actix::{Actor, AsyncContext, Context, WrapFuture};
-use actix_rt::time::{sleep, timeout};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use actix::{Actor, Addr, AsyncContext, Context, WrapFuture};
+use actix_http::{Extensions, HttpService, KeepAlive};
+use actix_rt::time::timeout;
+use actix_service::{Service, ServiceFactory, map_config};
+use actix_web::App;
+use actix_web::dev::AppConfig;
+use actix_web::middleware::from_fn;
+use actix_web::web::Data;
+use tokio::io::{AsyncRead, AsyncReadExt, Chain, Join, ReadBuf};
 
-use super::login::{self, Verdict};
-use super::metrics;
+use super::api::{Backend, Connection};
+use super::{login, request_head, routes};
+use crate::actors::client::gateway::Gateway;
 use crate::actors::runtime::accept::{Permit, accept_loop};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::Port;
-use crate::actors::state::users::FAILED_LOGIN_DELAY;
-use crate::io::streams::{Listener, Stream};
+use crate::io::streams::{Listener, Reader, Stream, Writer};
 
-const MAX_CONNECTIONS: usize = 64;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit for the request line and headers.
-const MAX_REQUEST_BYTES: usize = 4096;
+const MIN_CONNECTIONS: usize = 64;
+const MAX_CONNECTIONS: usize = 1024;
+
+/// The limit for the TLS handshake and the request's headers.
+const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The limit for the request's body, the handler and the response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long unread input is discarded after the response, because closing at once would reset the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const TLS_REQUIRED: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nthis port requires TLS; use https://\n";
 
-const UNAUTHORIZED: &[u8] = b"HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"keyval\"\r\n\
-    Content-Length: 0\r\nConnection: close\r\n\r\n";
+/// A connection that yields the bytes already read from it first.
+type Socket = Join<Chain<Cursor<Vec<u8>>, Request>, Writer>;
 
 pub struct Console {
     node: Arc<Node>,
     listener: Option<Listener>,
+    gateways: Vec<Addr<Gateway>>,
 }
 
 impl Console {
-    pub fn new(node: Arc<Node>, listener: Listener) -> Self {
-        Self { node, listener: Some(listener) }
+    pub fn new(node: Arc<Node>, listener: Listener, gateways: Vec<Addr<Gateway>>) -> Self {
+        Self { node, listener: Some(listener), gateways }
     }
 }
 
@@ -47,77 +64,65 @@ impl Actor for Console {
 
     fn started(&mut self, context: &mut Context<Self>) {
         let listener = self.listener.take().expect("started once");
-        context.spawn(listen(self.node.clone(), listener).into_actor(self));
+        let backend = Backend::new(self.node.clone(), std::mem::take(&mut self.gateways));
+        context.spawn(listen(Data::new(backend), listener).into_actor(self));
     }
 }
 
-async fn listen(node: Arc<Node>, listener: Listener) {
-    let serve = |stream, permit: Permit| {
-        let node = node.clone();
+async fn listen(backend: Data<Backend>, listener: Listener) {
+    let node = backend.node.clone();
+    let app = App::new()
+        .app_data(backend)
+        .configure(routes::configure)
+        .wrap(from_fn(login::require))
+        .wrap(routes::security_headers());
+    let factory = HttpService::build()
+        .keep_alive(KeepAlive::Disabled)
+        .client_disconnect_timeout(CLOSE_TIMEOUT)
+        .on_connect_ext(|socket: &Socket, data: &mut Extensions| {
+            _ = data.insert(socket.reader().get_ref().1.connection)
+        })
+        .h1(map_config(app, |()| AppConfig::default()));
+    let service = Rc::new(factory.new_service(()).await.expect("the routes need no setup that can fail"));
+    let serve = |stream, from, permit: Permit| {
+        let (node, service) = (node.clone(), service.clone());
         async move {
-            permit.run(timeout(REQUEST_TIMEOUT, respond(&node, stream))).await;
+            let exchange = async {
+                let Ok(Ok(socket)) = timeout(HEAD_TIMEOUT, open(&node, stream, from)).await else { return };
+                let _ = timeout(RESPONSE_TIMEOUT, service.call((socket, Some(from)))).await;
+            };
+            permit.run(exchange).await;
         }
     };
-    let error = accept_loop(listener, MAX_CONNECTIONS, drop, serve).await;
+    let error = accept_loop(listener, connection_limit(&node), drop, serve).await;
     tracing::error!(%error, "cannot listen on the console port");
 }
 
-async fn respond(node: &Node, mut stream: Stream) -> std::io::Result<()> {
+/// About half of the file descriptors that the node keeps from clients.
+fn connection_limit(node: &Node) -> usize {
+    (node.server.client_capacity / 32).clamp(MIN_CONNECTIONS, MAX_CONNECTIONS)
+}
+
+/// Runs the TLS handshake, if any, and waits for the request's headers.
+async fn open(node: &Node, mut stream: Stream, from: SocketAddr) -> io::Result<Socket> {
     if let Some(tls) = &node.tls {
         stream = tls.accept(stream, Port::Console, TLS_REQUIRED).await?;
     }
-    let mut request = Vec::with_capacity(512);
-    while !request.windows(4).any(|end| end == b"\r\n\r\n") && request.len() < MAX_REQUEST_BYTES {
-        if stream.read_buf(&mut request).await? == 0 {
-            break;
-        }
-    }
-    let line = request.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let path =
-        std::str::from_utf8(line).unwrap_or_default().strip_prefix("GET ").and_then(|rest| rest.split(' ').next());
-    let is_open = matches!(path, Some("/health" | "/metrics")) && !node.settings.acl.protect_monitoring;
-    let verdict = if is_open { Verdict::Allowed } else { login::check(node, &request) };
-    if verdict == Verdict::Wrong {
-        sleep(FAILED_LOGIN_DELAY).await; // not a guess: it slows guessing down
-    }
-    if verdict != Verdict::Allowed {
-        stream.write_all(UNAUTHORIZED).await?;
-        return stream.shutdown().await;
-    }
-    let (status, content_type, body) = match path {
-        Some("/health") => health(node),
-        Some("/metrics") => ("200 OK", "text/plain; version=0.0.4", metrics::render(node)),
-        Some(_) => ("404 Not Found", "text/plain", "not found; try /health or /metrics\n".into()),
-        None => ("400 Bad Request", "text/plain", "only GET is supported\n".into()),
-    };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(body.as_bytes()).await?;
-    stream.shutdown().await
+    let lacks_certificate = node.tls.as_ref().is_some_and(|tls| tls.lacks_client_certificate(&stream));
+    let connection = Connection { from, local: stream.local_addr()?, lacks_certificate };
+    let head = request_head::read(&mut stream).await?;
+    let (reader, writer) = stream.split();
+    Ok(tokio::io::join(Cursor::new(head).chain(Request { reader, connection }), writer))
 }
 
-/// Why this node is unhealthy. Empty if it is healthy.
-fn problems(node: &Node) -> Vec<String> {
-    let Some(published) = node.adopted() else {
-        return vec!["joining: this node belongs to no mesh yet".into()];
-    };
-    let mut problems = Vec::new();
-    if !published.dictionary.roster.contains_key(&node.me.id) {
-        problems.push("not on the roster".into());
-    }
-    if published.commander.is_none() {
-        problems.push("no commander is known".into());
-    }
-    problems.extend(node.health.problems.get().remove(&node.me.id).unwrap_or_default());
-    problems
+/// The rest of a request, with the facts about its connection that handlers need.
+struct Request {
+    reader: Reader,
+    connection: Connection,
 }
 
-fn health(node: &Node) -> (&'static str, &'static str, String) {
-    let reasons = problems(node);
-    let status = if reasons.is_empty() { "200 OK" } else { "503 Service Unavailable" };
-    let body = serde_json::json!({ "healthy": reasons.is_empty(), "node": node.me.name, "reasons": reasons });
-    (status, "application/json", format!("{body}\n"))
+impl AsyncRead for Request {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Task<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(context, into)
+    }
 }

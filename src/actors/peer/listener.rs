@@ -62,7 +62,7 @@ impl Actor for PeerListener {
 }
 
 async fn listen(node: Arc<Node>, stores: Stores, listener: Listener) {
-    let serve = |stream, permit: Permit| {
+    let serve = |stream, _, permit: Permit| {
         let (node, stores) = (node.clone(), stores.clone());
         async move {
             let Some(handshake) = permit.run(accept(&node, stream)).await else { return };

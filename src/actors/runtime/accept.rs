@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -84,7 +85,7 @@ pub async fn accept_loop<F: Future<Output = ()> + 'static>(
     listener: Listener,
     limit: usize,
     on_error: impl Fn(io::Error),
-    serve: impl Fn(Stream, Permit) -> F,
+    serve: impl Fn(Stream, SocketAddr, Permit) -> F,
 ) -> io::Error {
     let mut listener = match listener.open() {
         Ok(listener) => listener,
@@ -93,9 +94,9 @@ pub async fn accept_loop<F: Future<Output = ()> + 'static>(
     let handshakes = Rc::new(Handshakes::default());
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, from)) => {
                 let permit = handshakes.admit(limit).await;
-                actix_rt::spawn(serve(stream, permit));
+                actix_rt::spawn(serve(stream, from, permit));
             }
             Err(error) => {
                 on_error(error);

@@ -113,10 +113,17 @@ impl Tls {
         }
     }
 
+    /// Whether the client port would have refused this connection for lack of a certificate.
+    pub fn lacks_client_certificate(&self, stream: &Stream) -> bool {
+        self.requires_client_cert && matches!(stream, Stream::Tls(stream) if !stream.has_peer_certificate())
+    }
+
     fn server_config(&self, port: Port) -> Arc<ServerConfig> {
         let config = self.config();
         match port {
             Port::Client if self.requires_client_cert => config.for_certified_clients.clone(),
+            // Health checks need no certificate, so the console checks for one per request.
+            Port::Console if self.requires_client_cert => config.for_optional_certificates.clone(),
             Port::Client | Port::Console => config.for_anyone.clone(),
             Port::Peer => config.for_peers.clone(),
         }

@@ -70,8 +70,8 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
 
     let Listeners { client, cluster, peer, console } = listeners;
     start(node, &stores, control, |node, stores| PeerListener::new(node, stores, peer));
-    let _gateways = Gateway::start_all(node, &routers, client, cluster);
-    Console::new(node.clone(), console).start();
+    let gateways = Gateway::start_all(node, &routers, client, cluster);
+    Console::new(node.clone(), console, gateways.clone()).start();
 
     #[cfg(test)]
     {
@@ -80,7 +80,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         node.faults.register(Target::LinkManager, link_manager);
         node.faults.register(Target::Store, stores[0].clone());
         node.faults.register(Target::Router, routers[0].clone());
-        node.faults.register(Target::Gateway, _gateways[0].clone());
+        node.faults.register(Target::Gateway, gateways[0].clone());
     }
 }
 

@@ -33,7 +33,11 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> String {
 }
 
 fn https(ca: &Authority, address: &str, path: &str) -> String {
-    let session = ca.access(None).0.expect("a connector").start(address).expect("a valid address");
+    https_as(None, ca, address, path)
+}
+
+fn https_as(identity: Option<&Identity>, ca: &Authority, address: &str, path: &str) -> String {
+    let session = ca.access(identity).0.expect("a connector").start(address).expect("a valid address");
     exchange(StreamOwned::new(session, socket(address)), &format!("GET {path} HTTP/1.1\r\n\r\n"))
 }
 
@@ -61,6 +65,20 @@ fn required_tls_refuses_plain_connections_and_foreign_certificates() {
     let plain = mesh.add(0);
     until_logged(&mesh, plain, "requires TLS");
     assert_eq!(ca.access(Some(&client)).status(&mesh, 0).expect("a status").nodes.roster, 1);
+}
+
+#[test]
+fn the_consoles_api_needs_a_client_certificate_where_the_client_port_does() {
+    let (ca, foreign_ca) = (Authority::new("ca"), Authority::new("foreign"));
+    let mesh = start(1, &ca, &ca.node("node"), &[("KEYVAL__TLS__REQUIRE_CLIENT_CERT", "true")]);
+    let address = &mesh.nodes[0].console;
+    let refusal = https(&ca, address, "/api/keys");
+    assert!(refusal.starts_with("HTTP/1.1 403") && refusal.contains("client certificate"), "{refusal}");
+    assert!(https_as(Some(&ca.client("client")), &ca, address, "/api/keys").starts_with("HTTP/1.1 200"));
+    let foreign =
+        ca.access(Some(&foreign_ca.node("foreign"))).0.expect("a connector").start(address).expect("an address");
+    let mut stream = StreamOwned::new(foreign, socket(address));
+    assert!(stream.write_all(b"GET /api/keys HTTP/1.1\r\n\r\n").and_then(|()| stream.read(&mut [0])).is_err());
 }
 
 #[test]

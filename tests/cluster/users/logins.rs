@@ -53,7 +53,7 @@ fn the_console_needs_a_user_once_a_password_is_set() {
     let mut mesh = mesh_of(Plan::of(1, 1), 1);
     let closed = mesh.add_with(0, &[("KEYVAL__ACL__PROTECT_MONITORING", "true")]);
     mesh.until_well(closed, 2, PATIENCE);
-    assert_eq!([status(&mesh, 0, "/", None), status(&mesh, closed, "/metrics", None)], ["404", "200"]);
+    assert_eq!([status(&mesh, 0, "/", None), status(&mesh, closed, "/metrics", None)], ["200", "200"]);
     expect(&mut connect(&mesh, 0), "ACL SETUSER monitor on >p:q", "OK");
     log_in(&mesh, closed, "monitor p:q");
     assert_eq!(["/", "/health", "/metrics"].map(|path| status(&mesh, 0, path, None)), ["401", "200", "200"]);

@@ -84,7 +84,7 @@ pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
 }
 
 /// From what is to what should be: a line for each run of ranges that changes alike, and one about all.
-pub(super) fn moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
+pub(crate) fn moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| dictionary.name_of(*node)).collect::<Vec<_>>().join(", ");
     let (mut copies, mut heads, mut changed) = (0, 0, 0);
     let mut runs: Vec<(u16, u16, Vec<NodeId>, &Vec<NodeId>)> = Vec::new();

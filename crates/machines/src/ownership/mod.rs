@@ -56,9 +56,12 @@ use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
 pub use contract::{Effect, Input};
+pub(crate) use drain::moves;
 use errands::Errands;
 use evidence::Life;
+pub(crate) use orders::may_step_down;
 use pace::Pace;
+pub(crate) use plan::{place, present};
 use reign::Reign;
 use verify::Verifications;
 use watch::Missed;

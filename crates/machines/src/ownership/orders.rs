@@ -84,7 +84,7 @@ impl Ownership {
 }
 
 /// Whether the commander may hand over, to a named node if one is wished.
-fn may_step_down(published: &Published, me: NodeId, to: Option<NodeId>) -> Result<Vec<String>, String> {
+pub(crate) fn may_step_down(published: &Published, me: NodeId, to: Option<NodeId>) -> Result<Vec<String>, String> {
     let dictionary = &published.dictionary;
     let name = dictionary.name_of(me);
     let can_follow = |node: NodeId| {

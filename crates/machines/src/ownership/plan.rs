@@ -121,14 +121,7 @@ impl Reign {
             }
             present
         };
-        let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
-        // Pinned ranges are balanced among themselves, because one of them may outweigh all sharded ones.
-        let mut sharded: Vec<Present> = dictionary.ranges().map(present).collect();
-        let pinned = sharded.split_off(dictionary.sharded_ranges().min(sharded.len()));
-        let mut plan = place(sharded);
-        if !pinned.is_empty() {
-            plan.extend(place(pinned));
-        }
+        let mut plan = place(dictionary, drones, dictionary.ranges().map(present).collect());
         // Who rests keeps its place, and holds nothing meanwhile.
         plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.resting.contains(*node)));
         if factor > 1 {
@@ -161,8 +154,21 @@ impl Reign {
     }
 }
 
+/// The replicas that each range should have, head first. Pinned ranges are balanced among themselves, because one of them may
+/// outweigh all sharded ones.
+pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<Present>) -> Vec<Vec<NodeId>> {
+    let factor = usize::from(dictionary.settings.factor);
+    let place = |present| placement::plan(&PlacementInput { drones: drones.to_vec(), factor, present });
+    let pinned = ranges.split_off(dictionary.sharded_ranges().min(ranges.len()));
+    let mut plan = place(ranges);
+    if !pinned.is_empty() {
+        plan.extend(place(pinned));
+    }
+    plan
+}
+
 /// Where a range lies, for placement. Who is Leaving is on its way out, unless nobody better is left.
-pub(super) fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
+pub(crate) fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
     let alive = chain.holders.iter().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation));
     let (leaving, staying): (Vec<&Holder>, Vec<&Holder>) =
         alive.partition(|holder| holder.state == HolderState::Leaving);

@@ -1,0 +1,62 @@
+//! Previews of the orders that have no dry run at the commander, computed from a node's own dictionary.
+//!
+//! They use the commander's placement, so on a settled mesh they list exactly the moves that follow. During a repair the commander also
+//! knows which failed drones may return, and may choose other ranges.
+
+use keyval_messages::ownership::{Member, Part};
+use keyval_types::NodeId;
+
+use crate::dictionary::{Dictionary, may_assign};
+use crate::election::Published;
+use crate::ownership::{may_step_down, moves, place, present};
+use crate::placement::Drone;
+
+/// The moves that follow if a node gets this weight. None is the node's own setting.
+///
+/// # Errors
+/// Why the commander would refuse the weight.
+pub fn weight(dictionary: &Dictionary, node: NodeId, weight: Option<u32>) -> Result<Vec<String>, String> {
+    let member = member(dictionary, node)?;
+    let part = Part { weight, ..member.part.clone() };
+    may_assign(member, &part)?;
+    Ok(moves_with(dictionary, &Member { part, ..member.clone() }))
+}
+
+/// The moves that follow if a node's drain is cancelled.
+///
+/// # Errors
+/// If the node is not on the roster.
+pub fn cancel_drain(dictionary: &Dictionary, node: NodeId) -> Result<Vec<String>, String> {
+    Ok(moves_with(dictionary, &Member { drains: false, ..member(dictionary, node)?.clone() }))
+}
+
+/// What follows if the commander steps down, in favour of `to` or of the most suitable voter.
+///
+/// # Errors
+/// Why the commander would refuse.
+pub fn step_down(published: &Published, to: Option<NodeId>) -> Result<Vec<String>, String> {
+    let commander = published.commander.ok_or("no commander is known")?;
+    let lines = may_step_down(published, commander, to)?;
+    if to == Some(commander) {
+        return Ok(lines);
+    }
+    let name = |node| published.dictionary.name_of(node);
+    let successor = to.map_or("the most suitable voter".into(), name);
+    Ok(vec![format!("{} would hand over to {successor}; no range would move", name(commander))])
+}
+
+fn member(dictionary: &Dictionary, node: NodeId) -> Result<&Member, String> {
+    dictionary.member(node).ok_or_else(|| format!("no node {node} is on the roster"))
+}
+
+/// The moves if `changed` replaces its entry in the roster.
+fn moves_with(dictionary: &Dictionary, changed: &Member) -> Vec<String> {
+    let drones: Vec<Drone> = dictionary
+        .drones()
+        .map(|member| if member.node.id == changed.node.id { changed } else { member })
+        .filter(|member| member.serves() && !member.drains)
+        .map(|member| Drone { node: member.node.id, weight: member.weight(), zone: member.zone().to_owned() })
+        .collect();
+    let ranges = dictionary.ranges().map(|(_, chain)| present(dictionary, chain)).collect();
+    moves(dictionary, &place(dictionary, &drones, ranges))
+}

@@ -1,0 +1,83 @@
+//! Operators' actions. Each can be previewed without effect, then applied.
+
+use actix_web::HttpResponse;
+use actix_web::web::Json;
+use keyval_machines::preview;
+use serde::Deserialize;
+
+use super::caller::Caller;
+use super::error::{ApiError, ApiResult};
+use super::mesh::json_response;
+use super::session::{Command, command};
+use crate::actors::client::admin;
+use crate::commands::mesh;
+use crate::messages::client::Reply;
+use crate::messages::ownership::Order;
+use crate::types::Database;
+
+/// A node is given by name or id.
+#[derive(Deserialize)]
+#[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
+pub enum Action {
+    Drain {
+        node: String,
+    },
+    CancelDrain {
+        node: String,
+    },
+    StepDown {
+        to: Option<String>,
+    },
+    Weight {
+        node: String,
+        /// Null returns to the node's own setting. The field is required, so that leaving it out cannot do that by mistake.
+        #[serde(deserialize_with = "Option::deserialize")]
+        weight: Option<u32>,
+    },
+}
+
+impl Action {
+    fn command(&self) -> Command {
+        match self {
+            Self::Drain { node } => command!["MESH", "DRAIN", node],
+            Self::CancelDrain { node } => command!["MESH", "ABORT", node],
+            Self::StepDown { to: Some(node) } => command!["MESH", "STEPDOWN", node],
+            Self::StepDown { to: None } => command!["MESH", "STEPDOWN"],
+            Self::Weight { node, weight } => {
+                command!["MESH", "WEIGHT", node, weight.map_or("own".into(), |weight| weight.to_string())]
+            }
+        }
+    }
+}
+
+pub async fn preview(caller: Caller, action: Json<Action>) -> ApiResult<HttpResponse> {
+    caller.require_admin()?;
+    match &*action {
+        Action::Drain { node } => run(&caller, command!["MESH", "DRAIN", node, "DRYRUN"]).await,
+        _ => json_response(preview_locally(&caller, &action.command())?),
+    }
+}
+
+pub async fn apply(caller: Caller, action: Json<Action>) -> ApiResult<HttpResponse> {
+    caller.require_admin()?;
+    run(&caller, action.command()).await
+}
+
+async fn run(caller: &Caller, command: Command) -> ApiResult<HttpResponse> {
+    json_response(caller.session(Database::ZERO).await?.call(command).await?)
+}
+
+/// Previews an order that has no dry run at the commander.
+fn preview_locally(caller: &Caller, command: &Command) -> ApiResult<Reply> {
+    let published = caller.node().observed();
+    let published = published.ok_or_else(|| ApiError::from_text("NOMESH this node belongs to no mesh yet"))?;
+    let dictionary = &published.dictionary;
+    let lines = match admin::with_view(caller.node(), |view| mesh::answer(view, command)) {
+        mesh::Answer::Order(Order::Weigh { node, weight }) => preview::weight(dictionary, node, weight),
+        mesh::Answer::Order(Order::Abort { node }) => preview::cancel_drain(dictionary, node),
+        mesh::Answer::Order(Order::StepDown { to }) => preview::step_down(&published, to),
+        mesh::Answer::Reply(refusal) => return Err(refusal.into()),
+        _ => unreachable!("an action is one of these orders"),
+    };
+    Ok(mesh::ordered(lines))
+}

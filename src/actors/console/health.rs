@@ -1,0 +1,31 @@
+//! `/health`: 200 if this node is on the roster, knows a commander and has no problem of its own. Otherwise 503, with the reasons.
+
+use actix_web::HttpResponse;
+use actix_web::http::StatusCode;
+use actix_web::web::Data;
+
+use super::api::Backend;
+use crate::actors::state::node::Node;
+
+pub async fn respond(backend: Data<Backend>) -> HttpResponse {
+    let (node, reasons) = (&backend.node, problems(&backend.node));
+    let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let body = serde_json::json!({ "healthy": reasons.is_empty(), "node": node.me.name, "reasons": reasons });
+    HttpResponse::build(status).content_type("application/json").body(format!("{body}\n"))
+}
+
+/// Why this node is unhealthy. Empty if it is healthy.
+fn problems(node: &Node) -> Vec<String> {
+    let Some(published) = node.adopted() else {
+        return vec!["joining: this node belongs to no mesh yet".into()];
+    };
+    let mut problems = Vec::new();
+    if !published.dictionary.roster.contains_key(&node.me.id) {
+        problems.push("not on the roster".into());
+    }
+    if published.commander.is_none() {
+        problems.push("no commander is known".into());
+    }
+    problems.extend(node.health.problems.get().remove(&node.me.id).unwrap_or_default());
+    problems
+}

@@ -1,0 +1,94 @@
+// The operator's actions. Each shows the node's preview, and can be confirmed only once that preview matches the input.
+
+import { post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { mesh } from "../lib/mesh.js";
+import { redraw } from "../lib/page.js";
+import { Resource } from "../lib/resource.js";
+import { openDialog } from "./dialog.js";
+import { button, loaded, select } from "./widgets.js";
+
+/** A button for a change, which only an administrator can press. */
+export function adminButton(label, onclick, properties = {}) {
+  const restriction = mesh.data.info.admin ? {} : { disabled: true, title: "Needs a user with +@admin" };
+  return button(label, onclick, { ...properties, ...restriction });
+}
+
+export function drain({ id, name }) {
+  confirmAction({
+    title: `Drain ${name}`,
+    text: "Its ranges move to the other drones while clients keep working. The node then leaves the mesh and exits.",
+    confirmLabel: "Drain",
+    isDangerous: true,
+    action: { action: "drain", node: id },
+  });
+}
+
+export function cancelDrain({ id, name }) {
+  confirmAction({
+    title: `Cancel the drain of ${name}`,
+    text: "The node stays in the mesh, and takes back its share of the ranges.",
+    confirmLabel: "Keep the node",
+    action: { action: "cancel-drain", node: id },
+  });
+}
+
+export function stepDown({ name }) {
+  const voters = mesh.data.nodes.filter((it) => it.seat === "voter" && it.role === "drone" && it.state === "up");
+  const options = [
+    ["", "The most suitable voter"],
+    ...voters.filter((it) => !it.commander).map((it) => [it.id, it.name]),
+  ];
+  confirmAction({
+    title: `Step down ${name}`,
+    text: "Another voter becomes the commander. The commander is not on the path of reads or writes.",
+    confirmLabel: "Step down",
+    action: { action: "step-down", to: null },
+    field: (change) => {
+      const onchange = (event) => change({ to: event.target.value || null });
+      return h("label.field", {}, "Hand over to", select({ onchange }, options, ""));
+    },
+  });
+}
+
+export function changeWeight({ id, name, weight }) {
+  confirmAction({
+    title: `Change the weight of ${name}`,
+    text: "A drone's share of the data is proportional to its weight. Leave the field empty to use the node's own setting.",
+    confirmLabel: "Change weight",
+    action: { action: "weight", node: id, weight },
+    field: (change) => {
+      const oninput = ({ target }) =>
+        change({ weight: target.value === "" ? null : Math.max(0, Math.trunc(target.value)) });
+      return h(
+        "label.field",
+        {},
+        "Weight",
+        h("input", { type: "number", min: 1, max: 10_000, value: weight, oninput }),
+      );
+    },
+  });
+}
+
+function confirmAction({ text, action, field, ...options }) {
+  const preview = new Resource();
+  const change = (changes) => {
+    Object.assign(action, changes);
+    redraw();
+  };
+  const content = () => {
+    preview.follow(JSON.stringify(action), () => post("actions/preview", action));
+    return [
+      h("p.muted", {}, text),
+      field?.(change),
+      h("div.preview", { "aria-live": "polite" }, loaded(preview, moves)),
+    ];
+  };
+  const confirm = async () => (await post("actions/apply", action)).lines.join("\n");
+  openDialog({ ...options, content, confirm, isReady: () => preview.data !== null });
+}
+
+function moves({ lines: [summary, ...lines] }) {
+  const list = lines.length > 0 && h("pre.scroll", { tabindex: 0, "aria-label": "Moves" }, lines.join("\n"));
+  return [h("h3", {}, "Preview"), h("p.summary", {}, summary), list];
+}

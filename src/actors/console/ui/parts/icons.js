@@ -1,0 +1,24 @@
+// Line icons on a grid of 24 by 24.
+
+import { h } from "../lib/dom.js";
+
+const CIRCLE = "M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18z";
+
+const PATHS = {
+  overview: "M3 12h4l3-8 4 16 3-8h4",
+  ranges: "M4 4h6v6H4zM14 4h6v6h-6zM4 14h6v6H4zM14 14h6v6h-6z",
+  events: `${CIRCLE}M12 7v5l3 2`,
+  hotspots: "M13 3 5 14h6l-1 7 8-11h-6z",
+  keys: "M8 11a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9zM11.3 12.3 20 4M16 8l3 3",
+  good: `${CIRCLE}M8 12.5l3 3 5-6.5`,
+  busy: "M20 12a8 8 0 1 1-2.6-5.9M20 4v4h-4",
+  warn: "M12 4 2.5 20h19zM12 10v4M12 17v.1",
+  bad: `${CIRCLE}M9 9l6 6M15 9l-6 6`,
+  note: `${CIRCLE}M12 11v5M12 8v.1`,
+  close: "M6 6l12 12M18 6 6 18",
+  theme: `${CIRCLE}M12 3v18M12 8h8M12 12h9M12 16h8`,
+};
+
+export function icon(name) {
+  return h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden": true }, h("path", { d: PATHS[name] }));
+}

@@ -1,0 +1,112 @@
+// The timeline of events, and the explanation of the selected one.
+
+import { h } from "../lib/dom.js";
+import * as format from "../lib/format.js";
+import { events } from "../lib/mesh.js";
+import { link, redraw, setParameters } from "../lib/page.js";
+import { classify, currentState, explain, history } from "../parts/explanation.js";
+import { icon } from "../parts/icons.js";
+import { button, card, details, empty, facts, itemList, loaded, placeholder, segmented } from "../parts/widgets.js";
+
+const FILTERS = { all: "All", failures: "Failures", nodes: "Nodes", commander: "Commander", ranges: "Ranges" };
+const MATCHERS = {
+  all: () => true,
+  failures: (event) => ["warn", "bad"].includes(classify(event)[0]),
+  nodes: (event) => event.kind.startsWith("Node"),
+  commander: (event) => event.kind.startsWith("Commander") || event.kind === "SeatsChanged",
+  ranges: (event) => event.ranges !== "",
+};
+const PAGE_SIZE = 200;
+
+/** The numbers of the first events of the runs that the user has expanded. */
+const expanded = new Set();
+let limit = PAGE_SIZE;
+
+export function timeline(parameters) {
+  const filter = Object.hasOwn(FILTERS, parameters.show) ? parameters.show : "all";
+  return loaded(events, ({ events: all }) => {
+    const selected = all.find((event) => String(event.number) === parameters.event);
+    const rows = timelineRows(all.filter(MATCHERS[filter]), selected);
+    const showMore = () => {
+      limit += PAGE_SIZE;
+      redraw();
+    };
+    const main = card(
+      "Timeline",
+      segmented("Show", FILTERS, filter, (show) => setParameters({ show })),
+      rows.length > 0 ? itemList("Events", rows.slice(0, limit)) : empty("No such events."),
+      rows.length > limit && button("Show older events", showMore),
+    );
+    const hint = "Select an event to see what led to it.";
+    return h("div.split.even", {}, main, selected ? eventDetails(selected, all) : placeholder("events", hint));
+  });
+}
+
+/** A repair changes replicas in many steps, so consecutive changes form one run. Newest first. */
+function runsOf(list) {
+  const runs = [];
+  for (const event of list) {
+    const continues = event.kind === "ChainsChanged" && runs.at(-1)?.[0].kind === event.kind;
+    if (continues) runs.at(-1).push(event);
+    else runs.push([event]);
+  }
+  return runs.reverse();
+}
+
+function timelineRows(list, selected) {
+  let lastDay = null;
+  return runsOf(list).flatMap((run) => {
+    const [first, ...later] = run;
+    const day = format.date(first.wall_ms);
+    const heading = day === lastDay ? [] : [h("h3", { key: day }, day)];
+    lastDay = day;
+    // The first event of a run stays in view, so that a growing run does not replace the row that has the focus.
+    const isFolded = later.length > 1 && !expanded.has(first.number);
+    const shown = isFolded ? run.filter((event) => event === first || event === selected) : run;
+    const toggle = later.length > 1 ? [runToggle(first, later.length, isFolded)] : [];
+    return [...heading, ...toggle, ...shown.toReversed().map((event) => eventRow(event, selected))];
+  });
+}
+
+function runToggle(first, hidden, isFolded) {
+  const toggle = () => {
+    if (!expanded.delete(first.number)) expanded.add(first.number);
+    redraw();
+  };
+  const label = `${isFolded ? "Show" : "Hide"} ${format.count(hidden)} further changes of replicas`;
+  return button(label, toggle, { key: `run ${first.number}`, class: "item run", "aria-expanded": !isFolded });
+}
+
+function eventRow(event, selected) {
+  const [tone, title] = classify(event);
+  const content = [h("time", {}, format.time(event.wall_ms)), icon(tone), h("b", {}, title), h("span", {}, event.text)];
+  const properties = { key: event.number, class: `item event ${tone}`, "aria-current": event === selected };
+  return button(content, () => setParameters({ event: event.number }), properties);
+}
+
+function eventDetails(event, all) {
+  const range = event.ranges.match(/\d+/)?.[0];
+  const subject = range ? `range:${range}` : event.node && `node:${event.node.id}`;
+  const explanation = subject ? explain(subject).data : null;
+  // A node that has left has no explanation any more, but its events are still known.
+  const related = new Set(explanation?.events.map((it) => it.number));
+  const isCause = (it) =>
+    related.has(it.number) || (event.node && it.node?.id === event.node.id) || (!range && MATCHERS.failures(it));
+  const causes = all.filter((it) => it.number <= event.number && (it === event || isCause(it)));
+  const effects = all.filter((it) => it.number > event.number).slice(0, 4);
+  return details(
+    classify(event)[1],
+    () => setParameters({ event: null }),
+    h("p.summary", {}, event.text),
+    facts({
+      Time: format.time(event.wall_ms),
+      Node: event.node?.name,
+      Term: String(event.term),
+      Version: String(event.version),
+      Ranges: range && h("a.clamped", { href: link("ranges", { range }) }, event.ranges),
+    }),
+    h("div.stack", {}, history("What led to it", causes)),
+    h("div.stack", {}, history("What followed", effects)),
+    explanation && currentState(explanation),
+  );
+}

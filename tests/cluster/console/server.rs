@@ -1,0 +1,67 @@
+//! The HTTP server: methods, embedded files and limits.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::{Http, PATIENCE, plan, start};
+
+#[test]
+fn head_and_query_strings_work_and_other_requests_get_an_error() {
+    let mesh = start(plan(1));
+    let http = Http::of(&mesh, 0);
+    assert_eq!(http.get("/health?x=1").json(), json!({ "healthy": true, "node": "node-1", "reasons": [] }));
+    for path in ["/", "/health", "/metrics?x=1", "/api/status"] {
+        let response = http.send("HEAD", path, "");
+        assert_eq!((response.status, response.body.as_str()), (200, ""), "{path}");
+    }
+    assert!(http.get("/metrics").head.contains("content-type: text/plain; version=0.0.4"));
+    http.get("/absent").assert_error(404, "not found");
+    http.get("/api/absent").assert_error(404, "NOTFOUND");
+    assert_eq!([http.send("POST", "/health", "").status, http.get("/api/key/delete?key=a").status], [405, 405]);
+    http.get(&format!("/health?{}", "a".repeat(40_000))).assert_error(431, "32 KiB");
+    http.post("/api/key/delete", &json!({ "key": "a".repeat(40_000) })).assert_error(413, "TOOLARGE");
+}
+
+fn assert_served(http: &Http, root: &Path, path: &Path) {
+    if path.is_dir() {
+        let entries = fs::read_dir(path).expect("a readable folder");
+        return entries.for_each(|entry| assert_served(http, root, &entry.expect("an entry").path()));
+    }
+    let url = format!("/{}", path.strip_prefix(root).expect("a path below the root").display());
+    let response = http.get(if url == "/ui/index.html" { "/" } else { &url });
+    assert!(response.body == fs::read_to_string(path).expect("a text file"), "{url} is not embedded");
+    for rule in ["default-src 'none'", "frame-ancestors 'none'", "x-content-type-options: nosniff"] {
+        assert!(response.head.contains(rule), "{url} lacks {rule}");
+    }
+}
+
+#[test]
+fn every_file_of_the_web_console_is_served_with_a_strict_policy() {
+    let mesh = start(plan(1));
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/actors/console");
+    assert_served(&Http::of(&mesh, 0), &root, &root.join("ui"));
+}
+
+#[test]
+fn health_is_answered_while_idle_and_slow_connections_wait_for_their_deadline() {
+    keyval::io::sockets::allow_many();
+    let mesh = start(plan(1));
+    let http = Http::of(&mesh, 0);
+    let slow_body = "POST /api/key/ttl HTTP/1.1\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n{";
+    let stall = |start: &str| {
+        let mut stream = TcpStream::connect(&http.address).expect("the console listens");
+        stream.write_all(start.as_bytes()).expect("an open connection");
+        stream
+    };
+    let mut stalled: Vec<_> = ["", slow_body, "GET /hea"].into_iter().cycle().take(1200).map(stall).collect();
+    assert_eq!(http.get("/health").status, 200);
+    let newest = stalled.last_mut().expect("a connection");
+    newest.set_nonblocking(true).expect("a socket");
+    assert!(newest.read(&mut [0]).is_err(), "the health check waited until the others had timed out");
+    newest.set_nonblocking(false).and_then(|()| newest.set_read_timeout(Some(PATIENCE))).expect("a socket");
+    assert_eq!(newest.read(&mut [0]).expect("the console closes the connection"), 0);
+}
