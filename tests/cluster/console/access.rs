@@ -2,12 +2,15 @@
 
 use serde_json::json;
 
-use super::{Http, plan, run, start};
+use super::{Http, PATIENCE, plan, run, start};
 use crate::client::Reply;
+use crate::mesh::Mesh;
 
 #[test]
 fn requests_from_other_sites_neither_read_nor_change_anything() {
-    let mesh = start(plan(1).with("KEYVAL__CONSOLE__ANNOUNCE", "keyval.test:8234"));
+    let mut mesh = Mesh::without_nodes(plan(1));
+    mesh.add_with(0, &[("KEYVAL__CONSOLE__ANNOUNCE", "keyval.test:8234")]);
+    mesh.until_well(0, 1, PATIENCE);
     run(&mesh, &["SET k v"]);
     let (http, key) = (Http::of(&mesh, 0), json!({ "key": "k" }));
     let foreign = [
