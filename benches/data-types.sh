@@ -6,21 +6,14 @@
 # KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH, and openssl for tls.
 set -euo pipefail
 
-keyval=${KEYVAL_BINARY:-target/release/keyval}
 rounds=${ROUNDS:-5}
 requests=${REQUESTS:-300000}
 port=${PORT:-36230}
-folder=$(mktemp -d)
-pids=()
+# shellcheck source=benches/servers.sh
+. "$(dirname "$0")/servers.sh"
+launcher=(taskset -c 1)
 # The TLS and login options of valkey-cli and valkey-benchmark.
 access=()
-trap 'stop_all; rm -rf "$folder"' EXIT
-
-stop_all() {
-  [ ${#pids[@]} -eq 0 ] || { kill -KILL "${pids[@]}" && wait "${pids[@]}"; } 2>/dev/null || true
-  pids=()
-  rm -rf "${folder:?}"/*
-}
 
 # wait_for PORT
 wait_for() {
@@ -30,19 +23,6 @@ wait_for() {
   done
   echo "the server on port $1 did not start" >&2
   exit 1
-}
-
-# start_keyval PORT [SETTING...]
-start_keyval() {
-  local client=$1 setting options=()
-  shift
-  for setting in "node.data_dir=$folder/$client" "node.name=n$client" node.workers=1 archive.mode=off \
-    "client.listen=127.0.0.1:$client" "cluster.listen=127.0.0.1:$((client + 10))" "console.listen=127.0.0.1:$((client + 20))" \
-    "peer.listen=127.0.0.1:$((client + 30))" "$@"; do
-    options+=(--set "$setting")
-  done
-  taskset -c 1 "$keyval" node "${options[@]}" >"$folder/$client.log" 2>&1 &
-  pids+=($!)
 }
 
 # Starts keyval on the first port and Valkey on the next.
@@ -61,7 +41,6 @@ load() {
 
 cpu_ns() { cat /proc/"$1"/task/*/schedstat | awk '{ sum += $1 } END { printf "%.0f", sum }'; }
 resident_bytes() { awk '/VmRSS/ { print $2 * 1024 }' /proc/"$1"/status; }
-median() { sort -g | awk '{ all[NR] = $1 } END { printf "%.2f", all[int((NR + 1) / 2)] }'; }
 
 # cost SERVER COMMAND...: the server's CPU nanoseconds per command. Server 0 is keyval, and server 1 is Valkey.
 cost() {

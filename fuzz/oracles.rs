@@ -27,6 +27,7 @@ use keyval::types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, 
 use keyval::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use keyval_engine::commands::execute;
 use keyval_engine::rdb;
+use keyval_rdb_file::{self as rdb_file, Format};
 
 /// Clients' bytes give the same commands and the same error in whatever pieces they come, and never more than was sent.
 pub fn resp_commands(data: &[u8]) {
@@ -120,6 +121,32 @@ pub fn dump_payloads(data: &[u8]) {
         // Every field of a hash had expired.
         reply => assert_eq!(reply, Reply::Null),
     }
+}
+
+/// An RDB file is refused at an offset within it, or ends. Each key before that can be written and read again.
+pub fn rdb_files(data: &[u8]) {
+    let Some((selector, body)) = data.split_first() else { return };
+    let file = [[b"REDIS0004", b"REDIS0014", b"VALKEY080"][usize::from(selector % 3)], body].concat();
+    let mut reader = rdb_file::Reader::new(&file[..]).expect("the header is valid");
+    loop {
+        match reader.next_record() {
+            Ok(Some(rdb_file::Record::Key(key, value))) if !reader.has_more_parts() => rewrite_rdb_key(key, value),
+            Ok(Some(_)) => {}
+            Ok(None) => return,
+            Err(error) => return assert!(error.offset <= file.len() as u64),
+        }
+    }
+}
+
+fn rewrite_rdb_key(key: rdb_file::Key, value: rdb::Value) {
+    let mut file = Vec::new();
+    let mut writer = rdb_file::Writer::new(&mut file, Format::Valkey).expect("written to memory");
+    writer.key(&key, value.clone()).expect("Valkey's format holds every value");
+    writer.finish().expect("written to memory");
+    let mut reader = rdb_file::Reader::new(&file[..]).expect("the header is valid");
+    let record = reader.next_record().expect("the key is valid");
+    assert!(reader.has_more_parts() || record == Some(rdb_file::Record::Key(key, value)));
+    assert_eq!(reader.next_record().expect("the file is valid"), None);
 }
 
 /// Commands do to a keyspace what they do to a plain map.

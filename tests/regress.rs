@@ -46,6 +46,11 @@ fn dump_payloads() {
 }
 
 #[test]
+fn rdb_files() {
+    play(oracles::rdb_files, "rdb_files", 2_000, 60);
+}
+
+#[test]
 fn damaged_journals() {
     play(oracles::journal, "journal", 50, 20);
 }

@@ -46,6 +46,7 @@ mod places;
 mod postgres;
 mod programs;
 mod pubsub;
+mod rdb;
 mod recovery;
 mod refusals;
 mod rejoin;

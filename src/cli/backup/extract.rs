@@ -43,7 +43,8 @@ fn member(element: Element<'_>) -> Member {
     Member { member: Blob::copy_of(element.subkey), score: Score(score::decode(element.value.slice())) }
 }
 
-fn stream_items(stream: StreamSnapshot) -> Vec<StreamItem> {
+/// The entries, the state and the groups of a stream.
+pub fn stream_items(stream: StreamSnapshot) -> Vec<StreamItem> {
     let StreamSnapshot { entries, last_id, max_deleted_id, entries_added, groups } = stream;
     let entries = entries.into_iter().map(|entry| {
         let fields = entry.fields.into_iter().flat_map(|(name, value)| [Blob(name.into()), Blob(value.into())]);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Failure;
 use super::door::{Door, is_passing};
 use crate::messages::client::Reply;
+use crate::messages::status::{Map, Nodes};
 use crate::types::{Database, Slot};
 use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
 
@@ -23,7 +24,11 @@ pub enum Outcome {
 pub struct Heads<'a> {
     door: &'a mut Door,
     slots: SlotMap,
+    /// Whether the cluster ports can be reached from here.
+    is_direct: bool,
     database: Database,
+    /// The cluster addresses of the heads of pinned databases, as far as they were looked up.
+    pinned: BTreeMap<Database, String>,
     clients: BTreeMap<String, Client>,
 }
 
@@ -31,12 +36,14 @@ impl<'a> Heads<'a> {
     /// If some node's cluster port cannot be reached from here, all commands go through `door`.
     pub fn new(door: &'a mut Door) -> Self {
         let (at, options) = (door.at().to_owned(), door.manners().clone());
-        let slots = match cluster_addresses(&at, &options) {
+        let addresses = cluster_addresses(&at, &options);
+        let is_direct = addresses.is_ok();
+        let slots = match addresses {
             Ok(addresses) => SlotMap::new(addresses, options),
             Err(_) => SlotMap::plain(at, options),
         };
         slots.refresh(0, None);
-        Self { door, slots, database: Database::ZERO, clients: BTreeMap::new() }
+        Self { door, slots, is_direct, database: Database::ZERO, pinned: BTreeMap::new(), clients: BTreeMap::new() }
     }
 
     pub fn door(&mut self) -> &mut Door {
@@ -56,6 +63,9 @@ impl<'a> Heads<'a> {
     /// Pipelines encoded commands, each to the head of its slot. All nodes get their commands before any reply is read.
     /// The outcomes are in the order of the commands.
     pub fn exchange(&mut self, commands: &[(Slot, &[u8])]) -> Vec<Outcome> {
+        if self.is_direct && self.database != Database::ZERO && !self.pinned.contains_key(&self.database) {
+            self.pinned.extend(self.find_pinned_head().map(|head| (self.database, head)));
+        }
         let addresses: Vec<String> = commands.iter().map(|(slot, _)| self.address(*slot)).collect();
         let mut pipelines: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
         for (address, (_, command)) in addresses.iter().zip(commands) {
@@ -81,13 +91,23 @@ impl<'a> Heads<'a> {
     /// Refreshes the slot map and pauses before a retry. Fails with `cause` after a minute without progress.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
         self.slots.refresh(self.slots.door(0).0, None);
+        self.pinned.clear();
         self.door.wait(cause)
     }
 
+    /// While the head of a pinned database is unknown, the node of the slot forwards to it.
     fn address(&self, slot: Slot) -> String {
-        // The slot map says nothing about the other databases.
-        let head = self.slots.door(slot.0).1.filter(|_| self.database == Database::ZERO);
+        let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.door(slot.0).1);
         head.unwrap_or_else(|| self.door.at().to_owned())
+    }
+
+    fn find_pinned_head(&self) -> Option<String> {
+        let any = self.slots.door(0).1?;
+        let mut client = self.door.manners().connect(&any).ok()?;
+        let (map, nodes): (Map, Nodes) = (client.json(&["MESH", "MAP"]).ok()?, client.json(&["MESH", "NODES"]).ok()?);
+        let pinned = map.databases.iter().find(|pinned| pinned.database == self.database.number());
+        let head = pinned.and_then(|pinned| pinned.holders.first())?;
+        nodes.nodes.into_iter().find(|node| node.id == head.id).map(|node| node.cluster)
     }
 
     fn connect(&self, address: &str) -> Result<Client, Outcome> {

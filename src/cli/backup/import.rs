@@ -1,16 +1,19 @@
-//! `keyval ctl import`: writes the keys of a JSON Lines or CBOR file into a mesh.
+//! `keyval ctl import`: writes the keys of a JSON Lines or CBOR file into a mesh, and hands an RDB file to `rdb`.
 //!
 //! An import is not atomic. When it stops, every line before the one that it reports has been imported.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use bytes::Bytes;
+use keyval_rdb_file::{HEADER_BYTES, has_magic};
 use serde::Serialize;
 
 use super::assembly::Assembler;
 use super::door::Door;
+use super::rdb::{RdbOptions, import_rdb};
 use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
@@ -38,6 +41,24 @@ pub struct ImportFile<'a> {
     pub cbor: bool,
     /// The limit for one line or item, in bytes.
     pub max_line: usize,
+    /// What applies to an RDB file.
+    pub rdb: &'a RdbOptions,
+}
+
+/// An open file.
+pub struct Opened {
+    pub file: File,
+    /// The bytes that were read from it already.
+    pub start: Vec<u8>,
+    /// Whether it is a regular file that was given by name.
+    pub is_rereadable: bool,
+}
+
+impl Opened {
+    /// Reads the file from its first byte.
+    pub fn into_reader(self) -> impl BufRead {
+        BufReader::with_capacity(64 << 10, io::Cursor::new(self.start).chain(self.file))
+    }
 }
 
 /// An import that did not reach the end of its file.
@@ -60,8 +81,15 @@ pub fn import(
     json: bool,
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let records = file.open().map_err(|error| Failure::Input(format!("{}: {error}", file.name())))?;
-    let mut door = Door::new(at, password);
+    let unreadable = |error| Failure::Input(format!("{}: {error}", file.name()));
+    let (opened, mut door) = (file.open().map_err(unreadable)?, Door::new(at, password));
+    if file.is_rdb(&opened.start) {
+        return import_rdb(&mut door, opened, &file.name(), file.rdb, json, output);
+    }
+    if *file.rdb != RdbOptions::default() {
+        return Err(Failure::Input(format!("{}: --db and --skip-unsupported apply only to RDB files", file.name())));
+    }
+    let records = file.records(opened).map_err(unreadable)?;
     let mut writer = Writer::new(&mut door);
     let unit = if file.cbor { "item" } else { "line" };
     let outcome = write_all(records, &mut writer, unit);
@@ -86,11 +114,26 @@ impl ImportFile<'_> {
         if self.is_stdin() { "standard input".into() } else { self.path.display().to_string() }
     }
 
-    fn open(&self) -> io::Result<Box<dyn Iterator<Item = Record>>> {
-        let input: Box<dyn BufRead> = match self.is_stdin() {
-            true => Box::new(io::stdin().lock()),
-            false => Box::new(BufReader::new(File::open(self.path)?)),
+    /// Opens the file, and reads as much as tells its format.
+    fn open(&self) -> io::Result<Opened> {
+        let file = match self.is_stdin() {
+            true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
+            false => File::open(self.path)?,
         };
+        let mut start = Vec::new();
+        (&file).take(HEADER_BYTES as u64).read_to_end(&mut start)?;
+        let is_rereadable = !self.is_stdin() && file.metadata()?.is_file();
+        Ok(Opened { file, start, is_rereadable })
+    }
+
+    /// A damaged RDB file may have only its name to show for it.
+    fn is_rdb(&self, start: &[u8]) -> bool {
+        let is_named_so = self.path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("rdb"));
+        has_magic(start) || is_named_so && !self.cbor && !start.starts_with(b"{")
+    }
+
+    fn records(&self, opened: Opened) -> io::Result<Box<dyn Iterator<Item = Record>>> {
+        let input = opened.into_reader();
         Ok(match self.cbor {
             true => Box::new((1..).zip(items::Items::new(input, self.max_line))),
             false => Box::new(lines::Lines::new(keyval_os::text::to_utf8(input)?, self.max_line)),

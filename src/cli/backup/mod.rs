@@ -3,6 +3,7 @@
 //! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
 //! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export writes them
 //! (`outlet`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
+//! `rdb` does both for the files of Redis and Valkey.
 
 mod assembly;
 mod aws;
@@ -20,9 +21,11 @@ mod lines;
 mod objects;
 mod outlet;
 mod ranges;
+mod rdb;
 mod rebuild;
 mod scalars;
 mod source;
+mod spool;
 mod staging;
 mod stream;
 #[cfg(test)]
@@ -51,6 +54,7 @@ use self::objects::{Objects, Place};
 pub use self::outlet::Outlet;
 use self::ranges::Ranges;
 pub(super) use self::ranges::database_of;
+pub use self::rdb::{RdbOptions, Server, export_rdb};
 use self::source::{Location, Source};
 use self::writing::Writer;
 use super::output::{complain, say_to};
@@ -104,6 +108,9 @@ pub enum Failure {
     /// An import stopped part of the way through its file.
     #[error(transparent)]
     Import(#[from] ImportStopped),
+    /// An import of an RDB file did.
+    #[error(transparent)]
+    RdbImport(Box<rdb::Stopped>),
 }
 
 impl Failure {
@@ -111,6 +118,7 @@ impl Failure {
     pub fn to_json(&self) -> serde_json::Value {
         let mut json = match self {
             Self::Import(stopped) => serde_json::json!(stopped),
+            Self::RdbImport(stopped) => serde_json::json!(stopped),
             _ => serde_json::json!({}),
         };
         json["error"] = self.to_string().into();
@@ -360,8 +368,7 @@ pub(super) fn export(
     json: bool,
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let is_stdout = file == Path::new("-") || file == Path::new("/dev/stdout");
-    if cbor && is_stdout && io::stdout().is_terminal() {
+    if cbor && is_stdout(file) && io::stdout().is_terminal() {
         return Err(Failure::Input("CBOR is binary; redirect the output or name a file".into()));
     }
     let mut door = Door::new(at, password);
@@ -374,12 +381,20 @@ pub(super) fn export(
     outlet.put_libraries(&libraries::fetch(&mut door)?)?;
     let sum = outlet.end()?;
     drop(line);
-    match (json, is_stdout) {
+    report_export(&sum, file, json, output);
+    Ok(())
+}
+
+fn is_stdout(file: &Path) -> bool {
+    file == Path::new("-") || file == Path::new("/dev/stdout")
+}
+
+fn report_export(sum: &Sum, file: &Path, json: bool, output: &mut dyn Write) {
+    match (json, is_stdout(file)) {
         (true, false) => say_to(output, serde_json::json!(sum)),
         (true, true) => say_to(&mut io::stderr(), serde_json::json!(sum)),
         (false, _) => complain(format_args!("exported {sum}")),
     }
-    Ok(())
 }
 
 /// Which mesh answers there, and its ranges.

@@ -89,7 +89,7 @@ impl Place {
     /// When there is another one of that name, or none can be made.
     pub fn folder(&self, mesh: MeshId) -> Result<PathBuf, FolderError> {
         let name = XxHash3_64::oneshot(format!("{self} {mesh:?}").as_bytes());
-        let path = on_the_way().join(format!("keyval-backup-{name:016x}"));
+        let path = temporary_folder().join(format!("keyval-backup-{name:016x}"));
         let made = DirBuilder::new().mode(0o700).create(&path).or_else(|error| {
             let found = fs::symlink_metadata(&path)?;
             let is_ours =
@@ -100,8 +100,8 @@ impl Place {
     }
 }
 
-/// Where there is room for much, for a while: `/tmp` may be memory.
-fn on_the_way() -> PathBuf {
+/// The folder for large temporary files. The default is not `/tmp`, which may be in memory.
+pub fn temporary_folder() -> PathBuf {
     env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
@@ -255,7 +255,7 @@ impl Objects {
         let (prefix, text) = self.find_manifest()?;
         let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
         let (file, length) = (nameless()?, manifest.length());
-        let unwritten = |error| FolderError::Io { path: on_the_way(), error };
+        let unwritten = |error| FolderError::Io { path: temporary_folder(), error };
         let name = prefix.join(manifest.name_of_data());
         for at in (0..length).step_by(PART as usize) {
             let part = self.ask(self.store.get_range(&name, at..length.min(at + PART)))?;
@@ -270,7 +270,7 @@ impl Objects {
 
 /// A file that is gone when it is closed.
 fn nameless() -> Result<File, FolderError> {
-    let path = on_the_way().join(format!("keyval-restore-{}", std::process::id()));
+    let path = temporary_folder().join(format!("keyval-restore-{}", std::process::id()));
     let made = folder::private().create_new(true).open(&path);
     made.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| FolderError::Io { path, error })
 }

@@ -1,12 +1,13 @@
 //! The commands that rebuild a collection in an absent key. Each is bounded by the batch limits of `value`, or has one element.
 
-use std::collections::BTreeMap;
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use bytes::Bytes;
 
 use super::scalars::Blob;
-use super::stream::{self, Group, Id, Pending, State, StreamItem};
+use super::stream::{self, Entry, Group, Id, Pending, State, StreamItem};
 use super::value::{Field, MAX_BATCH_ELEMENTS, Member, Value, batches};
 use keyval_client::command;
 
@@ -23,7 +24,7 @@ pub fn commands(key: Bytes, value: &Value) -> Commands<'_> {
         Value::List(elements) => Box::new(batches(elements).map(move |batch| with(&[b"RPUSH", &key], batch))),
         Value::Set(members) => Box::new(batches(members).map(move |batch| with(&[b"SADD", &key], batch))),
         Value::SortedSet(members) => Box::new(batches(members).map(move |batch| add_scored(&key, batch))),
-        Value::Stream(items) => build_stream(key, items),
+        Value::Stream(items) => whole_stream(key, items),
     }
 }
 
@@ -58,20 +59,24 @@ fn set_fields(key: &[u8], fields: &[Field]) -> Vec<Command> {
     by_expiry.into_iter().map(set).collect()
 }
 
+fn whole_stream(key: Bytes, items: &[StreamItem]) -> Commands<'_> {
+    let rest = &items[stream::entries(items).count()..];
+    build_stream(key, || stream::entries(items), stream::state(items), rest)
+}
+
+/// Calls `entries` twice, and reads each result to its end before the next call. `rest` are the items after the entries.
+///
 /// XCLAIM makes only an existing entry pending. So a pending entry that was deleted is added as a placeholder, and deleted again.
-fn build_stream(key: Bytes, items: &[StreamItem]) -> Commands<'_> {
-    let mut entries: BTreeMap<Id, &[Blob]> =
-        stream::entries(items).map(|entry| (entry.id, &entry.fields[..])).collect();
-    let rest = &items[entries.len()..];
-    for item in rest {
-        if let StreamItem::Pending(pending) = item {
-            entries.entry(pending.id).or_default();
-        }
-    }
-    let start = if entries.is_empty() { create_empty(&key) } else { Vec::new() };
-    let end = remove_placeholders(&key, &entries, stream::state(items));
-    let (for_entries, for_groups) = (key.clone(), key.clone());
-    let entries = entries.into_iter().map(move |(id, fields)| add_entry(&for_entries, id, fields));
+pub fn build_stream<'a, I: Iterator<Item: Borrow<Entry>> + 'a>(
+    key: Bytes,
+    entries: impl Fn() -> I,
+    state: State,
+    rest: &'a [StreamItem],
+) -> Commands<'a> {
+    let survey = Survey::of(entries().map(|entry| entry.borrow().id), rest);
+    let start = if survey.entries == 0 && survey.placeholders.is_empty() { create_empty(&key) } else { Vec::new() };
+    let end = remove_placeholders(&key, &survey, state);
+    let (entries, for_groups) = (add_entries(key.clone(), entries(), survey.placeholders), key.clone());
     // A group's position comes last, because the stream's state limits its `entries_read`.
     let positions = rest.iter().filter_map(move |item| match item {
         StreamItem::Group(group) => set_entries_read(&key, group),
@@ -84,11 +89,46 @@ fn create_empty(key: &[u8]) -> Vec<Command> {
     vec![with_text(&[b"XGROUP", b"CREATE", key], "empty 0 MKSTREAM"), with_text(&[b"XGROUP", b"DESTROY", key], "empty")]
 }
 
-fn add_entry(key: &[u8], id: Id, fields: &[Blob]) -> Command {
-    match fields {
-        [] => with_text(&[b"XADD", key], &format!("{id} placeholder 1")),
-        _ => with(&[b"XADD", key, id.to_string().as_bytes()], fields),
+/// What must be known of a stream's entries before the first is added.
+struct Survey {
+    entries: usize,
+    first: Option<Id>,
+    /// The pending ids that have no entry.
+    placeholders: BTreeSet<Id>,
+}
+
+impl Survey {
+    fn of(ids: impl Iterator<Item = Id>, rest: &[StreamItem]) -> Self {
+        let pending =
+            rest.iter().filter_map(|item| if let StreamItem::Pending(one) = item { Some(one.id) } else { None });
+        let mut survey = Self { entries: 0, first: None, placeholders: pending.collect() };
+        for id in ids {
+            survey.entries += 1;
+            survey.first.get_or_insert(id);
+            survey.placeholders.remove(&id);
+        }
+        survey
     }
+}
+
+/// Merges the placeholders into the entries.
+fn add_entries(
+    key: Bytes,
+    entries: impl Iterator<Item: Borrow<Entry>>,
+    placeholders: BTreeSet<Id>,
+) -> impl Iterator<Item = Command> {
+    let (mut entries, mut placeholders) = (entries.peekable(), placeholders.into_iter().peekable());
+    std::iter::from_fn(move || {
+        let next = entries.peek().map(|entry| Borrow::<Entry>::borrow(entry).id);
+        match placeholders.next_if(|id| next.is_none_or(|next| *id < next)) {
+            Some(id) => Some(with_text(&[b"XADD", &key], &format!("{id} placeholder 1"))),
+            None => entries.next().map(|entry| add_entry(&key, entry.borrow())),
+        }
+    })
+}
+
+fn add_entry(key: &[u8], entry: &Entry) -> Command {
+    with(&[b"XADD", key, entry.id.to_string().as_bytes()], &entry.fields)
 }
 
 fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Command> {
@@ -111,13 +151,13 @@ fn create_groups(key: Bytes, items: &[StreamItem]) -> impl Iterator<Item = Comma
 }
 
 /// Also sets the state. Leading placeholders are trimmed, because XDEL raises `max_deleted_id` and XSETID cannot reset it to 0-0.
-fn remove_placeholders(key: &[u8], entries: &BTreeMap<Id, &[Blob]>, state: State) -> Vec<Command> {
-    let leading = entries.values().take_while(|fields| fields.is_empty()).count();
-    let lengths = (entries.len() - leading..entries.len()).step_by(MAX_BATCH_ELEMENTS).rev();
+fn remove_placeholders(key: &[u8], survey: &Survey, state: State) -> Vec<Command> {
+    let (leading, later): (Vec<Id>, Vec<Id>) =
+        survey.placeholders.iter().partition(|id| survey.first.is_none_or(|first| **id < first));
+    let kept = survey.entries + later.len();
+    let lengths = (kept..kept + leading.len()).step_by(MAX_BATCH_ELEMENTS).rev();
     let trims = lengths.map(|length| with_text(&[b"XTRIM", key], &format!("MAXLEN {length}")));
 
-    let later = entries.iter().skip(leading).filter(|(_, fields)| fields.is_empty());
-    let later: Vec<Id> = later.map(|(id, _)| *id).collect();
     let names = |ids: &[Id]| ids.iter().map(Id::to_string).collect::<Vec<_>>().join(" ");
     let deletions = later.chunks(MAX_BATCH_ELEMENTS).map(|ids| with_text(&[b"XDEL", key], &names(ids)));
 

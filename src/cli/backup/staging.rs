@@ -34,6 +34,46 @@ const MAX_ATTEMPTS: u32 = 10;
 /// How far a node's clock may be ahead of ours.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
+/// A key whose collection can be staged, repeatedly if need be.
+pub trait Collection {
+    fn name(&self) -> &Bytes;
+    fn type_name(&self) -> &'static str;
+    fn expires_ms(&self) -> Option<u64>;
+    /// The commands that build the collection in the absent key `temporary`.
+    fn commands(&self, temporary: Bytes) -> Commands<'_>;
+    /// The lengths that the complete collection can have, if the node's clock is at most `latest_ms`.
+    fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize>;
+}
+
+impl Collection for Key {
+    fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    fn type_name(&self) -> &'static str {
+        self.value.type_name()
+    }
+
+    fn expires_ms(&self) -> Option<u64> {
+        self.expires_ms
+    }
+
+    fn commands(&self, temporary: Bytes) -> Commands<'_> {
+        rebuild::commands(temporary, &self.value)
+    }
+
+    fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize> {
+        match &self.value {
+            Value::Hash(fields) => {
+                fields.iter().filter(|field| field.expires_ms.is_none_or(|time| time > latest_ms)).count()
+                    ..=fields.len()
+            }
+            Value::Stream(items) => stream::entries(items).count()..=stream::entries(items).count(),
+            value => value.len()..=value.len(),
+        }
+    }
+}
+
 /// The state of a write after a batch.
 #[derive(Debug)]
 pub enum Step {
@@ -49,7 +89,7 @@ pub enum Step {
 
 /// The write of one collection. The caller sends [`Self::batch`] and passes the outcomes to [`Self::advance`], until it ends.
 pub struct Staging<'a> {
-    key: &'a Key,
+    key: &'a dyn Collection,
     temporary: Bytes,
     attempt: u32,
     phase: Phase,
@@ -67,13 +107,13 @@ enum Phase {
 }
 
 impl<'a> Staging<'a> {
-    pub fn new(key: &'a Key) -> Self {
+    pub fn new(key: &'a dyn Collection) -> Self {
         Self::start(key, 1)
     }
 
-    fn start(key: &'a Key, attempt: u32) -> Self {
-        let temporary = temporary_name(Slot::of_key(&key.name));
-        let unsent = rebuild::commands(temporary.clone(), &key.value).peekable();
+    fn start(key: &'a dyn Collection, attempt: u32) -> Self {
+        let temporary = temporary_name(Slot::of_key(key.name()));
+        let unsent = key.commands(temporary.clone()).peekable();
         let mut staging = Self { key, temporary, attempt, phase: Phase::Building, batch: Vec::new(), unsent };
         staging.build();
         staging
@@ -109,7 +149,7 @@ impl<'a> Staging<'a> {
         }
         self.batch.push(command(&[b"PEXPIRE", &self.temporary[..], TTL_MS]));
         if self.unsent.peek().is_none() {
-            self.batch.push(command(&[length_command(&self.key.value), &self.temporary]));
+            self.batch.push(command(&[length_command(self.key.type_name()), &self.temporary]));
             self.phase = Phase::Counting;
         }
     }
@@ -128,16 +168,17 @@ impl<'a> Staging<'a> {
     }
 
     fn rename_if_complete(&mut self, length: &Reply) -> Step {
-        let expected = expected_length(&self.key.value, wall_ms() + MAX_CLOCK_SKEW_MS);
+        let expected = self.key.expected_length(wall_ms() + MAX_CLOCK_SKEW_MS);
         if !matches!(length, Reply::Integer(length) if expected.contains(&(*length as usize))) {
-            return self.restart("its temporary key lost elements, possibly to eviction");
+            return self
+                .restart("its temporary key lost elements, possibly to eviction, or the input repeats an element");
         }
         let temporary = &self.temporary[..];
-        let set_expiry = match self.key.expires_ms {
+        let set_expiry = match self.key.expires_ms() {
             Some(time) => command(&[b"PEXPIREAT", temporary, time.to_string().as_bytes()]),
             None => command(&[b"PERSIST", temporary]),
         };
-        self.batch = vec![set_expiry, command(&[b"RENAME", temporary, &self.key.name])];
+        self.batch = vec![set_expiry, command(&[b"RENAME", temporary, self.key.name()])];
         self.phase = Phase::Renaming;
         Step::Continue
     }
@@ -153,7 +194,7 @@ impl<'a> Staging<'a> {
     }
 
     fn restart(&mut self, why: &str) -> Step {
-        let give_up = || Failure::Staging { key: Blob(self.key.name.clone()).to_string(), why: why.to_owned() };
+        let give_up = || Failure::Staging { key: Blob(self.key.name().clone()).to_string(), why: why.to_owned() };
         self.discard((self.attempt >= MAX_ATTEMPTS).then(give_up))
     }
 
@@ -182,30 +223,18 @@ fn temporary_name(slot: Slot) -> Bytes {
     format!("keyval-staging:{{{}}}:{:016x}", TAGS[usize::from(slot.0)], rand::random::<u64>()).into()
 }
 
-fn length_command(value: &Value) -> &'static [u8] {
-    match value {
-        Value::String(_) => b"STRLEN",
-        Value::Hash(_) => b"HLEN",
-        Value::List(_) => b"LLEN",
-        Value::Set(_) => b"SCARD",
-        Value::SortedSet(_) => b"ZCARD",
-        Value::Stream(_) => b"XLEN",
+fn length_command(type_name: &str) -> &'static [u8] {
+    match type_name {
+        "hash" => b"HLEN",
+        "list" => b"LLEN",
+        "set" => b"SCARD",
+        "zset" => b"ZCARD",
+        "stream" => b"XLEN",
+        _ => unreachable!("a {type_name} is not staged"),
     }
 }
 
-/// The lengths that a complete value can have, if the node's clock is at most `latest_ms`.
-fn expected_length(value: &Value, latest_ms: u64) -> RangeInclusive<usize> {
-    match value {
-        Value::Hash(fields) => {
-            fields.iter().filter(|field| field.expires_ms.is_none_or(|time| time > latest_ms)).count()..=fields.len()
-        }
-        Value::Stream(items) => stream::entries(items).count()..=stream::entries(items).count(),
-        _ => value.len()..=value.len(),
-    }
-}
-
-fn may_have_expired(key: &Key, latest_ms: u64) -> bool {
-    let has_no_lasting_field =
-        matches!(key.value, Value::Hash(_)) && expected_length(&key.value, latest_ms).contains(&0);
-    has_no_lasting_field || key.expires_ms.is_some_and(|time| time <= latest_ms)
+fn may_have_expired(key: &dyn Collection, latest_ms: u64) -> bool {
+    let has_no_lasting_field = key.type_name() == "hash" && key.expected_length(latest_ms).contains(&0);
+    has_no_lasting_field || key.expires_ms().is_some_and(|time| time <= latest_ms)
 }

@@ -193,15 +193,21 @@ enum Verb {
         #[arg(value_parser = backup::target())]
         target: Target,
     },
-    /// Export all keys as JSON Lines. Each range is read at a different point in time.
+    /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Each range is read at a different point in time.
     Export {
         /// The output file, or - for standard output.
         file: PathBuf,
         /// Write a CBOR sequence instead. A string is [key, value, expiry in Unix milliseconds or null]; a collection adds type, part and parts.
         #[arg(long)]
         cbor: bool,
+        /// Write an RDB file instead, which Redis from 7.0 on and Valkey load.
+        #[arg(long, conflicts_with = "cbor")]
+        rdb: bool,
+        /// Write the RDB version of one server, which is needed if a hash field has an expiry.
+        #[arg(long = "for", value_name = "SERVER", requires = "rdb", conflicts_with = "cbor", ignore_case = true)]
+        server: Option<backup::Server>,
     },
-    /// Import keys, with their expiry times, from a JSON Lines file.
+    /// Import keys, with their expiry times, from a JSON Lines file or from an RDB file of Redis or Valkey.
     Import {
         /// The input file, or - for standard input.
         file: PathBuf,
@@ -211,6 +217,8 @@ enum Verb {
         /// Refuse a line or CBOR item that is longer than this. The default fits the largest value in hexadecimal.
         #[arg(long, value_name = "SIZE", default_value = "1025MiB", value_parser = settings::parse_size)]
         max_line: usize,
+        #[command(flatten)]
+        rdb: backup::RdbOptions,
     },
     /// Print the node's recent events, then follow new ones.
     Watch {
@@ -301,11 +309,14 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
-        Verb::Export { file, cbor } => {
+        Verb::Export { file, rdb: true, server, .. } => {
+            return backup::export_rdb(at, password, file, *server, json, asked.output).map(|()| true);
+        }
+        Verb::Export { file, cbor, .. } => {
             return backup::export(at, password, file, *cbor, json, asked.output).map(|()| true);
         }
-        Verb::Import { file, cbor, max_line } => {
-            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line };
+        Verb::Import { file, cbor, max_line, rdb } => {
+            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line, rdb };
             return backup::import(at, password, &file, json, asked.output).map(|()| true);
         }
     };

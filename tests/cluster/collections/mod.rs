@@ -13,12 +13,12 @@ use crate::mesh::{Mesh, Plan, until};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-fn plan(copies: u8) -> Plan {
+pub fn plan(copies: u8) -> Plan {
     Plan::of(1, copies).beside_others().hasty().with("KEYVAL__MESH__RANGES", "16")
 }
 
 /// Starts the nodes one by one, so that each can be restarted.
-fn start(plan: Plan, nodes: usize) -> Mesh {
+pub fn start(plan: Plan, nodes: usize) -> Mesh {
     let mut mesh = Mesh::without_nodes(plan);
     for count in 1..=nodes {
         mesh.add(0);

@@ -5,6 +5,7 @@ use twox_hash::XxHash3_64;
 
 use super::compact::{self, Unpack};
 use super::source::{Budget, Item, Source, signed};
+use super::stream::EntrySummary;
 use super::{DecodeError, Field, Value, Version, ensure, lzf, tag};
 use crate::resp;
 
@@ -24,6 +25,35 @@ pub struct Decoder<S> {
     max_bytes: usize,
 }
 
+/// The position within a value that is read in parts.
+#[derive(Debug)]
+pub struct Parts {
+    pub(super) tag: u8,
+    part_bytes: usize,
+    /// The elements or nodes that are left. None before their count is read, and for an encoding without one.
+    remaining: Option<u64>,
+    /// The base of a hash's field expiries.
+    earliest_ms: Option<i64>,
+    pub(super) entries: EntrySummary,
+}
+
+impl Parts {
+    /// The start of the value that `tag` announces. A part ends with the element or node that takes its charge past `part_bytes`.
+    pub fn new(tag: u8, part_bytes: usize) -> Self {
+        Self { tag, part_bytes, remaining: None, earliest_ms: None, entries: EntrySummary::default() }
+    }
+
+    /// Whether another part follows the one that was just read.
+    pub fn has_more(&self) -> bool {
+        self.remaining.is_some_and(|remaining| remaining > 0)
+    }
+
+    /// Whether the value must be read in one piece, as for `RESTORE`.
+    pub(super) fn is_whole(&self) -> bool {
+        self.part_bytes == usize::MAX
+    }
+}
+
 impl<S: Source> Decoder<S> {
     /// A decoder for input of this version, with a budget of `max_bytes` for each value and each string outside of a value.
     pub fn new(source: S, version: Version, max_bytes: usize) -> Self {
@@ -35,16 +65,30 @@ impl<S: Source> Decoder<S> {
     /// # Errors
     /// When the value is invalid, unsupported or too large.
     pub fn value(&mut self, tag: u8) -> Result<Value, DecodeError> {
+        let value = self.part(&mut Parts::new(tag, usize::MAX))?;
+        ensure(!value.is_empty()).map(|()| value)
+    }
+
+    /// Reads the next part of a value, with a budget of its own. Unlike a whole value, a part may be empty, and duplicates are
+    /// noticed only within it. Every part of a stream but the last has only entries.
+    ///
+    /// # Errors
+    /// When the part is invalid, unsupported or too large.
+    pub fn part(&mut self, parts: &mut Parts) -> Result<Value, DecodeError> {
         self.budget = Budget(self.max_bytes);
-        let value = self.unchecked_value(tag)?;
+        let value = self.unchecked_part(parts)?;
         ensure(match &value {
-            Value::String(_) | Value::Stream(_) => true,
-            Value::List(elements) => !elements.is_empty(),
-            Value::Set(members) => !members.is_empty() && are_distinct(members),
-            Value::SortedSet(members) => !members.is_empty() && are_distinct(members.iter().map(|(member, _)| member)),
-            Value::Hash(fields) => !fields.is_empty() && are_distinct(fields.iter().map(|field| &field.name)),
+            Value::String(_) | Value::List(_) | Value::Stream(_) => true,
+            Value::Set(members) => are_distinct(members),
+            Value::SortedSet(members) => are_distinct(members.iter().map(|(member, _)| member)),
+            Value::Hash(fields) => are_distinct(fields.iter().map(|field| &field.name)),
         })?;
         Ok(value)
+    }
+
+    /// The input.
+    pub fn source(&mut self) -> &mut S {
+        &mut self.source
     }
 
     /// Reads one byte.
@@ -81,41 +125,66 @@ impl<S: Source> Decoder<S> {
         self.element()
     }
 
-    fn unchecked_value(&mut self, tag: u8) -> Result<Value, DecodeError> {
-        Ok(match tag {
+    fn unchecked_part(&mut self, parts: &mut Parts) -> Result<Value, DecodeError> {
+        Ok(match parts.tag {
             tag::STRING => Value::String(self.element()?),
 
-            tag::LIST => Value::List(self.repeat(Self::element)?),
+            tag::LIST => Value::List(self.items(parts, Self::element)?),
             tag::LIST_ZIPLIST => Value::List(self.packed(compact::ziplist)?),
-            tag::LIST_QUICKLIST | tag::LIST_QUICKLIST_2 => Value::List(self.quicklist(tag)?),
+            tag::LIST_QUICKLIST | tag::LIST_QUICKLIST_2 => Value::List(self.quicklist(parts)?),
 
-            tag::SET => Value::Set(self.repeat(Self::element)?),
+            tag::SET => Value::Set(self.items(parts, Self::element)?),
             tag::SET_INTSET => Value::Set(self.packed(compact::intset)?),
             tag::SET_LISTPACK => Value::Set(self.packed(compact::listpack)?),
 
-            tag::ZSET => Value::SortedSet(self.repeat(|this| Ok((this.element()?, this.text_score()?)))?),
-            tag::ZSET_2 => Value::SortedSet(self.repeat(|this| Ok((this.element()?, this.binary_score()?)))?),
+            tag::ZSET => Value::SortedSet(self.items(parts, |this| Ok((this.element()?, this.text_score()?)))?),
+            tag::ZSET_2 => Value::SortedSet(self.items(parts, |this| Ok((this.element()?, this.binary_score()?)))?),
             tag::ZSET_ZIPLIST => self.packed_sorted_set(compact::ziplist)?,
             tag::ZSET_LISTPACK => self.packed_sorted_set(compact::listpack)?,
 
-            tag::HASH => Value::Hash(self.repeat(|this| this.field(None))?),
+            tag::HASH => Value::Hash(self.items(parts, |this| this.field(None))?),
             tag::HASH_ZIPMAP => self.packed_hash(compact::zipmap)?,
             tag::HASH_ZIPLIST => self.packed_hash(compact::ziplist)?,
             tag::HASH_LISTPACK => self.packed_hash(compact::listpack)?,
-            tag::HASH_EXPIRING if self.version.is_redis_only() => self.redis_expiring_hash(1)?,
-            tag::HASH_EXPIRING => Value::Hash(self.repeat(Self::valkey_expiring_field)?),
-            tag::REDIS_HASH_EXPIRING => self.time_ms().and_then(|earliest| self.redis_expiring_hash(earliest))?,
+            tag::HASH_EXPIRING if self.version.is_redis_only() => self.redis_expiring_hash(parts, 1)?,
+            tag::HASH_EXPIRING => Value::Hash(self.items(parts, Self::valkey_expiring_field)?),
+            tag::REDIS_HASH_EXPIRING => {
+                let earliest_ms = parts.earliest_ms.map_or_else(|| self.time_ms(), Ok)?;
+                parts.earliest_ms = Some(earliest_ms);
+                self.redis_expiring_hash(parts, earliest_ms)?
+            }
             tag::REDIS_HASH_LISTPACK_EXPIRING_RC => self.packed_expiring_hash()?,
             tag::REDIS_HASH_LISTPACK_EXPIRING => self.time_ms().and_then(|_earliest| self.packed_expiring_hash())?,
 
             tag::STREAM | tag::STREAM_2 | tag::STREAM_3 | tag::REDIS_STREAM_4 | tag::REDIS_STREAM_5 => {
-                Value::Stream(self.stream(tag)?)
+                Value::Stream(self.stream(parts)?)
             }
 
             tag::MODULE | tag::MODULE_2 | tag::REDIS_KEY_METADATA => return Err(DecodeError::Module),
             tag::REDIS_ARRAY => return Err(DecodeError::Array),
             _ => return Err(DecodeError::Corrupt),
         })
+    }
+
+    /// Whether the current part takes another of the value's counted items. The first call reads their count.
+    pub(super) fn has_item(&mut self, parts: &mut Parts) -> Result<bool, DecodeError> {
+        let remaining = parts.remaining.map_or_else(|| self.number(), Ok)?;
+        let has_item = remaining > 0 && self.max_bytes - self.budget.0 <= parts.part_bytes;
+        parts.remaining = Some(remaining - u64::from(has_item));
+        Ok(has_item)
+    }
+
+    /// Reads the counted items of the current part.
+    fn items<T>(
+        &mut self,
+        parts: &mut Parts,
+        mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let mut items = Vec::new();
+        while self.has_item(parts)? {
+            items.push(read(self)?);
+        }
+        Ok(items)
     }
 
     /// Reads a count, and then that many items. `read` must consume input, which bounds the loop.
@@ -202,11 +271,12 @@ impl<S: Source> Decoder<S> {
         groups.iter_mut().map(|group| convert(group.each_mut().map(std::mem::take))).collect()
     }
 
-    fn quicklist(&mut self, tag: u8) -> Result<Vec<Bytes>, DecodeError> {
-        let unpack: Unpack = if tag == tag::LIST_QUICKLIST { compact::ziplist } else { compact::listpack };
+    fn quicklist(&mut self, parts: &mut Parts) -> Result<Vec<Bytes>, DecodeError> {
+        let has_ziplists = parts.tag == tag::LIST_QUICKLIST;
+        let unpack: Unpack = if has_ziplists { compact::ziplist } else { compact::listpack };
         let mut elements = Vec::new();
-        for _ in 0..self.number()? {
-            match if tag == tag::LIST_QUICKLIST { PACKED_NODE } else { self.number()? } {
+        while self.has_item(parts)? {
+            match if has_ziplists { PACKED_NODE } else { self.number()? } {
                 PLAIN_NODE => elements.push(self.element()?),
                 PACKED_NODE => unpack(&self.container()?, &mut self.budget, &mut elements)?,
                 _ => return Err(DecodeError::Corrupt),
@@ -246,13 +316,13 @@ impl<S: Source> Decoder<S> {
     }
 
     /// A number precedes each field: 0 for no expiry, and otherwise the expiry on a scale where `earliest_ms` is 1.
-    fn redis_expiring_hash(&mut self, earliest_ms: i64) -> Result<Value, DecodeError> {
+    fn redis_expiring_hash(&mut self, parts: &mut Parts, earliest_ms: i64) -> Result<Value, DecodeError> {
         let expiry = |offset| earliest_ms.checked_add_unsigned(offset).ok_or(DecodeError::Corrupt).and_then(unsigned);
         let field = |this: &mut Self| {
             let expires_ms = this.number()?.checked_sub(1).map(expiry).transpose()?;
             this.field(expires_ms)
         };
-        self.repeat(field).map(Value::Hash)
+        self.items(parts, field).map(Value::Hash)
     }
 
     /// The expiry follows the value, and is 0 if there is none.

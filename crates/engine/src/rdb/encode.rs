@@ -6,11 +6,16 @@ use crate::resp;
 /// The version of Redis 2.6, which introduced `DUMP`.
 const OLDEST: Version = Version(6);
 
+/// The version of Redis 7.4, which introduced field expiry.
+const REDIS_7_4: Version = Version(12);
+
 /// The version of Valkey 9.0, which introduced field expiry.
 const VALKEY_9: Version = Version(80);
 
+/// Writes values, and the primitives that an RDB file has between them.
 #[derive(Debug, Default)]
-pub(super) struct Encoder {
+pub struct Encoder {
+    /// The bytes so far.
     pub output: Vec<u8>,
 }
 
@@ -35,6 +40,22 @@ impl Encoder {
         OLDEST
     }
 
+    /// Like [`Self::value`], but writes field expiry in the layout of Redis 7.4 instead of Valkey's.
+    pub fn value_for_redis<S: AsRef<[u8]>>(&mut self, value: &Value<S>) -> Version {
+        let Value::Hash(fields) = value else { return self.value(value) };
+        let Some(earliest_ms) = fields.iter().filter_map(|field| field.expires_ms).min() else {
+            return self.value(value);
+        };
+        self.output.push(tag::REDIS_HASH_EXPIRING);
+        self.time_ms(Some(earliest_ms));
+        self.repeat(fields, |this, field| {
+            this.number(field.expires_ms.map_or(0, |time| time - earliest_ms + 1));
+            this.field(field);
+        });
+        REDIS_7_4
+    }
+
+    /// Appends an unsigned number in the encoding of lengths.
     pub fn number(&mut self, number: u64) {
         let bytes = number.to_be_bytes();
         let (first, rest) = match number {
@@ -47,6 +68,7 @@ impl Encoder {
         self.output.extend_from_slice(rest);
     }
 
+    /// Appends a length and the bytes.
     pub fn string(&mut self, string: &impl AsRef<[u8]>) {
         self.number(string.as_ref().len() as u64);
         self.output.extend_from_slice(string.as_ref());
@@ -58,7 +80,7 @@ impl Encoder {
     }
 
     /// Appends the number of items, and then each item.
-    pub fn repeat<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
+    pub(super) fn repeat<T>(&mut self, items: &[T], mut write: impl FnMut(&mut Self, &T)) {
         self.number(items.len() as u64);
         items.iter().for_each(|item| write(self, item));
     }

@@ -25,12 +25,14 @@ mod tests;
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 
-pub use self::decode::Decoder;
+pub use self::decode::{Decoder, Parts};
+pub use self::encode::Encoder;
 pub use self::functions::{decode_libraries, encode_libraries};
 pub use self::source::Source;
 use crate::values::stream::StreamSnapshot;
 
-static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+/// The checksum of payloads and files.
+pub static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// A value of any data type. `S` holds the bytes of a string.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,6 +49,30 @@ pub enum Value<S = Bytes> {
     Hash(Vec<Field<S>>),
     /// A stream with its consumer groups.
     Stream(StreamSnapshot),
+}
+
+impl<S> Value<S> {
+    /// Whether this is a collection that cannot exist, because it has no element. A stream can.
+    pub fn is_empty(&self) -> bool {
+        match self {
+            Self::String(_) | Self::Stream(_) => false,
+            Self::List(elements) | Self::Set(elements) => elements.is_empty(),
+            Self::SortedSet(members) => members.is_empty(),
+            Self::Hash(fields) => fields.is_empty(),
+        }
+    }
+
+    /// As the `TYPE` command replies.
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Self::String(_) => "string",
+            Self::List(_) => "list",
+            Self::Set(_) => "set",
+            Self::SortedSet(_) => "zset",
+            Self::Hash(_) => "hash",
+            Self::Stream(_) => "stream",
+        }
+    }
 }
 
 /// A field of a hash.
@@ -68,6 +94,11 @@ impl Version {
     /// The version with this number, if Redis 8.8 or Valkey 9.1 loads it.
     pub fn new(number: u16) -> Option<Self> {
         matches!(number, 1..=14 | 80).then_some(Self(number))
+    }
+
+    /// Its number.
+    pub fn number(self) -> u16 {
+        self.0
     }
 
     fn is_redis_only(self) -> bool {
@@ -96,7 +127,8 @@ pub enum DecodeError {
 }
 
 /// The type bytes.
-mod tag {
+#[allow(missing_docs, reason = "most are named as in Redis")]
+pub mod tag {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
@@ -136,7 +168,7 @@ mod tag {
 
 /// Encodes a value as a `DUMP` payload, in the lowest version that can express it.
 pub fn encode_payload<S: AsRef<[u8]>>(value: &Value<S>) -> Vec<u8> {
-    let mut encoder = encode::Encoder::default();
+    let mut encoder = Encoder::default();
     let version = encoder.value(value);
     add_footer(encoder.output, version.0)
 }

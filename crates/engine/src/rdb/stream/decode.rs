@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{DELETED, SAME_FIELDS, UNKNOWN, assumed_entries_read, item_count};
+use super::{DELETED, SAME_FIELDS, UNKNOWN, item_count};
 use crate::rdb::decode::unsigned;
 use crate::rdb::listpack::Reader;
 use crate::rdb::source::Budget;
-use crate::rdb::{DecodeError, Decoder, Source, ensure, tag};
+use crate::rdb::{DecodeError, Decoder, Parts, Source, ensure, tag};
 use crate::values::stream::{
     ConsumerSnapshot, EntrySnapshot, GroupSnapshot, PendingSnapshot, StreamId, StreamSnapshot,
 };
@@ -15,22 +15,34 @@ use crate::values::stream::{
 type Unowned = BTreeMap<StreamId, PendingSnapshot>;
 
 impl<S: Source> Decoder<S> {
-    pub(in crate::rdb) fn stream(&mut self, tag: u8) -> Result<StreamSnapshot, DecodeError> {
-        let entries = self.entries()?;
-        let len = self.number()?;
-        let mut stream = StreamSnapshot { entries, last_id: self.id()?, entries_added: len, ..Default::default() };
-        if tag >= tag::STREAM_2 {
+    pub(in crate::rdb) fn stream(&mut self, parts: &mut Parts) -> Result<StreamSnapshot, DecodeError> {
+        let mut stream = StreamSnapshot { entries: self.entries(parts)?, ..StreamSnapshot::default() };
+        for entry in &stream.entries {
+            ensure(entry.id > parts.entries.last)?;
+            parts.entries.add(entry.id);
+        }
+        if !parts.has_more() {
+            self.state_and_groups(parts, &mut stream)?;
+        }
+        Ok(stream)
+    }
+
+    fn state_and_groups(&mut self, parts: &Parts, stream: &mut StreamSnapshot) -> Result<(), DecodeError> {
+        let (len, entries) = (counter(self.number()?)?, parts.entries);
+        (stream.last_id, stream.entries_added) = (self.id()?, len);
+        if parts.tag >= tag::STREAM_2 {
             let _first_id = self.id()?;
             stream.max_deleted_id = self.id()?;
             stream.entries_added = counter(self.number()?)?;
         }
-        stream.groups = self.repeat(|this| this.group(tag, &stream))?;
-        if tag >= tag::REDIS_STREAM_4 {
+        stream.groups = self.repeat(|this| this.group(parts, stream.last_id))?;
+        if parts.tag >= tag::REDIS_STREAM_4 {
             self.skip_producers()?;
         }
-        ensure(len == stream.entries.len() as u64 && len <= stream.entries_added && stream.is_valid())?;
-        ensure(stream.entries.first().is_none_or(|first| first.id > StreamId::MIN))?;
-        Ok(stream)
+        // Some files from the time of Redis 5 count deleted entries in the length, and Valkey loads them.
+        let may_overcount = parts.tag == tag::STREAM && !parts.is_whole();
+        ensure(len == entries.count || may_overcount && len > entries.count)?;
+        ensure(len <= stream.entries_added && entries.last <= stream.last_id && stream.is_valid())
     }
 
     fn id(&mut self) -> Result<StreamId, DecodeError> {
@@ -41,9 +53,9 @@ impl<S: Source> Decoder<S> {
         self.source.array().map(StreamId::from_bytes)
     }
 
-    fn entries(&mut self) -> Result<Vec<EntrySnapshot>, DecodeError> {
+    fn entries(&mut self, parts: &mut Parts) -> Result<Vec<EntrySnapshot>, DecodeError> {
         let mut entries = Vec::new();
-        for _ in 0..self.number()? {
+        while self.has_item(parts)? {
             let base = self.container()?[..].try_into().map_err(|_| DecodeError::Corrupt)?;
             let listpack = self.container()?;
             let mut node =
@@ -53,14 +65,18 @@ impl<S: Source> Decoder<S> {
         Ok(entries)
     }
 
-    fn group(&mut self, tag: u8, stream: &StreamSnapshot) -> Result<GroupSnapshot, DecodeError> {
-        let (name, last_id) = (self.element()?.into(), self.id()?);
+    fn group(&mut self, parts: &Parts, stream_last_id: StreamId) -> Result<GroupSnapshot, DecodeError> {
+        let (tag, name, last_id) = (parts.tag, self.element()?.into(), self.id()?);
         let entries_read = match tag {
-            tag::STREAM => assumed_entries_read(stream, last_id),
+            tag::STREAM => parts.entries.assumed_read(stream_last_id, last_id),
             _ => Some(self.number()?).filter(|&read| read != UNKNOWN).map(counter).transpose()?,
         };
         let mut unowned = Unowned::new();
         for _ in 0..self.number()? {
+            // Pending entries cannot be split into parts. They do not expand much, so the size of a file is limit enough.
+            if parts.is_whole() {
+                self.budget.charge(size_of::<PendingSnapshot>())?;
+            }
             let pending = self.pending()?;
             ensure(unowned.insert(pending.id, pending).is_none())?;
         }
@@ -73,7 +89,6 @@ impl<S: Source> Decoder<S> {
     }
 
     fn pending(&mut self) -> Result<PendingSnapshot, DecodeError> {
-        self.budget.charge(size_of::<PendingSnapshot>())?;
         let (id, delivered_ms) = (self.raw_id()?, unsigned(self.time_ms()?)?);
         Ok(PendingSnapshot { id, delivered_ms, deliveries: counter(self.number()?)? })
     }

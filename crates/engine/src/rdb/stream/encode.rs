@@ -1,6 +1,6 @@
 //! Encodes a stream in the oldest of the three encodings that Redis and Valkey share that loses nothing.
 
-use super::{SAME_FIELDS, UNKNOWN, assumed_entries_read, item_count};
+use super::{EntrySummary, SAME_FIELDS, UNKNOWN, item_count};
 use crate::rdb::encode::Encoder;
 use crate::rdb::listpack::Writer;
 use crate::rdb::{Version, tag};
@@ -12,7 +12,7 @@ const MAX_NODE_BYTES: usize = 4096;
 
 impl Encoder {
     /// Appends a type byte and the stream. Returns the version that they need.
-    pub fn stream(&mut self, stream: &StreamSnapshot) -> Version {
+    pub(in crate::rdb) fn stream(&mut self, stream: &StreamSnapshot) -> Version {
         let (tag, version) = oldest_encoding(stream);
         self.output.push(tag);
         self.repeat(&nodes(&stream.entries), |this, entries| {
@@ -64,7 +64,9 @@ fn oldest_encoding(stream: &StreamSnapshot) -> (u8, Version) {
     let mut consumers = stream.groups.iter().flat_map(|group| &group.consumers);
     let has_lost_entries =
         stream.entries_added != stream.entries.len() as u64 || stream.max_deleted_id != StreamId::MIN;
-    let needs_counter = |group: &GroupSnapshot| group.entries_read != assumed_entries_read(stream, group.last_id);
+    let entries = EntrySummary::of(stream);
+    let needs_counter =
+        |group: &GroupSnapshot| group.entries_read != entries.assumed_read(stream.last_id, group.last_id);
     if consumers.any(|consumer| consumer.active_ms != Some(consumer.seen_ms)) {
         (tag::STREAM_3, Version(11))
     } else if has_lost_entries || stream.groups.iter().any(needs_counter) {

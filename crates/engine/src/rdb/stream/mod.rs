@@ -18,12 +18,32 @@ const SAME_FIELDS: i64 = 2;
 /// Stands for an unknown `entries_read`.
 const UNKNOWN: u64 = u64::MAX;
 
-/// What Redis assumes that a group at `id` has read when it loads the first encoding, which has no counters.
-fn assumed_entries_read(stream: &StreamSnapshot, id: StreamId) -> Option<u64> {
-    match stream.entries.first() {
-        None => Some(0),
-        Some(_) if id == stream.last_id => Some(stream.entries.len() as u64),
-        Some(first) => (id <= first.id).then_some(u64::from(id == first.id)),
+/// What the rest of a stream's encoding depends on, of the entries that precede it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EntrySummary {
+    count: u64,
+    first: Option<StreamId>,
+    last: StreamId,
+}
+
+impl EntrySummary {
+    fn of(stream: &StreamSnapshot) -> Self {
+        let mut summary = Self::default();
+        stream.entries.iter().for_each(|entry| summary.add(entry.id));
+        summary
+    }
+
+    fn add(&mut self, id: StreamId) {
+        *self = Self { count: self.count + 1, first: self.first.or(Some(id)), last: id };
+    }
+
+    /// What Redis assumes that a group at `id` has read when it loads the first encoding, which has no counters.
+    fn assumed_read(self, stream_last_id: StreamId, id: StreamId) -> Option<u64> {
+        match self.first {
+            None => Some(0),
+            Some(_) if id == stream_last_id => Some(self.count),
+            Some(first) => (id <= first).then_some(u64::from(id == first)),
+        }
     }
 }
 

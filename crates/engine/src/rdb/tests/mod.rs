@@ -34,7 +34,7 @@ fn split_footer(payload: &[u8]) -> (&[u8], u16) {
 
 /// A type byte and a listpack of these strings.
 fn packed(tag: u8, strings: &[&str]) -> Vec<u8> {
-    let (mut items, mut encoder) = (listpack::Writer::new(), encode::Encoder { output: vec![tag] });
+    let (mut items, mut encoder) = (listpack::Writer::new(), Encoder { output: vec![tag] });
     strings.iter().for_each(|string| items.string(string.as_bytes()));
     encoder.string(&items.finish());
     encoder.output
@@ -204,7 +204,7 @@ fn an_announced_length_is_not_allocated() {
 #[test]
 fn a_small_payload_cannot_expand_beyond_the_budget() {
     let copies = MAX_BYTES / 264 + 1;
-    let mut compressed = encode::Encoder { output: b"\x00\xc3".into() };
+    let mut compressed = Encoder { output: b"\x00\xc3".into() };
     compressed.number(2 + 3 * copies as u64);
     compressed.number(1 + 264 * copies as u64);
     compressed.output.extend([b"\x00x", &b"\xe0\xff\x00".repeat(copies)[..]].concat());

@@ -1,0 +1,274 @@
+//! Reads a file record by record, and a large collection part by part.
+
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use keyval_engine::rdb::{DecodeError, Decoder, Parts, Source, Value, Version, tag};
+use keyval_engine::resp::Limits;
+
+use crate::input::Input;
+use crate::opcode;
+use crate::unsupported::{self, Unsupported};
+
+/// The size of the magic word and the version together.
+pub const HEADER_BYTES: usize = 9;
+
+/// The size of a part as the decoder counts it, which is at most about 8,000 strings.
+const PART_BYTES: usize = 1 << 20;
+
+/// The limit for a string or a packed node, when decoded. It is a little more than the longest value.
+const MAX_PART_BYTES: usize = Limits::CLIENT.command;
+
+const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
+const VALKEY_9: u16 = 80;
+
+/// Whether input that starts with these bytes claims to be an RDB file.
+pub fn has_magic(start: &[u8]) -> bool {
+    version_digits(start).is_some()
+}
+
+fn version_digits(header: &[u8]) -> Option<&[u8]> {
+    header.strip_prefix(b"REDIS").or_else(|| header.strip_prefix(b"VALKEY"))
+}
+
+/// What a file holds, apart from hints for the server that loads it.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Record {
+    /// The name and value of a fact about the file, such as `redis-ver` or `repl-offset`.
+    Aux(Bytes, Bytes),
+    /// The source of a function library.
+    Library(Bytes),
+    /// A key and its value. If [`Reader::has_more_parts`], this is only the first part of the value.
+    Key(Key, Value),
+    /// A key whose value was skipped.
+    Unsupported(Key, Unsupported),
+    /// Data outside of keys, which was skipped, and the name of its module type.
+    ModuleData(String),
+    /// Slots that a Valkey node was receiving from another, which still owned them.
+    SlotImport(Vec<RangeInclusive<u64>>),
+}
+
+/// A key without its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Key {
+    /// The number of its database.
+    pub database: u64,
+    /// Its name.
+    pub name: Bytes,
+    /// Its expiry in Unix milliseconds, which may have passed.
+    pub expires_ms: Option<u64>,
+}
+
+/// Why and where reading stopped.
+#[derive(Debug, thiserror::Error)]
+#[error("offset {offset}: {problem}")]
+pub struct ReadError {
+    /// The number of bytes that were read when the problem showed.
+    pub offset: u64,
+    /// The key whose value was being read.
+    pub key: Option<Bytes>,
+    /// What is wrong.
+    pub problem: Problem,
+}
+
+/// What is wrong with a file.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    /// The header is missing.
+    #[error("this is not an RDB file, which starts with REDIS or VALKEY and a version")]
+    Header,
+    /// The header has an unknown version.
+    #[error("RDB version {0} is not supported; keyval reads versions 1 to 14 (Redis 8.8) and 80 (Valkey 9)")]
+    Version(u16),
+    /// The input ends before the checksum does.
+    #[error("the file is truncated")]
+    Truncated,
+    /// The bytes break the format.
+    #[error("the file is corrupt")]
+    Corrupt,
+    /// Some byte of the file has changed.
+    #[error("the file is corrupt: its checksum does not match")]
+    Checksum,
+    /// A string or packed node is longer than any value may be.
+    #[error("a string is longer than 512 MiB, or the file is corrupt")]
+    TooLarge,
+    /// A record has a format that cannot even be skipped.
+    #[error("{0} has the format of a release candidate of Redis, which cannot be read or skipped")]
+    Prerelease(&'static str),
+    /// The input failed.
+    #[error(transparent)]
+    Io(io::Error),
+}
+
+impl From<DecodeError> for Problem {
+    fn from(error: DecodeError) -> Self {
+        if error == DecodeError::TooLarge { Self::TooLarge } else { Self::Corrupt }
+    }
+}
+
+/// Reads an RDB file. It takes no byte beyond the checksum and makes many small reads, so lend it a buffered reader.
+///
+/// Do not use it after an error.
+pub struct Reader<R> {
+    decoder: Decoder<Input<R>>,
+    version: Version,
+    database: u64,
+    /// The key whose value is being read.
+    key: Option<Bytes>,
+    /// Set while that value has more parts.
+    parts: Option<Parts>,
+    has_ended: bool,
+}
+
+impl<R: Read> Reader<R> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// When it is not that of a known version.
+    pub fn new(reader: R) -> Result<Self, ReadError> {
+        let mut input = Input::new(reader);
+        let version = read_header(&mut input).map_err(|problem| locate(&mut input, None, problem))?;
+        let decoder = Decoder::new(input, version, MAX_PART_BYTES);
+        Ok(Self { decoder, version, database: 0, key: None, parts: None, has_ended: false })
+    }
+
+    /// The number of bytes read so far.
+    pub fn offset(&mut self) -> u64 {
+        self.decoder.source().offset
+    }
+
+    /// The next record, or None once the checksum is verified. Unread parts of the previous value are skipped.
+    ///
+    /// # Errors
+    /// When the input fails, ends early or is corrupt.
+    pub fn next_record(&mut self) -> Result<Option<Record>, ReadError> {
+        while self.next_part()?.is_some() {}
+        self.key = None;
+        self.read_record().map_err(|problem| self.locate(problem))
+    }
+
+    /// Whether the value of the last key continues in [`Self::next_part`].
+    pub fn has_more_parts(&self) -> bool {
+        self.parts.is_some()
+    }
+
+    /// More elements of the last key. Only the last part of a stream has its counters and groups.
+    ///
+    /// # Errors
+    /// As [`Self::next_record`].
+    pub fn next_part(&mut self) -> Result<Option<Value>, ReadError> {
+        let Some(parts) = self.parts.take() else { return Ok(None) };
+        self.read_part(parts).map(Some).map_err(|error| self.locate(error.into()))
+    }
+
+    fn locate(&mut self, problem: Problem) -> ReadError {
+        locate(self.decoder.source(), self.key.take(), problem)
+    }
+
+    fn read_part(&mut self, mut parts: Parts) -> Result<Value, DecodeError> {
+        let value = self.decoder.part(&mut parts)?;
+        self.parts = Some(parts).filter(Parts::has_more);
+        Ok(value)
+    }
+
+    fn read_record(&mut self) -> Result<Option<Record>, Problem> {
+        let (mut expires_ms, mut has_metadata) = (None, false);
+        while !self.has_ended {
+            match self.decoder.byte()? {
+                opcode::END => self.read_end()?,
+                opcode::SELECT_DATABASE => self.database = self.decoder.number()?,
+                opcode::EXPIRY_MS => expires_ms = expiry(self.decoder.time_ms()?),
+                opcode::EXPIRY_SECONDS => {
+                    expires_ms = expiry(i64::from(i32::from_le_bytes(self.decoder.source().array()?)) * 1000);
+                }
+                opcode::FREQUENCY => self.decoder.byte().map(drop)?,
+                opcode::IDLE => self.skip_numbers(1)?,
+                opcode::RESIZE_DATABASE => self.skip_numbers(2)?,
+                opcode::SLOT_INFO => self.skip_numbers(3)?,
+                opcode::AUX => return Ok(Some(Record::Aux(self.decoder.string()?, self.decoder.string()?))),
+                opcode::LIBRARY => return Ok(Some(Record::Library(self.decoder.string()?))),
+                opcode::PRERELEASE_FUNCTION => return Err(Problem::Prerelease("a function")),
+                opcode::MODULE_AUX => return Ok(Some(Record::ModuleData(self.skip_module()?))),
+                opcode::VALKEY_SLOT_IMPORT if self.version.number() == VALKEY_9 => {
+                    return self.read_slot_import().map(Some);
+                }
+                tag::REDIS_KEY_METADATA => {
+                    unsupported::skip_metadata(&mut self.decoder)?;
+                    has_metadata = true;
+                }
+                tag @ ..=tag::REDIS_ARRAY => return self.read_key(tag, expires_ms, has_metadata).map(Some),
+                _ => return Err(Problem::Corrupt),
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_key(&mut self, tag: u8, expires_ms: Option<u64>, has_metadata: bool) -> Result<Record, Problem> {
+        let key = Key { database: self.database, name: self.decoder.string()?, expires_ms };
+        self.key = Some(key.name.clone());
+        let unsupported = match tag {
+            tag::MODULE => return Err(Problem::Prerelease("a module value")),
+            tag::MODULE_2 => Unsupported::Module(self.skip_module()?),
+            tag::REDIS_ARRAY => unsupported::skip_array(&mut self.decoder).map(|()| Unsupported::Array)?,
+            _ => match self.read_part(Parts::new(tag, PART_BYTES))? {
+                _ if has_metadata => Unsupported::Metadata,
+                value => return Ok(Record::Key(key, value)),
+            },
+        };
+        Ok(Record::Unsupported(key, unsupported))
+    }
+
+    fn skip_module(&mut self) -> Result<String, DecodeError> {
+        let name = unsupported::module_name(&mut self.decoder)?;
+        unsupported::skip_module_data(&mut self.decoder).map(|()| name)
+    }
+
+    fn skip_numbers(&mut self, count: usize) -> Result<(), DecodeError> {
+        (0..count).try_for_each(|_| self.decoder.number().map(drop))
+    }
+
+    fn read_slot_import(&mut self) -> Result<Record, Problem> {
+        const SLOTS: u64 = 16_384;
+        let (_job, count) = (self.decoder.string()?, self.decoder.number()?);
+        if count > SLOTS {
+            return Err(Problem::Corrupt);
+        }
+        let slots = (0..count).map(|_| Ok(self.decoder.number()?..=self.decoder.number()?));
+        slots.collect::<Result<_, _>>().map(Record::SlotImport)
+    }
+
+    /// A server with `rdbchecksum no` writes a checksum of zero.
+    fn read_end(&mut self) -> Result<(), Problem> {
+        self.has_ended = true;
+        if self.version.number() < FIRST_VERSION_WITH_CHECKSUM {
+            return Ok(());
+        }
+        let input = self.decoder.source();
+        let (computed, stored) = (input.checksum(), u64::from_le_bytes(input.array()?));
+        if stored == 0 || stored == computed { Ok(()) } else { Err(Problem::Checksum) }
+    }
+}
+
+fn read_header(input: &mut impl Source) -> Result<Version, Problem> {
+    let header: [u8; HEADER_BYTES] = input.array()?;
+    let digits = version_digits(&header).filter(|digits| digits.iter().all(u8::is_ascii_digit));
+    let number = digits.ok_or(Problem::Header)?.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
+    let is_plausible = header.starts_with(b"VALKEY") == (number == VALKEY_9);
+    Version::new(number).filter(|_| is_plausible).ok_or(Problem::Version(number))
+}
+
+/// As in Redis, -1 is no expiry, and any other negative time has passed.
+fn expiry(time_ms: i64) -> Option<u64> {
+    (time_ms != -1).then_some(time_ms.max(0) as u64)
+}
+
+/// A failed read takes the place of the problem that the decoder made of it.
+fn locate(input: &mut Input<impl Read>, key: Option<Bytes>, problem: Problem) -> ReadError {
+    let problem = match input.failure.take() {
+        Some(error) if error.kind() == io::ErrorKind::UnexpectedEof => Problem::Truncated,
+        Some(error) => Problem::Io(error),
+        None => problem,
+    };
+    ReadError { offset: input.offset, key, problem }
+}

@@ -1,0 +1,73 @@
+//! Skips the data that keyval has no type for: that of modules, and Redis's arrays.
+
+use std::fmt;
+
+use keyval_engine::rdb::{DecodeError, Decoder, Source};
+
+/// Why a key cannot be imported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unsupported {
+    /// Its value has the module type of this name.
+    Module(String),
+    /// A module has attached metadata to it.
+    Metadata,
+    /// Its value is an array of Redis 8.8.
+    Array,
+}
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Module(name) => write!(f, "has the module type {name}"),
+            Self::Metadata => f.write_str("has metadata of a module"),
+            Self::Array => f.write_str("is a Redis array"),
+        }
+    }
+}
+
+/// Reads the id of a module type, which is nine characters of six bits and a version of ten.
+pub fn module_name(decoder: &mut Decoder<impl Source>) -> Result<String, DecodeError> {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let id = decoder.number()?;
+    Ok((0..9).map(|index| char::from(ALPHABET[(id >> (58 - 6 * index)) as usize % 64])).collect())
+}
+
+/// Skips a module's integers, floats, doubles and strings. Each is preceded by its kind, and kind 0 ends them.
+pub fn skip_module_data(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
+    loop {
+        match decoder.number()? {
+            0 => return Ok(()),
+            1 | 2 => decoder.number().map(drop),
+            3 => decoder.source().fill(&mut [0; 4]),
+            4 => decoder.source().fill(&mut [0; 8]),
+            5 => decoder.string().map(drop),
+            _ => Err(DecodeError::Corrupt),
+        }?;
+    }
+}
+
+/// Skips the metadata of a key: for each class, four bytes that name it and a module's data.
+pub fn skip_metadata(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
+    for _ in 0..decoder.number()? {
+        decoder.source().fill(&mut [0; 4])?;
+        skip_module_data(decoder)?;
+    }
+    Ok(())
+}
+
+/// Skips an array: a count, an optional insert position, and each element with its index and kind.
+pub fn skip_array(decoder: &mut Decoder<impl Source>) -> Result<(), DecodeError> {
+    let count = decoder.number()?;
+    if decoder.number()? != 0 {
+        decoder.number()?;
+    }
+    for _ in 0..count {
+        let _index = decoder.number()?;
+        match decoder.number()? {
+            0 | 3 => decoder.string().map(drop),
+            1 | 2 => decoder.source().fill(&mut [0; 8]),
+            _ => Err(DecodeError::Corrupt),
+        }?;
+    }
+    Ok(())
+}

@@ -1,0 +1,12 @@
+//! Import and export of the RDB files of Redis and Valkey. [`keyval_rdb_file`] has the format.
+//!
+//! `load` writes the records of any RDB input to a mesh, and knows nothing of the command line. `import` and `export` are the commands.
+
+mod convert;
+mod databases;
+mod export;
+mod import;
+mod load;
+
+pub use self::export::{Server, export_rdb};
+pub use self::import::{RdbOptions, Stopped, import_rdb};

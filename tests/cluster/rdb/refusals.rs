@@ -1,0 +1,93 @@
+//! What an import refuses or skips: damaged files, unsupported types, databases without a place, and append-only files.
+
+use std::fs;
+use std::path::PathBuf;
+
+use keyval::messages::client::Reply;
+
+use super::data::{repeat, run};
+use super::server::{Program, Server};
+use super::{connect, import_file, import_stdin, start_mesh};
+use crate::mesh::Mesh;
+
+fn count_keys(mesh: &Mesh, database: u8) -> i64 {
+    let client = &mut connect(&mesh.nodes[0].client);
+    run(client, &format!("SELECT {database}"));
+    let Ok(Reply::Integer(count)) = client.call(&["DBSIZE"]) else { panic!("DBSIZE failed") };
+    count
+}
+
+fn write_file(mesh: &Mesh, bytes: &[u8]) -> PathBuf {
+    let path = mesh.folder().join("dump.rdb");
+    fs::write(&path, bytes).unwrap();
+    path
+}
+
+#[test]
+fn a_damaged_file_is_refused_with_the_offset_and_the_keys_written() {
+    let Some(path) = Program::Redis7.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), Server::start(&path, None, &[]).unwrap());
+    run(&mut server.client(), &format!("MSET {}", repeat("key-# value", 100)));
+    let dump = fs::read(server.save()).unwrap();
+    let mut changed = dump.clone();
+    changed[dump.len() - 10] ^= 1;
+    let as_aof = [&dump[..], b"*1\r\n$4\r\nPING\r\n"].concat();
+    for (bytes, why, offset) in [
+        (&changed[..], "checksum does not match", dump.len()),
+        (&as_aof, "append-only file", dump.len()),
+        (&dump.repeat(2), "a second RDB file", dump.len()),
+        (&dump[..1_000], "truncated", 1_000),
+        (b"", "truncated", 0),
+        (b"REDIS0099", "version 99", 9),
+    ] {
+        let report = import_file(&mesh, &write_file(&mesh, bytes), &[]).failed_with(why);
+        assert_eq!(report.failed_with(&format!("offset {offset}: ")).failed_with("0 keys").json["offset"], offset);
+    }
+    assert_eq!(count_keys(&mesh, 0), 0);
+
+    let report = import_stdin(&mesh, &write_file(&mesh, &dump[..1_000]), &[]).failed_with("offset 1000: ");
+    let written = count_keys(&mesh, 0);
+    assert!(written > 50 && report.failed_with(&format!("after writing {written} keys")).json["keys"] == written);
+}
+
+#[test]
+fn unsupported_types_are_named_and_skipped_only_on_request() {
+    let Some(path) = Program::Redis8.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), Server::start(&path, None, &[]).unwrap());
+    let array = "ARSET array 5 a 12 1.5 a-longer-string\nARINSERT array b";
+    run(&mut server.client(), &format!("SET a 1\nVADD vectors\u{1b}[2J VALUES 2 1 0 x\n{array}\nSELECT 1\nSET b 2"));
+    let file = server.save();
+    let assert_named = |stderr: &str| {
+        let names =
+            ["`vectors\\x1b[2J` of database 0 has the module type vectorset", "`array` of database 0 is a Redis array"];
+        assert!(names.iter().all(|name| stderr.contains(name)) && !stderr.contains('\u{1b}'), "{stderr}");
+    };
+    assert_named(&import_file(&mesh, &file, &[]).failed_with("--skip-unsupported").stderr);
+    assert_eq!(count_keys(&mesh, 0), 0);
+    import_stdin(&mesh, &file, &[]).failed_with("--skip-unsupported");
+
+    let report = import_file(&mesh, &file, &["--skip-unsupported"]).succeeded();
+    assert_named(&report.stderr);
+    assert!(report.json["keys"] == 2 && report.json["unsupported"] == 2, "{report:?}");
+    assert_eq!([0, 1].map(|database| count_keys(&mesh, database)), [1, 1]);
+}
+
+#[test]
+fn databases_are_mapped_but_never_merged_and_expired_keys_are_counted() {
+    let mesh = start_mesh(1, 1);
+    let expired = b"\xfc\x01\0\0\0\0\0\0\0\x00\x03old\x01v";
+    let keys = b"\x00\x01a\x01v\xfe\x01\x00\x01a\x01v\x00\x01b\x01v\xfe\x14\x00\x01c\x01v\xff";
+    let file = write_file(&mesh, &[&b"REDIS0004"[..], expired, keys].concat());
+    for (flags, why) in [
+        (&[][..], "--db 20:TO"),
+        (&["--db", "0:1", "--db", "20:2"], "the databases 0 and 1 would both go to database 1"),
+        (&["--db", "0:3", "--db", "20:3"], "the databases 0 and 20 would both"),
+        (&["--db", "0:3", "--db", "0:4"], "maps database 0 twice"),
+    ] {
+        import_file(&mesh, &file, flags).failed_with(why);
+    }
+    let report = import_file(&mesh, &file, &["--db", "0:1", "--db", "1:0", "--db", "20:2"]).succeeded();
+    assert!(report.json["keys"] == 4 && report.json["expired"] == 1, "{report:?}");
+    assert_eq!([0, 1, 2, 3].map(|database| count_keys(&mesh, database)), [2, 1, 1, 0]);
+    import_stdin(&mesh, &write_file(&mesh, b"{}"), &["--db", "0:1"]).failed_with("only to RDB files");
+}
