@@ -27,7 +27,7 @@ function page() {
   const { view, parameters } = route();
   const name = Object.hasOwn(VIEWS, view) ? view : "overview";
   const { title, describe } = VIEWS[name];
-  const [tone, word] = mesh.error ? ["bad", "Disconnected"] : mesh.data ? assess(mesh.data) : ["busy", "Connecting"];
+  const [tone, word] = condition();
   document.title = `${title} · ${word} · keyval`;
   const content = mesh.data ? describe(parameters) : !mesh.error && empty("Loading…");
   return [
@@ -49,6 +49,11 @@ function page() {
     toasts(),
     dialog(),
   ];
+}
+
+function condition() {
+  if (mesh.error) return ["bad", mesh.error.status > 0 ? "No access" : "Disconnected"];
+  return mesh.data ? assess(mesh.data) : ["busy", "Connecting"];
 }
 
 function sidebar(current) {

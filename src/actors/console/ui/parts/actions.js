@@ -89,6 +89,6 @@ function confirmAction({ text, action, field, ...options }) {
 }
 
 function moves({ lines: [summary, ...lines] }) {
-  const list = lines.length > 0 && h("pre.scroll", { tabindex: 0, "aria-label": "Moves" }, lines.join("\n"));
+  const list = lines.length > 0 && h("pre.scroll.unwrapped", { tabindex: 0, "aria-label": "Moves" }, lines.join("\n"));
   return [h("h3", {}, "Preview"), h("p.summary", {}, summary), list];
 }

@@ -17,10 +17,8 @@ let pointer = null;
 export function chart({ title, history, series, formatValue, base = 10 }) {
   const end = history.at(-1)?.time ?? Date.now();
   const span = Math.min(HISTORY_MS, Math.max(MIN_SPAN_MS, end - (history[1]?.time ?? end)));
-  const top = roundUp(
-    Math.max(1, ...series.map((line) => Math.max(...history.map((it) => line.value(it) || 0)))),
-    base,
-  );
+  const highest = Math.max(0, ...series.map((line) => Math.max(...history.map((point) => line.value(point) || 0))));
+  const top = roundUp(Math.max(1.9, highest), base);
   const x = (point) => 100 - ((end - point.time) / span) * 100;
   const y = (value) => 100 - (value / top) * 100;
   const shown = (pointer !== null && history.find((point) => x(point) >= pointer * 100)) || history.at(-1);
@@ -31,7 +29,7 @@ export function chart({ title, history, series, formatValue, base = 10 }) {
     series.map((line, index) => paths(line, segments(history, line, x, y), index === 0 && series.length < 3)),
     pointer !== null && shown && h("line.cursor", { x1: x(shown), x2: x(shown), y1: 0, y2: 100 }),
   );
-  const levels = [top, top / 2].map((level) => h("span", {}, formatValue(level)));
+  const levels = [top, top / 2].map((level) => h("span", {}, highest > 0 && formatValue(level)));
   const entry = ({ name, color, value }) =>
     h("li", {}, swatch(color), h("bdi", {}, name), h("b", {}, formatValue(shown && value(shown))));
   return card(

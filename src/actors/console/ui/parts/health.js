@@ -31,10 +31,15 @@ export function assess({ status, nodes }) {
   return ["good", "Healthy", `The mesh is healthy: ${up} and every range is served.`];
 }
 
+/** The node puts commands between backticks. */
+function withCode(text) {
+  return text.split("`").map((part, index) => (index % 2 === 1 ? h("code", {}, part) : part));
+}
+
 export function problemList({ problems }) {
   const item = ({ grave, what, doing }) => {
     const tone = grave ? "warn" : "note";
-    return h("li", { class: tone }, icon(tone), h("div", {}, h("p", {}, what), h("p.muted", {}, doing)));
+    return h("li", { class: tone }, icon(tone), h("div", {}, h("p", {}, what), h("p.muted", {}, withCode(doing))));
   };
   const listed = problems.filter((problem) => problem.code !== "ranges-moving");
   return listed.length > 0 && h("ul.problems", { "aria-label": "Problems" }, listed.map(item));

@@ -60,11 +60,16 @@ function timelineRows(list, selected) {
     const day = format.date(first.wall_ms);
     const heading = day === lastDay ? [] : [h("h3", { key: day }, day)];
     lastDay = day;
-    // The first event of a run stays in view, so that a growing run does not replace the row that has the focus.
-    const isFolded = later.length > 1 && !expanded.has(first.number);
-    const shown = isFolded ? run.filter((event) => event === first || event === selected) : run;
-    const toggle = later.length > 1 ? [runToggle(first, later.length, isFolded)] : [];
-    return [...heading, ...toggle, ...shown.toReversed().map((event) => eventRow(event, selected))];
+    // A run is listed under its first event, so that a growing run does not replace the row that has the focus.
+    const isFolded = !expanded.has(first.number);
+    const shown = isFolded ? later.filter((event) => event === selected) : later;
+    const toggle = later.length > 0 ? [runToggle(first, later.length, isFolded)] : [];
+    return [
+      ...heading,
+      eventRow(first, selected),
+      ...toggle,
+      ...shown.map((event) => eventRow(event, selected, "step")),
+    ];
   });
 }
 
@@ -73,14 +78,14 @@ function runToggle(first, hidden, isFolded) {
     if (!expanded.delete(first.number)) expanded.add(first.number);
     redraw();
   };
-  const label = `${isFolded ? "Show" : "Hide"} ${format.count(hidden)} further changes of replicas`;
+  const label = `${isFolded ? "Show" : "Hide"} ${format.plural(hidden, "later change")}`;
   return button(label, toggle, { key: `run ${first.number}`, class: "item run", "aria-expanded": !isFolded });
 }
 
-function eventRow(event, selected) {
+function eventRow(event, selected, kind = "") {
   const [tone, title] = classify(event);
   const content = [h("time", {}, format.time(event.wall_ms)), icon(tone), h("b", {}, title), h("span", {}, event.text)];
-  const properties = { key: event.number, class: `item event ${tone}`, "aria-current": event === selected };
+  const properties = { key: event.number, class: `item event ${tone} ${kind}`, "aria-current": event === selected };
   return button(content, () => setParameters({ event: event.number }), properties);
 }
 

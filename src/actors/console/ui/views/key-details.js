@@ -7,7 +7,7 @@ import { redraw, setParameters } from "../lib/page.js";
 import { Resource } from "../lib/resource.js";
 import { adminButton } from "../parts/actions.js";
 import { openDialog } from "../parts/dialog.js";
-import { button, details, empty, facts, loaded, select, table } from "../parts/widgets.js";
+import { button, details, facts, loaded, select, table } from "../parts/widgets.js";
 import { keyName, lengthOf, typeTag } from "./key-labels.js";
 import { valueViewer } from "./key-value.js";
 
@@ -39,8 +39,8 @@ export function keyDetails(db, hex, onChange) {
       adminButton("Change TTL", () => changeTtl(target, key, onChange)),
       adminButton("Delete", () => remove(target, key, onChange), { class: "destructive" }),
     ),
+    key.groups && groupTable(key.groups),
     valueViewer(target, key, reloads),
-    key.groups && [h("h3", {}, "Consumer groups"), groupTable(key.groups)],
   ];
   const title = description.data ? keyName(description.data) : "Key";
   return details(title, () => setParameters({ hex: null }), loaded(description, content));
@@ -59,13 +59,13 @@ function remaining(ttlMs) {
 
 function groupTable(groups) {
   const columns = [
-    { title: "Group", class: "lead", cell: (group) => keyName({ text: group.name }) },
+    { title: "Consumer group", class: "lead", cell: (group) => keyName({ text: group.name }) },
     { title: "Consumers", class: "number", cell: (group) => format.count(group.consumers) },
     { title: "Pending", class: "number", cell: (group) => format.count(group.pending) },
     { title: "Lag", class: "number", cell: (group) => format.count(group.lag) },
     { title: "Last delivered", cell: (group) => h("code", {}, group.last_delivered_id) },
   ];
-  return groups.length > 0 ? table(columns, groups, (_, index) => index) : empty("The stream has no groups.");
+  return groups.length > 0 ? table(columns, groups, (_, index) => index) : h("p.muted", {}, "No consumer groups.");
 }
 
 function changeTtl(target, key, onChange) {

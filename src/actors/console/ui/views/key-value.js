@@ -81,8 +81,12 @@ function bytesPage(title, excerpt, offset, stack, resource) {
       h("h3", {}, title),
       segmented("Format", modes, mode, (it) => update({ mode: it })),
     ),
-    h("pre.scroll.value", { key: `at ${offset}`, class: mode, tabindex: 0, "aria-label": title }, text),
     pager(label, stack, end < excerpt.length ? end : null, resource),
+    h(
+      "pre.scroll.value",
+      { key: `at ${offset}`, class: mode === "hex" && "unwrapped", tabindex: 0, "aria-label": title },
+      text,
+    ),
   ];
 }
 
@@ -138,11 +142,11 @@ function collectionPage(data) {
   const rows =
     data.rows.length > 0 ? table(columnsOf(data), data.rows, (_, index) => index) : empty("No elements here.");
   return [
+    pager(`Page ${state.cursors.length + 1}`, state.cursors, data.next, page),
     h(
       "div.elements",
       { key: `at ${data.position.cursor}`, tabindex: 0, "aria-label": "Elements", role: "group" },
       rows,
     ),
-    pager(`Page ${state.cursors.length + 1}`, state.cursors, data.next, page),
   ];
 }

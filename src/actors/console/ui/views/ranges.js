@@ -100,7 +100,7 @@ function databases(pinned, { pick }, selected) {
     const properties = { "aria-pressed": range === selected, title: label };
     return button([swatch(color, mark), range.name], () => setParameters({ range: range.id }), properties);
   };
-  return h("div", {}, h("h3", {}, "Pinned databases"), h("div.row.marked", {}, pinned.map(chip)));
+  return h("div.stack", {}, h("h3", {}, "Pinned databases"), h("div.row.marked", {}, pinned.map(chip)));
 }
 
 function rangeDetails(range) {
