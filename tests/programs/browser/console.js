@@ -28,9 +28,11 @@ function watchForProblems(page) {
   page.on("dialog", (dialog) => problems.push(`a dialog opened: ${dialog.message()}`));
   page.on("request", (request) => request.url().startsWith(url) || problems.push(`requested ${request.url()}`));
   page.on("console", (message) => {
-    // The browser logs API calls that fail while a node is down.
-    const isFailedCall = message.location().url.startsWith(`${url}api/`);
-    if (message.type() === "error" && !isFailedCall) problems.push(message.text());
+    // The browser logs the requests that fail while a node is down: API calls, and its own reloading of the icon.
+    const source = message.location().url;
+    const isExpected =
+      source.startsWith(`${url}api/`) || (source === `${url}ui/icon.svg` && /net::/.test(message.text()));
+    if (message.type() === "error" && !isExpected) problems.push(`${source}: ${message.text()}`);
   });
   return problems;
 }
@@ -116,6 +118,8 @@ async function browseKeys(page) {
 async function seeHotSpots(page) {
   await open(page, "Hot spots");
   await see(page, "No report from node-4");
+  await page.getByRole("region", { name: "Large keys" }).getByRole("link", { name: "large" }).click();
+  await see(details(page), "20,003 bytes");
 }
 
 async function loseNode(page) {

@@ -73,7 +73,7 @@ function update(node, description) {
 
 function setProperty(node, name, value) {
   if (name === "key" || name === "mounted") return;
-  if (name.startsWith("on") || name === "selected") node[name] = value ?? null;
+  if (name.startsWith("on") || name === "selected" || name === "value") node[name] = value ?? null;
   else if (name === "style") for (const entry of Object.entries(value ?? {})) node.style.setProperty(...entry);
   else if (value === false && name.startsWith("aria-")) node.setAttribute(name, "false");
   else if (value === false || value === null || value === undefined) node.removeAttribute(name);

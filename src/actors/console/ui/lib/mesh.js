@@ -71,7 +71,8 @@ export function nodeMarks() {
   return new Map(nodes.map(({ id }, index) => [id, areUsable ? suffixes[index] : letters(id)]));
 }
 
-/** Changes with each poll, or with every few. A view passes it to `Resource.follow` to stay current. */
+/** Changes with each poll, or with every few, while the page is visible. A view passes it to `Resource.follow` to stay current. */
 export function tick(polls = 1) {
+  if (document.hidden) return 0;
   return polls === 1 ? mesh.loadedAt : Math.floor(mesh.loadedAt / (polls * POLL_MS));
 }

@@ -106,6 +106,7 @@ function eventDetails(event, all) {
     facts({
       Time: format.time(event.wall_ms),
       Node: event.node?.name,
+      Recorded: event.local && "Not yet; only this node knows it",
       Term: String(event.term),
       Version: String(event.version),
       Ranges: range && h("a.clamped", { href: link("ranges", { range }) }, event.ranges),

@@ -21,6 +21,7 @@ export function hotspots(parameters) {
   keyReports.follow("keys", () => get("hotkeys", { count: SHOWN_KEYS }), tick(POLLS_PER_REFRESH));
   slowLogs.follow("slowlog", () => get("slowlog", { count: SHOWN_COMMANDS }), tick(POLLS_PER_REFRESH));
   const order = Object.hasOwn(ORDERS, parameters.order) ? parameters.order : "at_ms";
+  const isScanning = keyReports.data?.nodes.some((node) => node.report?.scanning);
   const hint = (text) => h("span.muted", {}, text);
   return [
     missingReports(keyReports.data),
@@ -28,7 +29,7 @@ export function hotspots(parameters) {
       "div.pair",
       {},
       card("Hot keys", hint("Estimated from samples"), loaded(keyReports, hotKeys)),
-      card("Large keys", hint("Estimated memory"), loaded(keyReports, largeKeys)),
+      card("Large keys", hint(isScanning ? "Scanning…" : "Estimated memory"), loaded(keyReports, largeKeys)),
     ),
     card(
       "Slow commands",

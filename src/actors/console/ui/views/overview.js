@@ -30,7 +30,7 @@ function summary({ status, nodes }) {
     `${counts.up} of ${format.plural(counts.roster, "node")} up`,
     `${format.count(ranges.served)} of ${format.plural(ranges.total, "range")} served`,
   ];
-  const headline = h("div", {}, h("h2", { "aria-live": "polite" }, sentence), h("p.muted", {}, figures.join(" · ")));
+  const headline = h("div", {}, h("h2", {}, sentence), h("p.muted", {}, figures.join(" · ")));
   return h(
     "section.card.health",
     { "aria-label": "Health" },
