@@ -11,8 +11,14 @@ use crate::types::{Instant, Now};
 
 /// This instant, by both clocks.
 pub fn now() -> Now {
+    Now { instant: instant(), wall_ms: wall_ms() }
+}
+
+/// This instant, by the monotonic clock alone.
+#[inline]
+pub(crate) fn instant() -> Instant {
     let boot = clock_gettime(ClockId::Boottime);
-    Now { instant: Instant(boot.tv_sec as u64 * 1_000_000_000 + boot.tv_nsec as u64), wall_ms: wall_ms() }
+    Instant(boot.tv_sec as u64 * 1_000_000_000 + boot.tv_nsec as u64)
 }
 
 /// Milliseconds since 1970; a clock set before that counts as 1970.

@@ -18,7 +18,8 @@ pub struct RuntimeConfig {
     pub max_clients: Option<u32>,
     /// Which keyspace notifications are published.
     pub keyspace_events: KeyspaceEvents,
-    /// Parameters that have no effect, by their names in Valkey.
+    /// The other parameters, by their names in Valkey. Only those of the command logs and of latency tracking have an effect, from
+    /// feature level 7 on.
     pub remembered: BTreeMap<String, String>,
 }
 
@@ -35,7 +36,7 @@ pub enum ConfigChange {
     MaxClients(Option<u32>),
     /// `notify-keyspace-events`
     KeyspaceEvents(KeyspaceEvents),
-    /// A parameter that has no effect.
+    /// One of [`RuntimeConfig::remembered`].
     Remember {
         /// Its name.
         name: String,

@@ -20,6 +20,8 @@ pub mod peer;
 pub mod pool;
 pub mod pubsub;
 pub mod scripts;
+#[doc(hidden)]
+pub mod statistics;
 pub mod status;
 pub mod tasks;
 pub mod writes;

@@ -21,11 +21,14 @@ pub enum Topic {
     Prefix,
     /// Changes of the keys that the client has read. Only its node knows those, so the node receives all changes. The name is empty.
     ReadKeys,
+    /// The commands of all nodes, for `MONITOR`. The name is empty. Needs feature level 7.
+    Monitor,
 }
 
 impl Topic {
     /// All topics. Each stands at the index `topic as usize`.
-    pub const ALL: [Self; 5] = [Self::Channel, Self::Pattern, Self::ShardChannel, Self::Prefix, Self::ReadKeys];
+    pub const ALL: [Self; 6] =
+        [Self::Channel, Self::Pattern, Self::ShardChannel, Self::Prefix, Self::ReadKeys, Self::Monitor];
 }
 
 /// How many clients of a node listen to something.
@@ -64,6 +67,8 @@ pub enum Announcement {
     },
     /// Any key may have changed.
     Flushed,
+    /// A line of `MONITOR`. Needs feature level 7.
+    Command(Bytes),
 }
 
 impl Announcement {
@@ -73,6 +78,7 @@ impl Announcement {
             Self::Published(publication) => publication.channel.len() + publication.message.len(),
             Self::Changed { keys, .. } => keys.iter().map(Bytes::len).sum(),
             Self::Flushed => 0,
+            Self::Command(line) => line.len(),
         }
     }
 }

@@ -16,6 +16,7 @@ mod keys;
 mod log_level;
 mod redis_conf;
 mod secret_files;
+mod statistics;
 mod text;
 mod tls;
 mod units;
@@ -28,10 +29,12 @@ use std::time::Duration;
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
 use crate::messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
+use crate::messages::statistics::Config as Statistics;
 use crate::types::{Eviction, Incarnation, NodeId, Timing, Version};
 
 pub(crate) use keys::normalize;
 pub use keys::{Key, Scope, keys};
+pub use statistics::{CommandLogSettings, LatencySettings};
 pub use tls::{TlsMode, TlsSettings};
 pub(crate) use units::parse_size;
 
@@ -58,6 +61,8 @@ pub struct Settings {
     pub placement: PlacementSettings,
     pub election: ElectionSettings,
     pub chaos: ChaosSettings,
+    pub commandlog: CommandLogSettings,
+    pub latency: LatencySettings,
     pub log: LogSettings,
 }
 
@@ -545,6 +550,7 @@ fn flatten(name: String, value: Value, found: &mut Vec<(String, Written)>) {
 
 impl Default for Settings {
     fn default() -> Self {
+        let statistics = Statistics::default();
         let door = |port| DoorSettings { listen: on_all(port), announce: String::new() };
         Self {
             node: NodeSettings::default(),
@@ -564,6 +570,8 @@ impl Default for Settings {
             placement: PlacementSettings { budget: 8 << 20 },
             election: ElectionSettings::default(),
             chaos: ChaosSettings::default(),
+            commandlog: (&statistics).into(),
+            latency: (&statistics).into(),
             log: LogSettings::default(),
         }
     }

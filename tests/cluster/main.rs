@@ -59,6 +59,7 @@ mod security;
 mod shared;
 mod shift;
 mod siege;
+mod statistics;
 mod topology;
 mod transactions;
 mod typed_commands;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use keyval::commands::connection::run;
 use keyval::commands::key_walk::{KeyWalk, Step};
+use keyval::commands::statistics::CommandStats;
 use keyval::commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
 use keyval::commands::{Plan, Reach, admit, errors, plan};
 use keyval::keyspace::Keyspace;
@@ -168,6 +169,8 @@ impl World {
             ..ClientInfo::default()
         };
         self.view.clients = vec![client];
+        let mut get = CommandStats { calls: 4, total_ns: 10_000, ..CommandStats::default() };
+        get.histogram.0[..4].fill(1);
         self.view.facts = Some(Arc::new(Facts {
             uptime_s: 5,
             rss_bytes: 12 << 20,
@@ -176,7 +179,7 @@ impl World {
             keys: self.ranges.iter().map(|range| range.len() as u64).sum(),
             expiring: self.ranges.iter().map(|range| range.expiring() as u64).sum(),
             errors: BTreeMap::from([("ERR".into(), 2)]),
-            per_command: BTreeMap::from([("get".into(), (4, 10))]),
+            command_stats: BTreeMap::from([("get", get)]),
             ..Facts::default()
         }));
     }

@@ -12,6 +12,7 @@ mod pubsub;
 mod resp;
 mod runner;
 mod scripts;
+mod statistics;
 mod template;
 mod transactions;
 mod valkey;

@@ -264,6 +264,7 @@ fn pubsub_messages_keep_their_bytes() {
         Published(Publication { is_sharded: true, channel: KEY, message: DATA }),
         Changed { keys: vec![KEY], writer: Some((keyval::types::NodeId(3), 17)) },
         Flushed,
+        Command(DATA),
     );
     let cases = [
         variants!(PubSubMessage:
@@ -271,7 +272,7 @@ fn pubsub_messages_keep_their_bytes() {
             Confirmed { version: 7 },
             Announce(Vec::new()),
         ),
-        wrap(variants!(Topic: Channel, Pattern, ShardChannel, Prefix, ReadKeys), interests),
+        wrap(variants!(Topic: Channel, Pattern, ShardChannel, Prefix, ReadKeys, Monitor), interests),
         wrap(announcements, |announcement| PubSubMessage::Announce(vec![announcement])),
     ];
     check_frames("pubsub.txt", wrap(cases.concat(), PeerMessage::PubSub));

@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
+use keyval_types::FeatureLevel;
 
 use super::connection::Ran;
 use super::server::{ServerAction, require_feature_level};
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::statistics::Config;
 use super::view::{ConnectionState, View};
 use super::{errors, glob};
 use parameters::{PARAMETERS, Parameter};
@@ -103,7 +105,10 @@ fn set(view: &View, pairs: &[Bytes]) -> Result<Ran, Reply> {
     if changes.is_empty() {
         return Ok(Reply::ok().into());
     }
-    require_feature_level(view, "config|set")?;
+    let is_statistic =
+        |change: &_| matches!(change, ConfigChange::Remember { name, .. } if Config::has_parameter(name));
+    let level = if changes.iter().any(is_statistic) { FeatureLevel::OBSERVABILITY } else { FeatureLevel::TRANSACTIONS };
+    require_feature_level(view, "config|set", level)?;
     Ok(ServerAction::Configure(changes).then(Reply::ok()))
 }
 

@@ -248,6 +248,10 @@ pub enum Need {
     Facts,
     /// `Identity::settings`, with the values that are in effect now, and `View::facts`.
     Settings,
+    /// `View::facts`, with the statistics of each command and the size of each database.
+    Statistics,
+    /// `View::facts`, with the command logs and the latency spikes.
+    Logs,
 }
 
 /// What must be filled in in the view for this command; for most, nothing.
@@ -255,7 +259,11 @@ pub fn need(spec: &Spec) -> Option<Need> {
     match spec.name {
         "client|list" | "client|kill" | "client|unblock" => Some(Need::Clients),
         "client|info" => Some(Need::Client),
-        "info" | "memory|stats" | "cluster|info" => Some(Need::Facts),
+        "info" | "latency|histogram" => Some(Need::Statistics),
+        name if ["slowlog|", "commandlog|", "latency|"].iter().any(|parent| name.starts_with(parent)) => {
+            Some(Need::Logs)
+        }
+        "memory|stats" | "memory|doctor" | "cluster|info" => Some(Need::Facts),
         "lastsave" | "bgsave" | "bgrewriteaof" | "shutdown" => Some(Need::Facts),
         "config|get" | "config|set" | "waitaof" => Some(Need::Settings),
         _ => None,
@@ -471,6 +479,7 @@ pub fn describe(client: &ClientInfo, wall_ms: u64) -> String {
 pub(super) fn flags(state: &ConnectionState) -> String {
     let tracking = state.tracking.as_deref();
     let all = [
+        (state.is_monitor, 'O'),
         (state.subscriptions.any(), 'P'),
         (state.queued_commands.is_some(), 'x'),
         (state.is_blocked, 'b'),

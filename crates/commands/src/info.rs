@@ -1,11 +1,13 @@
-//! `INFO` and `TIME`: how this node is, in the form that the tools of Redis read.
+//! `INFO` and `TIME`. `INFO` has those of Valkey's fields for which keyval has a true value, and a few of its own.
 
 use std::fmt::Write;
 
 use bytes::Bytes;
 
+use super::client_control::PauseMode;
 use super::connection::Ran;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::statistics::CommandStats;
 use super::view::{ConnectionState, Door, Facts, KEYVAL_VERSION, REDIS_VERSION, View};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
@@ -38,8 +40,8 @@ pub(super) const COMMANDS: &[Spec] = &[
 
 type Section = fn(&View, &Facts, &mut String);
 
-/// The sections, whether they are told unasked, and who tells them.
-const SECTIONS: [(&str, bool, Section); 12] = [
+/// Each section's name, whether it is among the default ones, and its writer.
+const SECTIONS: [(&str, bool, Section); 14] = [
     ("Server", true, server),
     ("Clients", true, clients),
     ("Memory", true, memory),
@@ -47,27 +49,37 @@ const SECTIONS: [(&str, bool, Section); 12] = [
     ("Stats", true, stats),
     ("Replication", true, replication),
     ("CPU", true, cpu),
+    ("Modules", true, |_, _, _| {}),
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
+    ("Latencystats", false, latency_stats),
     ("Cluster", true, cluster),
     ("Keyspace", true, keyspace),
     ("Mesh", true, mesh),
 ];
 
-fn info(_: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
-    let is = |name: &str| words[1..].iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let unasked = words.len() == 1 || is("default");
-    let everything = is("all") || is("everything");
+/// Whether the arguments of `INFO` select a section.
+fn selects(arguments: &[Bytes], section: &str, is_default: bool) -> bool {
+    let has = |name: &str| arguments[1..].iter().any(|argument| argument.eq_ignore_ascii_case(name.as_bytes()));
+    has(section) || has("all") || has("everything") || is_default && (arguments.len() == 1 || has("default"))
+}
+
+/// Whether a command is an `INFO` with the keyspace section.
+pub fn reports_keyspace(spec: &Spec, arguments: &[Bytes]) -> bool {
+    spec.name == "info" && selects(arguments, "keyspace", true)
+}
+
+fn info(_: &mut ConnectionState, view: &View, arguments: &[Bytes]) -> Ran {
     let none = Facts::default();
     let facts = view.facts.as_deref().unwrap_or(&none);
     let mut text = String::new();
-    for (name, by_default, tell) in SECTIONS {
-        if everything || is(name) || unasked && by_default {
+    for (name, is_default, write) in SECTIONS {
+        if selects(arguments, name, is_default) {
             if !text.is_empty() {
                 text += "\r\n";
             }
             text += &format!("# {name}\r\n");
-            tell(view, facts, &mut text);
+            write(view, facts, &mut text);
         }
     }
     Reply::Verbatim(text).into()
@@ -87,10 +99,12 @@ macro_rules! lines {
 }
 
 fn server(view: &View, facts: &Facts, text: &mut String) {
+    let mode = if view.door == Door::Plain { "standalone" } else { "cluster" };
     lines!(text,
         "redis_version": REDIS_VERSION,
         "keyval_version": KEYVAL_VERSION,
-        "redis_mode": if view.door == Door::Plain { "standalone" } else { "cluster" },
+        "redis_mode": mode,
+        "server_mode": mode,
         "os": std::env::consts::OS,
         "arch_bits": usize::BITS,
         "process_id": view.me.process,
@@ -102,6 +116,7 @@ fn server(view: &View, facts: &Facts, text: &mut String) {
         "hz": 10,
         "executable": "keyval",
         "config_file": "",
+        "availability_zone": view.me.settings.get("node.zone").map_or("", String::as_str).escape_debug(),
     );
 }
 
@@ -119,16 +134,32 @@ fn clients(_: &View, facts: &Facts, text: &mut String) {
         "blocked_clients": facts.blocked_clients,
         "tracking_clients": facts.pubsub.trackers,
         "pubsub_clients": facts.pubsub.subscribers,
+        "paused_reason": facts.pause.map_or("none", |_| "client_pause"),
+        "paused_actions": facts.pause.map_or("none", |(mode, _)| if mode == PauseMode::All { "all" } else { "write" }),
+        "paused_timeout_milliseconds": facts.pause.map_or(0, |(_, left_ms)| left_ms),
     );
 }
 
 fn memory(view: &View, facts: &Facts, text: &mut String) {
+    let scripts = view.published.as_ref().map(|published| published.dictionary.scripts.clone()).unwrap_or_default();
+    let peak = facts.peak_bytes.max(facts.used_bytes);
+    let percent = |part: u64, whole: u64| format!("{:.2}%", part as f64 * 100.0 / whole.max(1) as f64);
     lines!(text,
         "used_memory": facts.used_bytes,
         "used_memory_human": human(facts.used_bytes),
         "used_memory_rss": facts.rss_bytes,
         "used_memory_rss_human": human(facts.rss_bytes),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": human(peak),
+        "used_memory_peak_perc": percent(facts.used_bytes, peak),
+        "used_memory_overhead": facts.used_bytes.saturating_sub(facts.dataset_bytes),
         "used_memory_dataset": facts.dataset_bytes,
+        "used_memory_dataset_perc": percent(facts.dataset_bytes, facts.used_bytes),
+        "total_system_memory": facts.system_bytes,
+        "total_system_memory_human": human(facts.system_bytes),
+        "number_of_cached_scripts": scripts.scripts.len(),
+        "number_of_functions": scripts.libraries.values().map(|library| library.functions.len()).sum::<usize>(),
+        "number_of_libraries": scripts.libraries.len(),
         "maxmemory": view.max_memory(),
         "maxmemory_human": human(view.max_memory()),
         "maxmemory_policy": view.eviction().name(),
@@ -136,10 +167,12 @@ fn memory(view: &View, facts: &Facts, text: &mut String) {
         "mem_not_counted_for_evict": facts.used_bytes.saturating_sub(facts.held_bytes),
         "mem_clients_normal": facts.client_bytes,
         "mem_fragmentation_ratio": format_args!("{:.2}", facts.rss_bytes as f64 / facts.used_bytes.max(1) as f64),
+        "mem_fragmentation_bytes": facts.rss_bytes.saturating_sub(facts.used_bytes),
+        "mem_allocator": "mimalloc",
     );
 }
 
-fn human(bytes: u64) -> String {
+pub(super) fn human(bytes: u64) -> String {
     let units = [(1u64 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     match units.into_iter().find(|(size, _)| bytes >= *size) {
         Some((size, unit)) => format!("{:.2}{unit}", bytes as f64 / size as f64),
@@ -165,16 +198,21 @@ fn persistence(view: &View, facts: &Facts, text: &mut String) {
 }
 
 fn stats(_: &View, facts: &Facts, text: &mut String) {
+    let denials = |reason| facts.acl_denials.get(reason).copied().unwrap_or(0);
     lines!(text,
         "total_connections_received": facts.connections,
         "total_commands_processed": facts.commands,
         "instantaneous_ops_per_sec": facts.commands_per_second,
         "total_net_input_bytes": facts.bytes_in,
         "total_net_output_bytes": facts.bytes_out,
+        "instantaneous_input_kbps": format_args!("{:.2}", facts.bytes_in_per_second as f64 / 1024.0),
+        "instantaneous_output_kbps": format_args!("{:.2}", facts.bytes_out_per_second as f64 / 1024.0),
         "rejected_connections": facts.connections_refused,
         "expired_keys": facts.expired,
         "evicted_keys": facts.evicted,
         "evicted_clients": facts.clients_evicted,
+        "keyspace_hits": facts.hits,
+        "keyspace_misses": facts.misses,
         "pubsub_channels": facts.pubsub.names[Topic::Channel as usize],
         "pubsub_patterns": facts.pubsub.names[Topic::Pattern as usize],
         "pubsubshard_channels": facts.pubsub.names[Topic::ShardChannel as usize],
@@ -183,6 +221,11 @@ fn stats(_: &View, facts: &Facts, text: &mut String) {
         "tracking_total_prefixes": facts.pubsub.names[Topic::Prefix as usize],
         "client_output_buffer_limit_disconnections": facts.push_overflows,
         "total_error_replies": facts.errors.values().sum::<u64>(),
+        "acl_access_denied_auth": denials("auth"),
+        "acl_access_denied_cmd": denials("command"),
+        "acl_access_denied_key": denials("key"),
+        "acl_access_denied_channel": denials("channel"),
+        "acl_access_denied_db": denials("database"),
     );
 }
 
@@ -215,10 +258,22 @@ fn cpu(_: &View, facts: &Facts, text: &mut String) {
 }
 
 fn command_stats(_: &View, facts: &Facts, text: &mut String) {
-    for (name, (calls, micros)) in &facts.per_command {
-        let each = *micros as f64 / (*calls).max(1) as f64;
-        let line = format!("calls={calls},usec={micros},usec_per_call={each:.2},rejected_calls=0,failed_calls=0");
-        *text += &format!("cmdstat_{name}:{line}\r\n");
+    for (name, CommandStats { calls, total_ns, rejected, failed, .. }) in &facts.command_stats {
+        let (micros, each) = (total_ns / 1000, *total_ns as f64 / 1000.0 / (*calls).max(1) as f64);
+        *text += &format!(
+            "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}\r\n"
+        );
+    }
+}
+
+fn latency_stats(_: &View, facts: &Facts, text: &mut String) {
+    let percentiles = &facts.statistics.percentiles.0;
+    for (name, stats) in facts.timed_commands().filter(|_| !percentiles.is_empty()) {
+        let field = |percent: &f64| format!("p{percent}={}.000", stats.histogram.percentile_us(*percent));
+        *text += &format!(
+            "latency_percentiles_usec_{name}:{}\r\n",
+            percentiles.iter().map(field).collect::<Vec<_>>().join(",")
+        );
     }
 }
 

@@ -21,12 +21,17 @@ mod info;
 mod introspection;
 mod key_specs;
 pub mod key_walk;
+#[doc(hidden)]
+pub mod keyspace_census;
+mod memory_doctor;
 pub mod mesh;
 mod plan;
 pub mod pubsub;
 pub mod scripting;
 pub mod server;
 mod spec;
+#[doc(hidden)]
+pub mod statistics;
 mod streams;
 mod table;
 pub mod topology;

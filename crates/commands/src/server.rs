@@ -7,9 +7,10 @@ use keyval_messages::ownership::Member;
 use keyval_types::{FeatureLevel, NodeId};
 
 use super::client_control::Action;
-use super::connection::Ran;
+use super::connection::{Need, Ran, need};
 use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::statistics::{LatencyEvent, LogKind};
 use super::view::{Door, Facts, View};
 
 /// What a command asks of this node or of the mesh.
@@ -19,6 +20,10 @@ pub enum ServerAction {
     Configure(Vec<ConfigChange>),
     /// Restarts the counters of `INFO` from zero.
     ResetStats,
+    /// Empties one of this node's command logs.
+    ResetCommandLog(LogKind),
+    /// Forgets this node's latency spikes of these events.
+    ResetLatency(Vec<LatencyEvent>),
     /// Syncs the archives of these nodes. The reply waits for that.
     Save(Vec<NodeId>),
     /// The same, without waiting.
@@ -88,12 +93,12 @@ pub fn runs_alone(spec: &Spec) -> bool {
     matches!(
         spec.name,
         "config|set" | "config|resetstat" | "save" | "bgsave" | "bgrewriteaof" | "shutdown" | "client|no-touch"
-    )
+    ) || matches!(need(spec), Some(Need::Statistics | Need::Logs))
 }
 
-pub(super) fn require_feature_level(view: &View, name: &str) -> Result<(), Reply> {
+pub(super) fn require_feature_level(view: &View, name: &str, level: FeatureLevel) -> Result<(), Reply> {
     let dictionary = &view.published.as_ref().ok_or_else(errors::joining)?.dictionary;
-    let level = dictionary.require_feature_level(FeatureLevel::TRANSACTIONS);
+    let level = dictionary.require_feature_level(level);
     level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
 }
 
@@ -103,7 +108,7 @@ fn is(view: &View, flag: fn(&Facts) -> bool) -> bool {
 
 /// The drones whose archives a command covers. A cluster client sends the command to every node itself.
 fn archives(view: &View, name: &str) -> Result<Vec<NodeId>, Reply> {
-    require_feature_level(view, name)?;
+    require_feature_level(view, name, FeatureLevel::TRANSACTIONS)?;
     let drones = view.published.iter().flat_map(|published| published.dictionary.drones());
     let covered = drones.filter(|it| it.node.id == view.me.node || view.door == Door::Plain && it.serves());
     let id = |Member { node, .. }: &Member| match node.archives {

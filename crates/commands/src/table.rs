@@ -17,6 +17,7 @@ const FAMILIES: &[&[Spec]] = &[
     configuration::COMMANDS,
     info::COMMANDS,
     super::server::COMMANDS,
+    super::statistics::COMMANDS,
     cluster::COMMANDS,
     mesh::COMMANDS,
     usage::COMMANDS,
@@ -70,6 +71,7 @@ pub fn resolve(arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
 pub fn admit(state: &ConnectionState, arguments: &[Bytes]) -> Result<&'static Spec, Reply> {
     let spec = resolve(arguments)?;
     super::pubsub::check_subscriber(state, spec)?;
+    super::pubsub::check_monitor(state, spec)?;
     if state.authenticated || spec.flags.has(Flags::NO_AUTH) { Ok(spec) } else { Err(errors::no_auth()) }
 }
 

@@ -5,8 +5,16 @@ use keyval_messages::client::Reply;
 
 use super::connection::Ran;
 use super::introspection::HELP;
+use super::memory_doctor::doctor;
 use super::spec::{DEFAULTS, Spec, Work, data_subcommand};
 use super::view::{ConnectionState, Facts, View};
+
+const REPORT: Spec = Spec {
+    arity: 2,
+    tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
+    since: "4.0.0",
+    ..DEFAULTS
+};
 
 pub(super) const COMMANDS: &[Spec] = &[
     Spec {
@@ -35,12 +43,17 @@ pub(super) const COMMANDS: &[Spec] = &[
             data_subcommand("memory|usage"),
             Spec {
                 name: "memory|stats",
-                arity: 2,
-                tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
-                since: "4.0.0",
                 summary: "Returns details of this node's memory usage.",
                 work: Work::Connection(stats),
-                ..DEFAULTS
+                ..REPORT
+            },
+            Spec {
+                name: "memory|doctor",
+                summary: "Reports this node's memory problems.",
+                work: Work::Connection(|_, view, _| {
+                    doctor(view, view.facts.as_deref().unwrap_or(&Facts::default())).into()
+                }),
+                ..REPORT
             },
             Spec { name: "memory|help", since: "4.0.0", ..HELP },
         ],
@@ -55,8 +68,10 @@ fn stats(_: &mut ConnectionState, view: &View, _: &[Bytes]) -> Ran {
     let part = |name: &str, value: f64| (Reply::text(name), Reply::Double(value));
     let (used, rss) = (facts.used_bytes, facts.rss_bytes);
     Reply::Map(vec![
+        number("peak.allocated", facts.peak_bytes.max(used)),
         number("total.allocated", used),
         number("replication.backlog", used.saturating_sub(facts.dataset_bytes)),
+        number("clients.normal", facts.client_bytes),
         number("keys.count", facts.keys),
         number("keys.bytes-per-key", facts.held_bytes.checked_div(facts.held_keys).unwrap_or(0)),
         number("dataset.bytes", facts.dataset_bytes),

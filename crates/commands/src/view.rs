@@ -9,9 +9,10 @@ use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Addresses, Member, Role, Standing};
 use keyval_types::{Database, Eviction, Incarnation, MeshId, NodeId, Now, RangeId};
 
-use super::client_control::ReplyMode;
+use super::client_control::{PauseMode, ReplyMode};
 use super::pubsub::Subscriptions;
 use super::pubsub::tracking::Tracking;
+use super::statistics::{CommandLog, CommandStats, Config, LatencyEvents};
 
 /// The version of Redis that we say we are, because clients' libraries decide by it what they may use.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -66,6 +67,8 @@ pub struct ConnectionState {
     pub is_blocked: bool,
     /// What it has subscribed to.
     pub subscriptions: Subscriptions,
+    /// Set by `MONITOR`.
+    pub is_monitor: bool,
     /// Set by `CLIENT TRACKING`.
     pub tracking: Option<Box<Tracking>>,
 }
@@ -231,8 +234,33 @@ pub struct Facts {
     pub commander_lease_expired: bool,
     /// Error replies, by their code.
     pub errors: BTreeMap<String, u64>,
-    /// Commands, by their names in the table: how many, and their time in microseconds.
+    /// Always empty.
+    #[deprecated(note = "use `command_stats`")]
     pub per_command: BTreeMap<String, (u64, u64)>,
+    /// The commands that were called or rejected, by their names in the table. Filled in for `Need::Statistics`.
+    pub command_stats: BTreeMap<&'static str, CommandStats>,
+    /// The command logs, by their kind. Filled in for `Need::Logs`.
+    pub command_logs: [CommandLog; 3],
+    /// Latency spikes. Filled in for `Need::Logs`.
+    pub latency_events: LatencyEvents,
+    /// The parameters of those three.
+    pub statistics: Config,
+    /// Reads that this node ran, and that found their key.
+    pub hits: u64,
+    /// Those that did not.
+    pub misses: u64,
+    /// Denied logins and commands, by the reason in `ACL LOG`.
+    pub acl_denials: BTreeMap<&'static str, u64>,
+    /// Bytes from clients in the last second.
+    pub bytes_in_per_second: u64,
+    /// Bytes to clients in the last second.
+    pub bytes_out_per_second: u64,
+    /// The highest sample of `used_bytes`.
+    pub peak_bytes: u64,
+    /// The memory of the host. Zero if unknown.
+    pub system_bytes: u64,
+    /// The `CLIENT PAUSE` in effect, and its remaining milliseconds.
+    pub pause: Option<(PauseMode, u64)>,
 }
 
 impl Facts {
@@ -247,15 +275,27 @@ impl Facts {
             (&mut self.bytes_out, earlier.bytes_out),
             (&mut self.expired, earlier.expired),
             (&mut self.evicted, earlier.evicted),
+            (&mut self.hits, earlier.hits),
+            (&mut self.misses, earlier.misses),
+            (&mut self.push_overflows, earlier.push_overflows),
         ] {
             *counter = counter.saturating_sub(before);
         }
-        self.errors.retain(|code, count| {
-            *count = count.saturating_sub(earlier.errors.get(code).copied().unwrap_or(0));
-            *count > 0
+        subtract_counts(&mut self.errors, &earlier.errors);
+        subtract_counts(&mut self.acl_denials, &earlier.acl_denials);
+        self.command_stats.retain(|name, stats| {
+            earlier.command_stats.get(name).into_iter().for_each(|earlier| stats.subtract(earlier));
+            !stats.is_empty()
         });
         self
     }
+}
+
+fn subtract_counts<K: Ord>(counts: &mut BTreeMap<K, u64>, earlier: &BTreeMap<K, u64>) {
+    counts.retain(|key, count| {
+        *count = count.saturating_sub(earlier.get(key).copied().unwrap_or(0));
+        *count > 0
+    });
 }
 
 impl View {

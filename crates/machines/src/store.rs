@@ -17,6 +17,7 @@ mod listening;
 mod recall;
 mod relief;
 mod scripts;
+mod statistics;
 mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -207,6 +208,7 @@ impl Store {
                 sent: Pool::new(SENT_PIECE),
                 garbage: Garbage::default(),
                 change_log: Some(Box::default()),
+                commands_by_range: Vec::new(),
                 watches: Watches::default(),
                 waiter_bytes: 0,
                 listening: Listening::default(),

@@ -34,6 +34,9 @@ impl FeatureLevel {
     /// Adds users and ACL rules, and the stored key with which peers authenticate each other.
     pub const SECURITY: Self = Self(6);
 
+    /// Adds the replicated event history, clock comparison in heartbeats, and the reports of `MESH TOP` and its relatives.
+    pub const OBSERVABILITY: Self = Self(7);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::SECURITY;

@@ -18,6 +18,7 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::node::Node;
 use crate::archive::{Archive, ArchiveError};
+use crate::commands::statistics::LatencyEvent;
 use crate::machines::store;
 use crate::messages::archive::Record;
 use crate::settings::ArchiveMode;
@@ -204,6 +205,7 @@ impl Writer {
         if !self.append(records, bytes) {
             return None;
         }
+        self.node.activity.logs.record_latency(LatencyEvent::ArchiveSync, start, self.node.now());
         // Measure before acknowledging, or the clients of this group would be counted twice.
         self.next.fill(&self.queue);
         if let Some(delay) = &mut self.delay {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
+use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::client::session::Session;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
@@ -50,6 +51,17 @@ pub struct Notify {
     pub requests: Vec<Request>,
 }
 
+/// Like [`Notify`], for requests whose replies are wanted. The channel closes after the last.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Query {
+    /// The client id.
+    pub client: u64,
+    pub requests: Vec<Request>,
+    /// Takes replies, each with the position of its request.
+    pub reply_to: UnboundedSender<Vec<(u32, Reply)>>,
+}
+
 /// Replies for a session, each with the position of its command in the batch.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -72,10 +84,14 @@ pub struct SubmitBlocking {
 pub struct BlockingAnswer(pub WaiterId, pub Reply);
 
 struct PendingBatch {
-    session: Addr<Session>,
-    /// Present for the request of a blocking command.
-    waiter: Option<WaiterId>,
+    reply_to: ReplyTo,
     unanswered: usize,
+}
+
+enum ReplyTo {
+    Session(Addr<Session>),
+    BlockingCommand(Addr<Session>, WaiterId),
+    Query(UnboundedSender<Vec<(u32, Reply)>>),
 }
 
 pub struct Router {
@@ -131,9 +147,12 @@ impl Router {
     fn send_replies(&mut self, ticket: u64, answers: Vec<(u32, Reply)>) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         pending.unanswered = pending.unanswered.saturating_sub(answers.len());
-        match pending.waiter {
-            None => deliver(&pending.session, Answers(answers)),
-            Some(id) => answers.into_iter().for_each(|(_, reply)| deliver(&pending.session, BlockingAnswer(id, reply))),
+        match &pending.reply_to {
+            ReplyTo::Session(session) => deliver(session, Answers(answers)),
+            ReplyTo::BlockingCommand(session, id) => {
+                answers.into_iter().for_each(|(_, reply)| deliver(session, BlockingAnswer(*id, reply)));
+            }
+            ReplyTo::Query(channel) => _ = channel.send(answers),
         }
         if pending.unanswered == 0 {
             self.pending.remove(&ticket);
@@ -173,7 +192,7 @@ impl Handler<Submit> for Router {
         let ticket = self.last_ticket;
         self.pending.insert(
             ticket,
-            PendingBatch { session: submit.session.clone(), waiter: None, unanswered: submit.requests.len() },
+            PendingBatch { reply_to: ReplyTo::Session(submit.session.clone()), unanswered: submit.requests.len() },
         );
         let Submit { client: session, requests, passes_on, reads_here, .. } = submit;
         self.node.record_progress(requests.iter().flat_map(|request| request.words.iter()).map(Bytes::len).sum());
@@ -193,6 +212,19 @@ impl Handler<Notify> for Router {
     }
 }
 
+impl Handler<Query> for Router {
+    type Result = ();
+
+    fn handle(&mut self, Query { client, requests, reply_to }: Query, context: &mut Context<Self>) {
+        if !requests.is_empty() {
+            // The ticket is the one that `Notify` takes next.
+            let pending = PendingBatch { reply_to: ReplyTo::Query(reply_to), unanswered: requests.len() };
+            self.pending.insert(self.last_ticket + 1, pending);
+            self.handle(Notify { client, requests }, context);
+        }
+    }
+}
+
 impl Handler<SubmitBlocking> for Router {
     type Result = ();
 
@@ -200,7 +232,8 @@ impl Handler<SubmitBlocking> for Router {
         self.last_ticket += 1;
         let (ticket, session) = (self.last_ticket, request.session);
         if let Some((session, id)) = reply_to {
-            self.pending.insert(ticket, PendingBatch { session, waiter: Some(id), unanswered: 1 });
+            self.pending
+                .insert(ticket, PendingBatch { reply_to: ReplyTo::BlockingCommand(session, id), unanswered: 1 });
         }
         self.step(Input::Submit { ticket, session, requests: vec![request], passes_on, reads_here: false }, context);
     }

@@ -1,4 +1,4 @@
-//! Performs the [`ServerAction`] of a `CONFIG`, `SAVE` or `SHUTDOWN` command.
+//! Performs the [`ServerAction`] of a command such as `CONFIG`, `SAVE` or `SHUTDOWN`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +9,6 @@ use actix_rt::time::timeout;
 
 use super::script_orders::{send_order, uncertain};
 use crate::actors::control::tasks;
-use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::commands::server::ServerAction;
@@ -29,7 +28,9 @@ pub fn start(node: &Arc<Node>, action: ServerAction) -> Option<Pending> {
     let node = node.clone();
     match action {
         ServerAction::Configure(changes) => return Some(Box::pin(configure(node, changes))),
-        ServerAction::ResetStats => *lock(&node.server.stats_at_reset) = info::facts(&node),
+        ServerAction::ResetStats => info::reset_stats(&node),
+        ServerAction::ResetCommandLog(kind) => node.activity.logs.reset_command_log(kind),
+        ServerAction::ResetLatency(events) => node.activity.logs.reset_latency(&events),
         ServerAction::Save(targets) => {
             let refusal = |why| Reply::error(format!("ERR SAVE failed on {why}"));
             return Some(Box::pin(async move { save(&node, targets).await.map_err(refusal) }));

@@ -13,6 +13,7 @@ use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
 use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::state::activity;
 use crate::actors::state::long_steps::StepWatch;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
@@ -56,7 +57,7 @@ impl Heartbeat {
     /// Reports changes in this node's health to the machine, and sends the next health checks.
     fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
-        self.node.clients.measure(now);
+        activity::sample(&self.node);
         self.update_observed();
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;

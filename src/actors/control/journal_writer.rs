@@ -15,6 +15,7 @@ use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::environment::Simulated;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
+use crate::commands::statistics::LatencyEvent;
 use crate::io::journal::{Journal, JournalError};
 use crate::machines::election::Input;
 use crate::messages::election::Save;
@@ -69,7 +70,9 @@ impl JournalWriter {
         let mut batch = vec![first];
         batch.extend(std::iter::from_fn(|| self.queue.try_recv().ok()));
         let highest = batch.iter().map(|save| save.number).max().expect("the batch is not empty");
+        let start = self.node.now().instant;
         let result = self.journal.write(&batch).or_else(|error| self.retry(error, &batch));
+        self.node.activity.logs.record_latency(LatencyEvent::JournalSync, start, self.node.now());
         let failure = result.as_ref().err().map(ToString::to_string);
         deliver(&self.election, failure.map_or(Input::Persisted(highest), Input::DiskFailed));
         result.is_ok()

@@ -28,7 +28,7 @@ use crate::actors::runtime::read_batching;
 use crate::io::clock;
 use crate::io::streams::Stream;
 use crate::messages::peer::PROTOCOL;
-use crate::types::Now;
+use crate::types::{Instant, Now};
 
 /// The world in which a node runs.
 #[derive(Clone)]
@@ -80,6 +80,16 @@ impl Environment {
             Self::Real => clock::now(),
             #[cfg(test)]
             Self::Simulated(simulated) => simulated.now(),
+        }
+    }
+
+    /// The monotonic part of [`Environment::now`], at half its cost.
+    #[inline]
+    pub fn instant(&self) -> Instant {
+        match self {
+            Self::Real => clock::instant(),
+            #[cfg(test)]
+            Self::Simulated(simulated) => simulated.now().instant,
         }
     }
 

@@ -28,6 +28,13 @@ impl ClientPause {
         self.writes_until.store(0, Ordering::Relaxed);
     }
 
+    /// The pause in effect and its remaining milliseconds, if any.
+    pub fn remaining(&self, now: Instant) -> Option<(PauseMode, u64)> {
+        let mode = self.mode(now)?;
+        let until = if mode == PauseMode::All { &self.all_until } else { &self.writes_until };
+        Some((mode, Instant(until.load(Ordering::Relaxed)).since(now).as_millis() as u64))
+    }
+
     /// The pause in effect, if any.
     #[inline]
     pub fn mode(&self, now: Instant) -> Option<PauseMode> {

@@ -11,10 +11,11 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::client_memory::ClientMemory;
 use crate::actors::state::client_pause::ClientPause;
 use crate::actors::state::pushes::PushQueue;
+use crate::commands::statistics::error_code;
 use crate::commands::view::{ClientInfo, ConnectionState, Door};
 use crate::types::Instant;
 
-/// Bounds the error statistics, in case error codes ever come from user input.
+/// Bounds the error statistics, because a script can make up error codes. Further codes count as `ERR`.
 const MAX_ERROR_CODES: usize = 128;
 
 #[derive(Debug)]
@@ -54,8 +55,8 @@ pub struct Clients {
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// The time of the last sample, the command count then, and the resulting rate.
-    last_sample: Mutex<(Instant, u64, u64)>,
+    /// The time of the last sample, the [traffic](Self::traffic) then, and the resulting rates.
+    last_sample: Mutex<(Instant, [u64; 3], [u64; 3])>,
 }
 
 impl Client {
@@ -181,12 +182,12 @@ impl Clients {
 
     /// Counts an error reply under its code.
     pub fn record_error(&self, text: &str) {
-        let code = text.split(' ').next().unwrap_or_default();
-        let mut errors = lock(&self.errors);
+        let (code, mut errors) = (error_code(text), lock(&self.errors));
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
-        } else if errors.len() < MAX_ERROR_CODES {
-            errors.insert(code.into(), 1);
+        } else {
+            let code = if errors.len() < MAX_ERROR_CODES { code } else { "ERR" };
+            *errors.entry(code.into()).or_default() += 1;
         }
     }
 
@@ -194,19 +195,19 @@ impl Clients {
         lock(&self.errors).clone()
     }
 
-    /// Samples the command rate, at most once a second.
+    /// Samples the rates of the traffic, at most once a second.
     pub fn measure(&self, now: Instant) {
         let mut last_sample = lock(&self.last_sample);
         let span = now.since(last_sample.0);
         if span >= Duration::from_secs(1) {
-            let commands = self.commands.load(Ordering::Relaxed);
-            let rate = (commands - last_sample.1) as f64 / span.as_secs_f64();
-            *last_sample = (now, commands, rate as u64);
+            let traffic: [u64; 3] = self.traffic().into();
+            let rate = |index: usize| ((traffic[index] - last_sample.1[index]) as f64 / span.as_secs_f64()) as u64;
+            *last_sample = (now, traffic, std::array::from_fn(rate));
         }
     }
 
-    /// Commands per second at the last sample.
-    pub fn rate(&self) -> u64 {
+    /// Commands, bytes in and bytes out per second at the last sample.
+    pub fn rates(&self) -> [u64; 3] {
         lock(&self.last_sample).2
     }
 

@@ -1,18 +1,24 @@
 //! Collects the counters and gauges that `INFO` and the metrics report.
 
+use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use keyval_machines::availability::commander_lease_expired;
 
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::activity::command_stats;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
+use crate::commands::connection::Need;
+use crate::commands::statistics::LogKind;
 use crate::commands::view::Facts;
 
 pub fn facts(node: &Node) -> Facts {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();
     let (connections, connections_refused) = node.clients.connection_counts();
+    let [commands_per_second, bytes_in_per_second, bytes_out_per_second] = node.clients.rates();
+    let (hits, misses) = node.activity.lookups();
     let (process, server) = (process_usage(), &node.server);
     let sum = |counter: fn(&WorkerStats) -> &AtomicU64| node.sum(counter);
     Facts {
@@ -32,7 +38,16 @@ pub fn facts(node: &Node) -> Facts {
         pubsub: node.pubsub.with(|broker, _| broker.stats()),
         push_overflows: node.pubsub.overflows.load(Relaxed),
         commands,
-        commands_per_second: node.clients.rate(),
+        commands_per_second,
+        bytes_in_per_second,
+        bytes_out_per_second,
+        hits,
+        misses,
+        acl_denials: lock(&node.activity.acl_denials).clone(),
+        statistics: node.activity.logs.config(),
+        peak_bytes: node.activity.peak_bytes.load(Relaxed),
+        system_bytes: *SYSTEM_BYTES,
+        pause: node.clients.pause.remaining(node.now().instant),
         bytes_in,
         bytes_out,
         keys: sum(|stats| &stats.keys),
@@ -64,10 +79,35 @@ pub fn facts(node: &Node) -> Facts {
     }
 }
 
-/// The facts for `INFO`, whose counters start at the last `CONFIG RESETSTAT`. Metrics never go back.
-pub fn facts_since_reset(node: &Node) -> Facts {
-    facts(node).since(&lock(&node.server.stats_at_reset))
+/// The facts that a command needs. Their counters start at the last `CONFIG RESETSTAT`, whereas metrics never go back.
+pub fn facts_since_reset(node: &Node, need: Need) -> Facts {
+    let (mut facts, logs) = (facts(node), &node.activity.logs);
+    match need {
+        Need::Statistics => facts.command_stats = command_stats(node),
+        Need::Logs => {
+            facts.command_logs = LogKind::ALL.map(|kind| logs.command_log(kind));
+            facts.latency_events = logs.latency_events();
+        }
+        _ => {}
+    }
+    facts.since(&lock(&node.server.stats_at_reset))
 }
+
+/// `CONFIG RESETSTAT`
+pub fn reset_stats(node: &Node) {
+    let mut facts = facts(node);
+    facts.command_stats = command_stats(node);
+    node.activity.peak_bytes.store(facts.used_bytes, Relaxed);
+    *lock(&node.server.stats_at_reset) = facts;
+}
+
+/// The memory of the host, from `/proc`. Zero on other systems.
+static SYSTEM_BYTES: LazyLock<u64> = LazyLock::new(|| {
+    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let kib =
+        text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    kib.unwrap_or(0) << 10
+});
 
 fn keys_of_database(node: &Node, number: usize) -> (u64, u64) {
     let counters = node.stats.iter().map(|stats| &stats.by_database[number]);

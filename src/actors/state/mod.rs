@@ -3,6 +3,7 @@
 //! Everything imports this module, so it imports none of its users: actors are reached through the type-erased
 //! addresses in `addresses`, with the plain messages in `messages`.
 
+pub mod activity;
 pub mod addresses;
 pub mod archive;
 pub mod client_memory;

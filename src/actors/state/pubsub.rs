@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use actix_rt::time::timeout;
+use bytes::Bytes;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Mesh};
 use tokio::sync::Notify;
@@ -27,6 +28,8 @@ pub struct PubSub {
     state: Mutex<State>,
     /// Mirrors [`Broker::has_trackers`] for the stores.
     pub has_trackers: Arc<AtomicBool>,
+    /// Mirrors [`Broker::has_monitors`] for the sessions and stores.
+    pub has_monitors: Arc<AtomicBool>,
     /// How many clients were disconnected because their pushes exceeded the limit.
     pub overflows: AtomicU64,
     /// Notified when a wait for confirmations may be over.
@@ -58,6 +61,7 @@ impl PubSub {
         Self {
             state: Mutex::new(state),
             has_trackers: Arc::default(),
+            has_monitors: Arc::default(),
             overflows: AtomicU64::new(0),
             peers_changed: Notify::new(),
             output_limit,
@@ -75,12 +79,31 @@ impl PubSub {
         announcements.chunks(64).for_each(|part| self.with(|broker, effects| broker.announce(part, effects)));
     }
 
+    /// Whether any client of the mesh wants to see this node's commands.
+    #[inline]
+    pub fn is_monitored(&self) -> bool {
+        self.has_monitors.load(Ordering::Acquire)
+    }
+
+    /// Sends a line to the monitors. A node whose connection is congested misses it, so that the connection does not break.
+    pub fn show_command(&self, line: &Bytes) {
+        self.change(|State { broker, effects, listeners, .. }| {
+            broker.show_command(line, effects);
+            effects.retain(|effect| match effect {
+                Effect::Respond(peer, _) => listeners.get(peer).is_some_and(|outbox| outbox.has_room()),
+                _ => true,
+            });
+        });
+    }
+
     fn change<T>(&self, act: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = act(&mut state);
-        // Before any confirmation leaves. Every write reads the flag, so it is stored only when it changes.
-        if self.has_trackers.load(Ordering::Relaxed) != state.broker.has_trackers() {
-            self.has_trackers.store(state.broker.has_trackers(), Ordering::Release);
+        // Before any confirmation leaves. Every worker reads the flags, so they are stored only when they change.
+        let flags =
+            [(&self.has_trackers, state.broker.has_trackers()), (&self.has_monitors, state.broker.has_monitors())];
+        for (flag, value) in flags.into_iter().filter(|(flag, value)| flag.load(Ordering::Relaxed) != *value) {
+            flag.store(value, Ordering::Release);
         }
         for effect in std::mem::take(&mut state.effects) {
             match effect {

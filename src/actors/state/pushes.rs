@@ -82,6 +82,7 @@ impl PushQueue {
 fn size(push: &Push) -> usize {
     let contents = match push {
         Push::Message(publication, _) => publication.channel.len() + publication.message.len(),
+        Push::Monitor(line) => line.len(),
         Push::Subscription { name, .. } => name.as_ref().map_or(0, Bytes::len),
         Push::Invalidate(keys) | Push::Redirected(keys) => {
             keys.iter().flatten().map(|key| size_of::<Bytes>() + key.len()).sum()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use actix::{Message, Recipient};
 use bytes::{Buf, BytesMut};
 use keyval_engine::commands::ReplyWriter;
+use keyval_engine::commands::tally::Lookups;
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
 
 use crate::actors::runtime::mailbox::deliver;
@@ -31,6 +32,8 @@ pub struct Bundle {
     pub commands: BytesMut,
     /// One for each command that has run.
     pub answers: VecDeque<Answer>,
+    /// One for each of `answers`.
+    pub costs: VecDeque<Cost>,
     /// The replies of [`Answer::Encoded`], concatenated.
     pub encoded: BytesMut,
 }
@@ -61,6 +64,14 @@ pub enum Answer {
     Waiting,
 }
 
+/// What the worker measured of one command. The session counts it, unless it discards the reply and runs the command again.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cost {
+    /// Zero for a cheap command.
+    pub nanos: u64,
+    pub lookups: Lookups,
+}
+
 impl Bundle {
     /// A bundle with room for `count` replies of `bytes` in total.
     pub fn new(sender: Sender, index: usize, commands: BytesMut, (count, bytes): (usize, usize)) -> Self {
@@ -69,6 +80,7 @@ impl Bundle {
             index,
             commands,
             answers: VecDeque::with_capacity(count),
+            costs: VecDeque::with_capacity(count),
             encoded: BytesMut::with_capacity(bytes),
         }
     }
@@ -76,7 +88,7 @@ impl Bundle {
     /// Executes the bundle on the worker of this thread. `now` was read after it arrived.
     pub fn execute(mut self, worker: &Worker, now: Now) {
         let ticket = worker.waiting.next_ticket();
-        self.execute_all(&mut worker.store(), now, ticket);
+        self.execute_all(worker, now, ticket);
         match self.answers.iter().filter(|answer| matches!(answer, Answer::Waiting)).count() {
             0 => self.send_back(),
             waiting => worker.waiting.enter_bundle(ticket, self, waiting),
@@ -92,18 +104,25 @@ impl Bundle {
         deliver(&*self.sender.session.clone(), self);
     }
 
-    fn execute_all(&mut self, store: &mut Store, now: Now, ticket: u64) {
+    fn execute_all(&mut self, worker: &Worker, now: Now, ticket: u64) {
+        let (store, clock) = (&mut *worker.store(), &worker.node.environment);
+        worker.collect_tally(store);
         let mut commands = std::mem::take(&mut self.commands);
         let (mut lookahead, mut consumed) = (Lookahead::default(), 0);
         'commands: while lookahead.fill(&commands[consumed..], store, self.sender.database, GROUP) > 0 {
             lookahead.prefetch(store);
             for (call, length) in lookahead.calls() {
+                let is_cheap = worker.metered(call.call.command, call.call.args.len()).is_cheap;
+                let start = (!is_cheap).then(|| clock.instant());
                 let Some(answer) = self.execute_one(&call, store, now, ticket) else { break 'commands };
+                let nanos = start.map_or(0, |start| clock.instant().0.saturating_sub(start.0));
                 self.answers.push_back(answer);
+                self.costs.push_back(Cost { nanos, lookups: store.tally().take_lookups() });
                 consumed += length;
             }
         }
         drop(lookahead);
+        worker.collect_tally(store);
         commands.advance(consumed);
         self.commands = commands;
     }

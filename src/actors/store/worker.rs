@@ -25,6 +25,7 @@ use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
+use crate::actors::store::meter::CommandIds;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, heartbeat, ownership};
@@ -62,6 +63,7 @@ pub struct Worker {
     /// One input and one output buffer, lent to the session whose turn it is.
     buffers: [Cell<BytesMut>; 2],
     pub(super) counted: Cell<Counted>,
+    pub(super) command_ids: CommandIds,
     /// The version of the large transfers that the machine knows.
     transfers_version: Cell<u64>,
 }
@@ -112,6 +114,7 @@ impl Worker {
     pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
+        store.tally().enable(node.pubsub.has_monitors.clone());
         let worker = Rc::new(Self {
             number,
             waiting: Waiting::default(),
@@ -125,6 +128,7 @@ impl Worker {
             expected: RefCell::default(),
             buffers: Default::default(),
             counted: Cell::default(),
+            command_ids: CommandIds::default(),
             transfers_version: Cell::new(0),
         });
         WORKERS.with_borrow_mut(|workers| {
@@ -200,6 +204,7 @@ impl Worker {
         tally.unarchived_changes.store(self.store().unarchived_changes(), Ordering::Relaxed);
         // Rates are taken of this, over spans of a few beats.
         tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
+        self.collect_tally(&mut self.store());
         self.waiting.answer_all(&self.node);
     }
 

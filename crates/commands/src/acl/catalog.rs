@@ -8,12 +8,9 @@ use crate::table::lookup;
 /// Valkey's commands that are missing from the table. Rules may name them, so that an existing ACL file loads.
 const VALKEY_COMMANDS: &str = "\
     clusterscan cluster|bumpepoch cluster|cancelslotmigrations cluster|flushslot cluster|flushslots \
-    cluster|migrateslots cluster|saveconfig cluster|syncslots commandlog commandlog|get commandlog|help \
-    commandlog|len commandlog|reset debug failover latency latency|doctor latency|graph latency|help \
-    latency|histogram latency|history latency|latest latency|reset lolwut memory|doctor memory|malloc-stats \
-    memory|purge migrate module module|help module|list module|load module|loadex module|unload monitor move \
-    pfdebug pfselftest psync replconf replicaof restore-asking slaveof slowlog slowlog|get slowlog|help \
-    slowlog|len slowlog|reset swapdb sync";
+    cluster|migrateslots cluster|saveconfig cluster|syncslots debug failover lolwut memory|malloc-stats \
+    memory|purge migrate module module|help module|list module|load module|loadex module|unload move \
+    pfdebug pfselftest psync replconf replicaof restore-asking slaveof swapdb sync";
 
 /// The [`Catalog`](keyval_acl::Catalog) of the command table.
 pub fn find_name(name: &str) -> Option<NameKind> {

@@ -3,6 +3,7 @@
 use keyval_messages::config::ConfigChange;
 
 use super::values;
+use crate::statistics::{Config, LogKind, Percentiles};
 use crate::view::{Door, Facts, View};
 
 pub(super) const IMMUTABLE: &str = "can't set immutable config";
@@ -24,6 +25,8 @@ enum Kind {
     Effective(Getter, fn(&View, &[u8]) -> Result<ConfigChange, String>),
     /// It has no effect. The text is its default.
     Remembered(&'static str, Validator),
+    /// It takes effect on every node, and is stored as text under this name, which an alias shares.
+    Statistic(&'static str, fn(&Config) -> String, Validator),
     /// It can only be set to the value that it has.
     ReadOnly(Getter),
 }
@@ -34,6 +37,23 @@ const fn remembered(name: &'static str, default: &'static str, validate: Validat
 
 const fn read_only(name: &'static str, get: Getter) -> Parameter {
     Parameter { name, kind: Kind::ReadOnly(get) }
+}
+
+const fn statistic(name: &'static str, get: fn(&Config) -> String, validate: Validator) -> Parameter {
+    Parameter { name, kind: Kind::Statistic(name, get, validate) }
+}
+
+/// The threshold of the log `LogKind::ALL[KIND]`.
+const fn log_threshold<const KIND: usize>() -> Parameter {
+    statistic(
+        Config::THRESHOLDS[KIND],
+        |config| config.logs[KIND].threshold.map_or_else(|| "-1".into(), |threshold| threshold.to_string()),
+        |text| Ok(values::integer(text, -1..=i64::MAX)?.to_string()),
+    )
+}
+
+const fn log_length<const KIND: usize>() -> Parameter {
+    statistic(Config::LENGTHS[KIND], |config| config.logs[KIND].max_len.to_string(), count)
 }
 
 pub(super) static PARAMETERS: &[Parameter] = &[
@@ -75,6 +95,25 @@ pub(super) static PARAMETERS: &[Parameter] = &[
             |view, text| unless_default(text, |text| max_clients(view, text)).map(ConfigChange::MaxClients),
         ),
     },
+    Parameter { name: "slowlog-log-slower-than", ..log_threshold::<{ LogKind::Slow as usize }>() },
+    Parameter { name: "slowlog-max-len", ..log_length::<{ LogKind::Slow as usize }>() },
+    log_threshold::<{ LogKind::Slow as usize }>(),
+    log_length::<{ LogKind::Slow as usize }>(),
+    log_threshold::<{ LogKind::LargeRequest as usize }>(),
+    log_length::<{ LogKind::LargeRequest as usize }>(),
+    log_threshold::<{ LogKind::LargeReply as usize }>(),
+    log_length::<{ LogKind::LargeReply as usize }>(),
+    statistic(Config::LATENCY_THRESHOLD, |config| config.latency_threshold_ms.to_string(), count),
+    statistic(
+        Config::LATENCY_TRACKING,
+        |config| yes_or_no(config.tracks_latency),
+        |text| Ok(values::boolean(text)?.to_string()),
+    ),
+    statistic(
+        Config::PERCENTILES,
+        |config| config.percentiles.to_string(),
+        |text| Ok(String::from_utf8_lossy(text).parse::<Percentiles>()?.to_string()),
+    ),
     remembered("save", "", values::save_points),
     remembered("hz", "10", |text| Ok(values::integer(text, 0..=INT_MAX)?.clamp(1, 500).to_string())),
     remembered("hash-max-listpack-entries", "512", count),
@@ -111,6 +150,7 @@ impl Parameter {
     pub fn value(&self, view: &View) -> String {
         match self.kind {
             Kind::Effective(get, _) | Kind::ReadOnly(get) => get(view),
+            Kind::Statistic(_, get, _) => view.facts.as_ref().map(|facts| get(&facts.statistics)).unwrap_or_default(),
             Kind::Remembered(default, _) => {
                 let stored = view.config().and_then(|config| config.remembered.get(self.name));
                 stored.map_or(default, String::as_str).into()
@@ -124,6 +164,10 @@ impl Parameter {
             Kind::Effective(_, parse) => parse(view, text).map(Some),
             Kind::Remembered(_, validate) => {
                 Ok(Some(ConfigChange::Remember { name: self.name.into(), value: validate(text)? }))
+            }
+            Kind::Statistic(name, _, validate) => {
+                let value = unless_default(text, validate)?.unwrap_or_else(|| "default".into());
+                Ok(Some(ConfigChange::Remember { name: name.into(), value }))
             }
             Kind::ReadOnly(get) if text.eq_ignore_ascii_case(get(view).as_bytes()) => Ok(None),
             Kind::ReadOnly(_) => Err(IMMUTABLE.into()),

@@ -36,6 +36,11 @@ pub(super) fn memory(text: &[u8]) -> Result<u64, String> {
     bytes.ok_or_else(|| "argument must be a memory value".into())
 }
 
+pub(super) fn boolean(text: &[u8]) -> Result<bool, String> {
+    let is = |name: &[u8]| text.eq_ignore_ascii_case(name);
+    if is(b"yes") || is(b"no") { Ok(is(b"yes")) } else { Err("argument must be 'yes' or 'no'".into()) }
+}
+
 pub(super) fn eviction(text: &[u8]) -> Result<Eviction, String> {
     let found = Eviction::ALL.into_iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
     found.map(|(_, policy)| policy).ok_or_else(|| {

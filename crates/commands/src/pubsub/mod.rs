@@ -11,7 +11,7 @@ use keyval_machines::broker::{Broker, Scope};
 use keyval_messages::client::Reply;
 use keyval_messages::pubsub::Topic;
 
-use super::spec::{Spec, Work};
+use super::spec::{Flags, Spec, Work};
 use super::view::ConnectionState;
 pub use pushes::{encode_push, encode_redirect_broken};
 pub(super) use table::COMMANDS;
@@ -32,6 +32,8 @@ pub enum Command {
     Query(fn(&Broker, Scope, &[Bytes]) -> Reply),
     /// `CLIENT TRACKING`.
     Tracking,
+    /// `MONITOR`.
+    Monitor,
 }
 
 /// The numbers of a connection's subscriptions.
@@ -78,6 +80,14 @@ pub(super) fn check_subscriber(state: &ConnectionState, spec: &Spec) -> Result<(
         "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
         spec.name
     )))
+}
+
+/// Refuses a data command of a monitor, in Valkey's words.
+pub(super) fn check_monitor(state: &ConnectionState, spec: &Spec) -> Result<(), Reply> {
+    match state.is_monitor && (spec.writes() || spec.flags.has(Flags::READONLY)) {
+        true => Err(Reply::error("ERR Replica can't interact with the keyspace")),
+        false => Ok(()),
+    }
 }
 
 /// `PUBSUB CHANNELS [pattern]`

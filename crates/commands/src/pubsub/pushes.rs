@@ -29,6 +29,7 @@ pub fn encode_push(push: Push, state: &ConnectionState, out: &mut BytesMut) {
             encode("message", &[Reply::bulk("__redis__:invalidate"), key_list(keys)], protocol, out);
         }
         Push::Invalidate(_) | Push::Redirected(_) => {}
+        Push::Monitor(line) => [&b"+"[..], &line, b"\r\n"].iter().for_each(|part| out.extend_from_slice(part)),
     }
 }
 

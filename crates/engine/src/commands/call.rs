@@ -63,7 +63,12 @@ impl<'a> Call<'a> {
     #[inline(always)]
     pub fn run(self, txn: &mut Txn<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
         txn.notify_misses(&self);
-        (self.command.work.handler)(txn, self.args, reply)
+        let reads_one_key = txn.observe(&self);
+        let result = (self.command.work.handler)(txn, self.args, reply);
+        if reads_one_key {
+            txn.count_lookup(result.is_ok());
+        }
+        result
     }
 }
 

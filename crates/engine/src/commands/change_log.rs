@@ -11,6 +11,7 @@ use keyval_messages::changes::{LARGE, put_change};
 use keyval_messages::writes::WriteRef;
 
 use super::outbox::{Mark, Outbox};
+use super::tally::Tally;
 use crate::keyspace::collection::{CollectionId, Stored};
 use crate::keyspace::{Element, Hint, Keyspace};
 
@@ -34,6 +35,8 @@ pub struct ChangeLog {
     pub(super) scratch: Vec<u8>,
     /// The messages of the transaction. A caller that commits takes them first.
     pub outbox: Outbox,
+    /// The statistics of this transaction and earlier ones. Neither a commit nor a rollback changes them.
+    pub tally: Tally,
 }
 
 /// A state of a [`ChangeLog`] that the transaction can return to.
@@ -72,6 +75,17 @@ enum Undo {
 }
 
 impl ChangeLog {
+    /// An empty log for a transaction that runs on another thread.
+    pub fn fork(&self) -> Self {
+        Self { tally: self.tally.fork(), ..Self::default() }
+    }
+
+    /// Takes the changes of a [fork](Self::fork) in place of its own, and adds the fork's tally.
+    pub fn join(&mut self, mut fork: Self) {
+        self.tally.join(std::mem::take(&mut fork.tally));
+        *self = Self { tally: std::mem::take(&mut self.tally), ..fork };
+    }
+
     /// Whether the transaction changed nothing.
     #[inline]
     pub fn is_empty(&self) -> bool {
@@ -202,7 +216,7 @@ impl ChangeLog {
     #[inline]
     fn reset(&mut self) {
         if self.bytes.capacity() > MAX_REUSED_BYTES || self.staged.capacity() > MAX_REUSED_CHANGES {
-            *self = Self::default();
+            *self = Self { tally: std::mem::take(&mut self.tally), ..Self::default() };
         }
         self.staged.clear();
         self.bytes.clear();

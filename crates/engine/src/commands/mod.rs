@@ -56,6 +56,7 @@ mod string_numbers;
 mod string_parts;
 mod strings;
 mod table;
+pub mod tally;
 pub mod transaction;
 pub mod transaction_id;
 mod txn;

@@ -108,6 +108,7 @@ impl Broker {
                 self.invalidate_prefixes(keys, spared, effects);
             }
             Announcement::Flushed => self.flush_caches(effects),
+            Announcement::Command(line) => self.push_to_mesh_monitors(line, effects),
         }
     }
 
@@ -144,6 +145,7 @@ impl Broker {
                 matching.for_each(|(_, listeners)| add(listeners));
             }
             Announcement::Flushed => self.trackers().for_each(add),
+            Announcement::Command(_) => self.mesh_monitors().into_iter().for_each(add),
         }
         nodes
     }

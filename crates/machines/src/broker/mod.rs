@@ -10,6 +10,7 @@
 //! Commands need its results at once, so the broker has methods in place of one input type. It is as pure as any machine.
 
 mod delivery;
+mod monitors;
 mod peers;
 mod read_keys;
 #[cfg(test)]
@@ -57,6 +58,8 @@ pub enum Push {
     Invalidate(Option<Vec<Bytes>>),
     /// The same, passed on by a client that tracks with `REDIRECT`.
     Redirected(Option<Vec<Bytes>>),
+    /// A line of `MONITOR`, or the `OK` before the first.
+    Monitor(Bytes),
 }
 
 /// What the broker asks for.
@@ -123,6 +126,8 @@ pub struct Broker {
     bytes: usize,
     /// The clients that want no invalidations for their own writes.
     no_loop: BTreeSet<u64>,
+    /// The monitors that see only this node's commands.
+    node_monitors: BTreeSet<u64>,
     read_keys: ReadKeys,
     peers: Peers,
 }
@@ -136,6 +141,7 @@ impl Broker {
             clients: BTreeMap::new(),
             bytes: 0,
             no_loop: BTreeSet::new(),
+            node_monitors: BTreeSet::new(),
             read_keys: ReadKeys::default(),
             peers: Peers::default(),
         }
@@ -197,6 +203,9 @@ impl Broker {
         }
         self.peers.send_changes(now, changed, effects);
         self.no_loop.remove(&client);
+        if topics.contains(&Topic::Monitor) {
+            self.node_monitors.remove(&client);
+        }
         if self.listeners[Topic::ReadKeys as usize].values().all(|listeners| listeners.clients.is_empty()) {
             self.read_keys = ReadKeys::default();
         }
@@ -296,7 +305,7 @@ impl Broker {
                 self.count_of(client, Topic::Channel) + self.count_of(client, Topic::Pattern)
             }
             Topic::ShardChannel => self.count_of(client, topic),
-            Topic::Prefix | Topic::ReadKeys => return,
+            Topic::Prefix | Topic::ReadKeys | Topic::Monitor => return,
         };
         effects.push(Effect::Push(client, Push::Subscription { topic, is_added, name, count }));
     }

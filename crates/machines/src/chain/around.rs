@@ -181,6 +181,8 @@ pub struct Around {
     pub garbage: Garbage,
     /// The changes of the command that is running. Empty between commands, and taken out during a commit.
     pub change_log: Option<Box<ChangeLog>>,
+    /// How many data commands each range has run, by the range's number.
+    pub commands_by_range: Vec<u64>,
     pub watches: Watches,
     /// The memory of the waiters in all ranges.
     pub waiter_bytes: usize,
@@ -199,6 +201,15 @@ impl Around {
     #[inline]
     pub fn change_log(&mut self) -> &mut ChangeLog {
         self.change_log.as_mut().expect("no commit is under way")
+    }
+
+    #[inline(always)]
+    pub fn count_command(&mut self, range: RangeId) {
+        let index = usize::from(range.0);
+        if index >= self.commands_by_range.len() {
+            self.commands_by_range.resize(index + 1, 0);
+        }
+        self.commands_by_range[index] += 1;
     }
 
     /// Whether a range holds a pinned database.

@@ -163,6 +163,7 @@ impl RangeReplica {
             // The reply will probably wait for replication.
             reply.restart_as_value();
         }
+        let tally = ctx.around.change_log().tally.mark();
         run(self, reply, ctx);
         let status = match () {
             () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
@@ -173,7 +174,10 @@ impl RangeReplica {
         if status == Status::Blocked {
             ctx.around.scripts.note_blocked(invocation.is_direct);
             ctx.around.change_log().roll_back(&mut self.keyspace);
+            ctx.around.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();
+        } else if matches!(invocation.operation, Operation::Data(..)) {
+            ctx.around.count_command(self.range);
         }
         status
     }
@@ -221,7 +225,7 @@ impl RangeReplica {
             Operation::Other(request) => {
                 let answer = self.tell_follower(&request.words, ctx);
                 let answer = answer.or_else(|| self.watch_reply(Args(&arg_list(&request.words)), ctx));
-                let answer = answer.or_else(|| nothing_to_kill(request));
+                let answer = answer.or_else(|| nothing_to_kill(request)).or_else(|| self.key_count_reply(request));
                 return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
             }
         };

@@ -147,7 +147,7 @@ impl Around {
     #[inline]
     pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
         let (log, reply) = *self.scripts.finished.take()?;
-        *self.change_log() = log;
+        self.change_log().join(log);
         Some(reply)
     }
 }
@@ -179,7 +179,7 @@ impl RangeReplica {
             users: ctx.around.users(),
             audience: ctx.around.listening.audience.clone(),
             keyspace: std::mem::take(&mut self.keyspace),
-            log: ChangeLog::default(),
+            log: ctx.around.change_log().fork(),
             clock,
             stop: stop.clone(),
             reply: None,

@@ -73,6 +73,14 @@ enum State {
     },
 }
 
+/// A reply that is complete and not written yet.
+#[derive(Clone, Copy, Debug)]
+pub enum Known<'a> {
+    Value(&'a Reply),
+    /// It was encoded into this many bytes.
+    Encoded(usize),
+}
+
 /// What takes the replies of several ranges.
 #[derive(Debug)]
 enum Continuation {
@@ -174,6 +182,16 @@ impl Batch {
     /// The place that the next command will have.
     pub fn next_place(&self) -> u32 {
         (self.written + self.slots.len()) as u32
+    }
+
+    /// The reply of the command at a place, if it is complete and its writing has not begun.
+    #[inline]
+    pub fn known_at(&self, place: u32) -> Option<Known<'_>> {
+        match &self.slots.get((place as usize).checked_sub(self.written)?)?.state {
+            State::Ready(reply) => Some(Known::Value(reply)),
+            State::Encoded(bytes) => Some(Known::Encoded(bytes.len())),
+            _ => None,
+        }
     }
 
     /// Drops the replies of the commands from this place on, when they come.

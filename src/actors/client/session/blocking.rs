@@ -112,6 +112,7 @@ impl Session {
         self.blocking.next_attempt = command.next_attempt();
         if command.is_blocked() != was_blocked {
             self.node.clients.set_blocked(&self.client, !was_blocked);
+            self.note_blocked(!was_blocked);
         }
         effects.into_iter().for_each(|effect| self.perform_blocking(id, effect, context));
         self.arm_blocking_timer(context);
@@ -132,6 +133,7 @@ impl Session {
             Effect::Finish(reply) => {
                 (self.blocking.command, self.suspension, self.answered) = (None, Suspension::None, true);
                 self.node.clients.set_blocked(&self.client, false);
+                self.end_command(reply.as_ref());
                 let is_mute = std::mem::take(&mut self.is_suspended_mute);
                 reply.into_iter().filter(|_| !is_mute).for_each(|reply| self.reply(reply));
             }

@@ -17,9 +17,10 @@ use keyval_machines::direct::{MAX_ARGUMENTS, locate};
 
 use super::large_value::PIECE;
 use super::pipeline::Turn;
+use super::statistics::{RoundTimes, Sent, Summary};
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::store::bundle::{Answer, Bundle, Sender};
+use crate::actors::store::bundle::{Answer, Bundle, Cost, Sender};
 use crate::commands::errors;
 use crate::machines::store::GROUP;
 use crate::messages::chain::COPIED;
@@ -42,6 +43,8 @@ pub(super) struct Bundles {
     order: Vec<Source>,
     /// The commands for [`Source::Session`].
     independent: BytesMut,
+    /// All commands of the round, in case one has to be logged.
+    input: BytesMut,
     /// The input from the first per-key read on.
     reads: BytesMut,
     /// Each bundle at its index, once it is back.
@@ -53,9 +56,9 @@ pub(super) struct Bundles {
 #[derive(Clone, Copy, Debug)]
 enum Source {
     /// The next reply of the bundle at this index.
-    Bundle { index: u16, writes: bool },
+    Bundle { index: u16, writes: bool, sent: Sent },
     /// The header of a per-key read with this many elements.
-    Array(u16),
+    Array(u16, Sent),
     /// One of those elements: the next reply of the bundle at this index.
     Element(u16),
     /// The session runs the next of the independent commands.
@@ -113,6 +116,7 @@ impl Session {
             turn.unbundled_until = turn.commands + commands;
             return 0;
         }
+        let since = if turn.commands == 0 { turn.now.instant } else { self.node.environment.instant() };
         turn.commands += commands;
         self.round = self.round.wrapping_add(1);
         let (protocol, replica_reads) = (self.connection.protocol(), self.connection.accepts_replica_reads());
@@ -120,9 +124,9 @@ impl Session {
         let sender = Sender { session, round: self.round, protocol, replica_reads, database };
         let reply_bytes = self.last_write_bytes.div_ceil(order.len()).min(COPIED);
         let reads = BytesMut::from(&input[reads.unwrap_or(consumed)..consumed]);
-        let (since, returned) = (turn.now.instant, shares.iter().map(|_| None).collect());
+        let (input, returned) = (BytesMut::from(&input[..consumed]), shares.iter().map(|_| None).collect());
         self.bundles =
-            Some(Box::new(Bundles { since, order, independent, reads, returned, outstanding: shares.len() }));
+            Some(Box::new(Bundles { since, order, independent, input, reads, returned, outstanding: shares.len() }));
         let mut own = None;
         for (index, Share { worker, count, commands }) in shares.into_iter().enumerate() {
             let bundle = Bundle::new(sender.clone(), index, commands, (count, count * reply_bytes));
@@ -147,6 +151,8 @@ impl Session {
             });
         };
         let map = self.worker.store().key_map(self.connection.database())?;
+        let command = self.worker.metered(call.command, args.len());
+        let sent = Sent { command, start: round.consumed as u32, length: length as u32 };
         if let Some(key) = call.routing_key_in(map) {
             if !self.login.allows(call, self.connection.database())
                 || call.command.work.is_compound && !self.knows_script(call)
@@ -158,18 +164,18 @@ impl Session {
             if writes && round.reads.is_some() || worker == self.worker.number && round.order.is_empty() {
                 return None;
             }
-            round.add(worker, |index| Source::Bundle { index, writes }).extend_from_slice(&input[..length]);
+            round.add(worker, |index| Source::Bundle { index, writes, sent }).extend_from_slice(&input[..length]);
         } else {
-            (self.runs_per_key(call) && args.len() - 1 <= room).then(|| self.add_per_key(map, call, round))??;
+            (self.runs_per_key(call) && args.len() - 1 <= room).then(|| self.add_per_key(map, call, sent, round))??;
         }
         self.connection.command = call.command.name;
         Some(length)
     }
 
-    fn add_per_key(&self, map: KeyMap, call: Call<'_>, round: &mut Round) -> Option<()> {
+    fn add_per_key(&self, map: KeyMap, call: Call<'_>, sent: Sent, round: &mut Round) -> Option<()> {
         let workers: Vec<usize> = call.keys().map(|key| self.worker_for(map, key, false)).collect::<Option<_>>()?;
         round.reads.get_or_insert(round.consumed);
-        round.order.push(Source::Array(workers.len() as u16));
+        round.order.push(Source::Array(workers.len() as u16, sent));
         for (key, worker) in call.keys().zip(workers) {
             let commands = round.add(worker, Source::Element);
             commands.extend_from_slice(b"*2\r\n");
@@ -210,42 +216,107 @@ impl Session {
             self.connection.refresh(&self.node);
         }
         self.prepare_output();
-        for source in bundles.order {
+        let times = self.end_round(&mut bundles);
+        let mut order = std::mem::take(&mut bundles.order).into_iter();
+        while let Some(source) = order.next() {
             match source {
-                Source::Bundle { index, writes } => match &mut bundles.returned[usize::from(index)] {
-                    Some(bundle) => self.unpack_next(bundle, 0, context),
-                    None => self.reply(errors::given_up(writes)),
-                },
-                Source::Array(length) if is_joinable => {
-                    self.reply_encoded(|output| resp::encode_array(length.into(), output))
+                Source::Bundle { index, writes, sent } => {
+                    let taken = match &mut bundles.returned[usize::from(index)] {
+                        Some(bundle) => self.unpack_next(bundle, 0, context),
+                        None => Some(self.give_up_bundled(writes)),
+                    };
+                    taken.into_iter().for_each(|(reply, cost)| self.record_bundled(&times, sent, reply, cost));
                 }
-                Source::Array(_) => {
+                Source::Array(length, sent) if is_joinable => {
+                    let (reply, cost) = self.unpack_array(order.by_ref().take(length.into()), &mut bundles, context);
+                    self.record_bundled(&times, sent, reply, cost);
+                }
+                Source::Array(..) => {
                     while !bundles.reads.is_empty() {
                         self.dispatch_first(&mut bundles.reads, context);
                     }
                     break;
                 }
-                Source::Element(index) => {
-                    let bundle = bundles.returned[usize::from(index)].as_mut().expect("every bundle is back");
-                    self.unpack_next(bundle, ONE_ELEMENT.len(), context);
-                }
+                Source::Element(_) => unreachable!("an element is taken with its array"),
                 Source::Session => self.dispatch_first(&mut bundles.independent, context),
             }
         }
         self.answered = true;
     }
 
-    /// Takes the next reply of a bundle, without its first `skip` bytes.
-    fn unpack_next(&mut self, bundle: &mut Bundle, skip: usize, context: &mut Context<Self>) {
-        match bundle.answers.pop_front() {
+    fn end_round(&self, bundles: &mut Bundles) -> RoundTimes {
+        let first_write = bundles.order.iter().find_map(|source| match source {
+            Source::Bundle { writes: true, sent, .. } => Some(sent.start),
+            _ => None,
+        });
+        let span = (bundles.since, self.node.environment.instant());
+        RoundTimes::new(std::mem::take(&mut bundles.input), span, &bundles.returned, first_write)
+    }
+
+    /// Counts the commands of a round whose connection has closed.
+    pub(super) fn record_abandoned_round(&mut self) {
+        let Some(mut bundles) = self.bundles.take() else { return };
+        let times = self.end_round(&mut bundles);
+        for source in bundles.order {
+            if let Source::Bundle { sent, .. } | Source::Array(_, sent) = source {
+                self.record_bundled(&times, sent, Summary::encoded(0), Cost::default());
+            }
+        }
+    }
+
+    fn give_up_bundled(&mut self, writes: bool) -> (Summary, Cost) {
+        let reply = errors::given_up(writes);
+        let summary = Summary::of(&reply);
+        self.reply(reply);
+        (summary, Cost::default())
+    }
+
+    /// Joins the replies to the parts of a per-key read. Every bundle must be back and complete.
+    fn unpack_array(
+        &mut self,
+        elements: impl ExactSizeIterator<Item = Source>,
+        bundles: &mut Bundles,
+        context: &mut Context<Self>,
+    ) -> (Summary, Cost) {
+        self.reply_encoded(|output| resp::encode_array(elements.len(), output));
+        let (mut bytes, mut total) = (ONE_ELEMENT.len(), Cost::default());
+        for element in elements {
+            let Source::Element(index) = element else { unreachable!("the elements follow their array") };
+            let bundle = bundles.returned[usize::from(index)].as_mut().expect("every bundle is back");
+            let (reply, cost) = self.unpack_next(bundle, ONE_ELEMENT.len(), context).expect("every bundle is complete");
+            bytes += reply.bytes;
+            total.lookups.hits += cost.lookups.hits;
+            total.lookups.misses += cost.lookups.misses;
+        }
+        (Summary::encoded(bytes), total)
+    }
+
+    /// Takes the next reply of a bundle, without its first `skip` bytes. None if the command was declined, and is dispatched instead.
+    #[inline]
+    fn unpack_next(
+        &mut self,
+        bundle: &mut Bundle,
+        skip: usize,
+        context: &mut Context<Self>,
+    ) -> Option<(Summary, Cost)> {
+        let summary = match bundle.answers.pop_front() {
             Some(Answer::Encoded(length)) => {
                 self.reply_encoded(|output| output.extend_from_slice(&bundle.encoded[skip..length]));
                 bundle.encoded.advance(length);
+                Summary::encoded(length - skip)
             }
-            Some(Answer::Value(reply)) => self.reply(reply),
+            Some(Answer::Value(reply)) => {
+                let summary = Summary::of(&reply);
+                self.reply(reply);
+                summary
+            }
             Some(Answer::Waiting) => unreachable!("a bundle returns when nothing in it waits"),
-            None => self.dispatch_first(&mut bundle.commands, context),
-        }
+            None => {
+                self.dispatch_first(&mut bundle.commands, context);
+                return None;
+            }
+        };
+        Some((summary, bundle.costs.pop_front().unwrap_or_default()))
     }
 
     fn dispatch_first(&mut self, commands: &mut BytesMut, context: &mut Context<Self>) {
@@ -263,7 +334,7 @@ fn elements_are_encoded(bundles: &Bundles) -> bool {
     bundles.order.iter().all(|source| match *source {
         Source::Bundle { index, .. } => answers[usize::from(index)].next().is_some(),
         Source::Element(index) => matches!(answers[usize::from(index)].next(), Some(Answer::Encoded(_))),
-        Source::Array(_) | Source::Session => true,
+        Source::Array(..) | Source::Session => true,
     })
 }
 

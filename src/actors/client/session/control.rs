@@ -30,6 +30,7 @@ impl Session {
             || state.tracking.is_some()
             || state.no_touch
             || state.only_listens()
+            || self.node.pubsub.is_monitored()
             || self.node.clients.pause.mode(now).is_some()
     }
 

@@ -6,9 +6,11 @@ use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
 use super::Session;
 use super::large_value::PIECE;
 use super::pipeline::Turn;
+use super::statistics::{Run, Summary};
 use crate::actors::runtime::read_batching;
 use crate::machines::store::{GROUP, Store, Way};
 use crate::resp;
+use crate::types::Instant;
 
 /// A longer command is not copied just to prefetch its key together with those of other clients.
 const MAX_ANNOUNCED_BYTES: usize = 2 << 10;
@@ -32,25 +34,50 @@ impl Session {
         self.prepare_output();
         let worker = self.worker.clone();
         let (mut store, mut lookahead, mut consumed) = (worker.store(), Lookahead::default(), 0);
+        // The last clock reading, unless other commands have run since.
+        let mut since = (turn.commands == 0).then_some(turn.now.instant);
         while consumed < input.len() {
             if lookahead.fill(&input[consumed..], &store, self.connection.database(), turn.lookahead) == 0 {
                 match lookahead.rejected() {
-                    Some((call, length)) if self.execute_per_key(call, &mut store, turn) => consumed += length,
+                    Some((call, length)) if self.execute_per_key(call, length, &mut store, turn) => consumed += length,
                     _ => break,
                 }
-            } else if !self.announced {
+                since = None;
+                continue;
+            }
+            if !self.announced {
                 lookahead.prefetch(&store);
             }
-            for (call, length) in lookahead.calls() {
-                if !self.execute_call(&call, &mut store, turn) {
-                    turn.lookahead = 1;
-                    return consumed;
-                }
-                consumed += length;
+            let since = since.get_or_insert_with(|| self.node.environment.instant());
+            if !self.execute_group(&lookahead, &mut store, turn, (since, &mut consumed)) {
+                turn.lookahead = 1;
+                break;
             }
             turn.lookahead = GROUP.min(2 * turn.lookahead);
         }
+        worker.collect_tally(&mut store);
         consumed
+    }
+
+    /// Executes the commands that were read ahead, and advances `since` and `consumed`. Returns false if one did not run.
+    #[inline(always)]
+    fn execute_group(
+        &mut self,
+        lookahead: &Lookahead<'_>,
+        store: &mut Store,
+        turn: &mut Turn,
+        (since, consumed): (&mut Instant, &mut usize),
+    ) -> bool {
+        let (mut run, mut is_complete) = (Run::new(*since), true);
+        for (call, length) in lookahead.calls() {
+            is_complete = self.execute_call(&call, length, store, turn, &mut run);
+            if !is_complete {
+                break;
+            }
+            *consumed += length;
+        }
+        *since = self.end_run(&mut run);
+        is_complete
     }
 
     /// Registers for the replies to this turn's writes, and has their ranges settled.
@@ -65,7 +92,14 @@ impl Session {
 
     /// Returns false if nothing happened.
     #[inline(always)]
-    fn execute_call(&mut self, call: &DirectCall<'_>, store: &mut Store, turn: &mut Turn) -> bool {
+    fn execute_call<'a>(
+        &mut self,
+        call: &DirectCall<'a>,
+        length: usize,
+        store: &mut Store,
+        turn: &mut Turn,
+        run: &mut Run<'a>,
+    ) -> bool {
         if !self.has_room()
             || self.batch.may_have_request(call.range())
             || !self.login.allows(call.call, self.connection.database())
@@ -73,14 +107,22 @@ impl Session {
             return false;
         }
         let (client, protocol) = (self.direct_client(turn), self.connection.protocol());
+        let (command, start) = ((self.begin_direct(call.call, run), call.call, length), self.output.len());
         let mut reply = match self.batch.is_done() {
             true => ReplyWriter::encoding(&mut self.output, protocol, PIECE),
             false => ReplyWriter::building(),
         };
         match call.execute(store, turn.now, client, &mut reply) {
-            Execution::Replied => reply.take_value().into_iter().for_each(|reply| self.reply(reply)),
+            Execution::Replied => match reply.take_value() {
+                None => self.end_direct(command, Summary::encoded(self.output.len() - start), run),
+                Some(reply) => {
+                    self.end_direct(command, Summary::of(&reply), run);
+                    self.reply(reply);
+                }
+            },
             Execution::Waiting => {
                 self.batch.later(protocol);
+                self.await_direct(command, client.place, run);
                 turn.waiting_writes += 1;
             }
             Execution::Declined => return false,
@@ -97,12 +139,14 @@ impl Session {
     }
 
     /// Runs a command once per key, if this store can read all of them now. Returns false, without any output, if not.
-    fn execute_per_key(&mut self, call: Call<'_>, store: &mut Store, turn: &mut Turn) -> bool {
+    fn execute_per_key(&mut self, call: Call<'_>, length: usize, store: &mut Store, turn: &mut Turn) -> bool {
         if !self.runs_per_key(call) || !self.batch.is_done() || !self.has_room() {
             return false;
         }
         let Some(map) = store.key_map(self.connection.database()) else { return false };
         let (client, protocol, start) = (self.direct_client(turn), self.connection.protocol(), self.output.len());
+        let mut run = Run::new(self.node.environment.instant());
+        let (command, tally) = (self.begin_direct(call, &mut run), store.tally().mark());
         resp::encode_array(call.args.len() - 1, &mut self.output);
         for keys in call.args[1..].chunks(GROUP) {
             let mut ways = [Way::default(); GROUP];
@@ -116,10 +160,13 @@ impl Session {
                     || reply.take_value().is_some()
                 {
                     self.output.truncate(start);
+                    store.tally().roll_back_to(tally);
                     return false;
                 }
             }
         }
+        self.end_direct((command, call, length), Summary::encoded(self.output.len() - start), &mut run);
+        self.end_run(&mut run);
         self.connection.command = call.command.name;
         turn.commands += 1;
         true

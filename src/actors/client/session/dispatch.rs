@@ -10,6 +10,7 @@ use super::{Later, Session};
 use crate::actors::client::admin;
 use crate::actors::client::slot_map_delay::SlotMapDelay;
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
 use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
@@ -17,13 +18,13 @@ use crate::commands::acl;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
 use crate::commands::server::runs_alone;
-use crate::commands::view::{ConnectionState, Door, Identity, View, headed};
+use crate::commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
 use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use crate::machines::election::Published;
 use crate::messages::client::{Reply, WordList};
 use crate::resp::{self, Limits, Protocol};
 use crate::settings::Settings;
-use crate::types::{Database, RangeId, Version};
+use crate::types::{Database, NodeId, RangeId, Version};
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]
@@ -102,8 +103,21 @@ impl Connection {
                 Some(Need::Client) => node.clients.list(self.state.id..=self.state.id),
                 _ => Vec::new(),
             },
-            facts: matches!(need, Some(Need::Facts | Need::Settings)).then(|| Arc::new(info::facts_since_reset(node))),
+            facts: need.filter(|need| !matches!(need, Need::Clients | Need::Client)).map(|need| self.facts(node, need)),
         }
+    }
+
+    fn facts(&self, node: &Node, need: Need) -> Arc<Facts> {
+        let mut facts = info::facts_since_reset(node, need);
+        if let (Need::Statistics, Some(published)) = (need, &self.published) {
+            lock(&node.activity.key_counts).apply(&mut facts, published, self.only_head(node));
+        }
+        Arc::new(facts)
+    }
+
+    /// This node, if a command without keys covers only the ranges that it heads.
+    pub(super) fn only_head(&self, node: &Node) -> Option<NodeId> {
+        (!self.forwards()).then_some(node.me.id)
     }
 
     /// The node's identity, with the mesh-wide settings in place of its own.
@@ -161,12 +175,25 @@ impl Session {
     /// Answers a command, or adds its requests to the batch.
     pub(super) fn dispatch(&mut self, arguments: WordList, context: &mut Context<Self>) {
         self.follow_users(context);
-        let spec = match admit(&self.connection.state, &arguments) {
-            Ok(spec) => spec,
-            Err(reply) => return self.refuse(&arguments, reply),
-        };
+        match admit(&self.connection.state, &arguments) {
+            Ok(spec) => {
+                self.begin_command(spec, &arguments);
+                self.dispatch_admitted(spec, arguments, context);
+                self.after_dispatch();
+            }
+            Err(reply) => {
+                self.count_rejection(&arguments);
+                self.refuse(&arguments, reply);
+            }
+        }
+    }
+
+    fn dispatch_admitted(&mut self, spec: &'static Spec, arguments: WordList, context: &mut Context<Self>) {
         self.connection.command = spec.name;
         let Some(arguments) = self.authorize(spec, arguments, context) else { return };
+        if self.needs_census(spec, &arguments) {
+            return self.take_census(arguments, context);
+        }
         // The head checks this too, but an older head would only report an unknown command.
         if let (Work::Data(_, command), Some(published)) = (spec.work, &self.connection.published)
             && let Err(refusal) = published.dictionary.check_command(command)
@@ -233,7 +260,7 @@ impl Session {
         {
             return reply;
         }
-        if connection_commands::need(spec) == Some(Need::Facts) {
+        if matches!(connection_commands::need(spec), Some(Need::Facts | Need::Statistics)) {
             self.worker.count_now();
         }
         let view = self.connection.view(&self.node, spec);

@@ -263,6 +263,7 @@ impl Session {
         let (id, wall_ms) = (self.client.id, self.node.now().wall_ms);
         self.connection.record_activity(&self.client, wall_ms);
         let client = self.node.clients.list(id..=id).first().map(|client| connection::describe(client, wall_ms));
+        *lock(&self.node.activity.acl_denials).entry(refusal.reason).or_default() += 1;
         lock(&self.node.users.log).record(refusal, client.unwrap_or_default().trim_end().into(), wall_ms);
     }
 }

@@ -8,6 +8,7 @@
 mod batch;
 mod blocking;
 mod bundles;
+mod census;
 mod control;
 mod direct;
 mod dispatch;
@@ -15,6 +16,7 @@ mod draining;
 mod large_reply;
 mod large_value;
 mod login;
+mod monitor;
 mod pipeline;
 mod pubsub;
 mod read_ahead;
@@ -22,6 +24,7 @@ mod reading;
 mod reply_cache;
 mod scripting;
 mod server;
+mod statistics;
 mod topology;
 mod transaction;
 
@@ -63,6 +66,7 @@ use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
+use statistics::InFlight;
 pub use topology::Announce;
 use topology::Notices;
 
@@ -132,6 +136,8 @@ pub struct Session {
     batch: Batch,
     /// The round of bundles that is out. Its replies follow those of the batch.
     bundles: Option<Box<Bundles>>,
+    /// What the statistics keep of the commands without a reply. None if there are none.
+    in_flight: Option<Box<InFlight>>,
     /// Numbers the rounds.
     round: u32,
     /// Bytes of the input that became the commands of the batch.
@@ -204,6 +210,7 @@ impl Session {
             unparsed: false,
             batch: Batch::default(),
             bundles: None,
+            in_flight: None,
             round: 0,
             parsed: 0,
             held: 0,
@@ -264,6 +271,7 @@ impl Session {
         let needs_advice =
             matches!(reply, Reply::Error(_)) && self.connection.forwards() && reply == errors::cross_slot();
         let reply = if needs_advice { errors::cross_slot_with_advice() } else { reply };
+        self.end_command(Some(&reply));
         let protocol = self.connection.protocol();
         if !self.batch.is_done() || reply.weight().max(reply.footprint()) > MAX_EAGER_REPLY_BYTES {
             return self.batch.ready(protocol, reply);
@@ -287,6 +295,7 @@ impl Session {
     }
 
     fn submit(&mut self, context: &mut Context<Self>) {
+        self.note_submitted();
         let Some(requests) = self.batch.take_requests() else { return };
         let submit = Submit {
             session: context.address(),
@@ -304,6 +313,7 @@ impl Session {
         self.interrupt_if_closing(context);
         // Unread replies stay unencoded, so that values shared with the keyspace take no extra memory.
         for round in 0.. {
+            self.record_replies();
             self.write_notices();
             let more =
                 self.batch.write(&mut self.output, MAX_UNREAD_BYTES, |text| self.node.clients.record_error(text))
@@ -342,7 +352,7 @@ impl Session {
             // It waits for us.
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
-            () if self.connection.state.subscriptions.any() => None,
+            () if self.connection.state.subscriptions.any() || self.connection.state.is_monitor => None,
             () => self.node.server.idle_timeout(),
         }
     }
@@ -459,6 +469,8 @@ impl Actor for Session {
 
     fn stopped(&mut self, context: &mut Context<Self>) {
         self.abandon_blocking(context);
+        self.record_abandoned();
+        self.record_abandoned_round();
         self.reset_transaction();
         self.stop_listening();
         deliver(&self.gateway, Ended(self.client.id));

@@ -63,6 +63,7 @@ impl Session {
             Command::Publish { is_sharded } => self.publish(is_sharded, arguments, context),
             Command::Query(_) => return self.reply(self.query_pubsub(command, &arguments).expect("it is a query")),
             Command::Tracking => self.configure_tracking(&arguments, context),
+            Command::Monitor => return self.start_monitoring(context),
         };
         result.unwrap_or_else(|error| self.reply(error));
     }
@@ -89,13 +90,18 @@ impl Session {
             }
             Ok::<_, Reply>(Subscriptions::of(broker, client))
         })?;
+        self.await_confirmation(context);
+        Ok(())
+    }
+
+    /// Suspends the session and holds its pushes until the other nodes know what it listens to.
+    pub(super) fn await_confirmation(&mut self, context: &mut Context<Self>) {
         (self.suspension, self.listening.is_confirming) = (Suspension::Waiting, true);
         let (node, session) = (self.node.clone(), context.address());
         actix_rt::spawn(async move {
             confirmation(&node).await;
             deliver(&session, Confirmed);
         });
-        Ok(())
     }
 
     fn publish(&mut self, is_sharded: bool, arguments: WordList, context: &mut Context<Self>) -> Result<(), Reply> {
@@ -170,7 +176,7 @@ impl Session {
         }
     }
 
-    fn register(&mut self) {
+    pub(super) fn register(&mut self) {
         if !std::mem::replace(&mut self.listening.is_registered, true) {
             self.node.pubsub.add_client(&self.client);
         }
@@ -226,6 +232,7 @@ impl Handler<Confirmed> for Session {
 
     fn handle(&mut self, _: Confirmed, _context: &mut Context<Self>) {
         (self.suspension, self.listening.is_confirming, self.is_suspended_mute) = (Suspension::None, false, false);
+        self.end_command(None);
         // The replies are among the pushes, and the next command must not overtake them.
         self.encode_pushes(usize::MAX);
         self.connection.record_activity(&self.client, self.node.now().wall_ms);

@@ -163,6 +163,10 @@ impl Handler<Resume> for Session {
 
     fn handle(&mut self, resume: Resume, _context: &mut Context<Self>) {
         self.suspension = Suspension::None;
+        match &resume {
+            Resume::Reply(reply) => self.end_command(Some(reply)),
+            Resume::Again(_) | Resume::CaughtUp(_) => self.forget_command(),
+        }
         match resume {
             Resume::Reply(_) if self.is_suspended_mute => self.is_suspended_mute = false,
             Resume::Reply(reply) => self.reply(reply),

@@ -36,6 +36,7 @@ impl Session {
     /// Replies with an error to a command that was not admitted. That aborts an open transaction.
     pub(super) fn refuse(&mut self, arguments: &[Bytes], error: Reply) {
         let reply = self.transaction.refuse(arguments, error);
+        self.note_refusal();
         self.reply(reply);
         self.after_transaction_step();
     }

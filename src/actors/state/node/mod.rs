@@ -20,6 +20,7 @@ use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::faults::Faults;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
+use crate::actors::state::activity::NodeActivity;
 use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
@@ -69,6 +70,7 @@ pub struct Node {
     pub server: ServerState,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
+    pub activity: NodeActivity,
     pub health: Health,
     /// None if the node has no certificate.
     pub tls: Option<Arc<Tls>>,
@@ -105,6 +107,7 @@ impl Node {
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
             peer_keys: PeerKeys::new(&settings),
+            activity: NodeActivity::new(workers, settings.statistics()),
             settings,
             environment,
             tls,

@@ -5,7 +5,8 @@ use keyval_messages::client::Reply;
 
 use super::caller::Caller;
 use crate::commands::permissions::{self, Request};
-use crate::commands::{Args, Call, CallRules, CommandSpec, Flags, Refusal, Txn};
+use crate::commands::tally::{Observation, ScriptCalls};
+use crate::commands::{Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn};
 
 /// The commands of a connection or a node. A script runs at the head of a range, where neither is at hand.
 const NOT_IN_SCRIPTS: &[&str] = &[
@@ -17,6 +18,7 @@ const NOT_IN_SCRIPTS: &[&str] = &[
     "client",
     "cluster",
     "command",
+    "commandlog",
     "config",
     "discard",
     "exec",
@@ -24,6 +26,7 @@ const NOT_IN_SCRIPTS: &[&str] = &[
     "hello",
     "info",
     "lastsave",
+    "latency",
     "mesh",
     "monitor",
     "multi",
@@ -39,6 +42,7 @@ const NOT_IN_SCRIPTS: &[&str] = &[
     "script",
     "select",
     "shutdown",
+    "slowlog",
     "ssubscribe",
     "subscribe",
     "sunsubscribe",
@@ -71,11 +75,49 @@ pub(super) struct TxnHost<'t, 'a> {
     /// How many more bytes the script may add to the replicated write.
     room: usize,
     caller: Option<&'t Caller>,
+    /// One entry for each command that the script has called.
+    calls: Vec<ScriptCalls>,
 }
 
 impl<'t, 'a> TxnHost<'t, 'a> {
     pub fn new(txn: &'t mut Txn<'a>, max_changed_bytes: usize, caller: Option<&'t Caller>) -> Self {
-        Self { txn, room: max_changed_bytes, caller }
+        Self { txn, room: max_changed_bytes, caller, calls: Vec::new() }
+    }
+
+    fn calls_of(&mut self, command: &'static DataCommand) -> &mut ScriptCalls {
+        let index = self.calls.iter().position(|calls| calls.command.name == command.name).unwrap_or_else(|| {
+            self.calls.push(ScriptCalls { command, calls: 0, failed: 0, rejected: 0 });
+            self.calls.len() - 1
+        });
+        &mut self.calls[index]
+    }
+
+    /// The call, or the reply if the data engine does not run it.
+    fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Reply> {
+        let call = match (self.txn.admit(args), self.denial(args)) {
+            (Ok(call), _) if call.command.flags.has(Flags::NOSCRIPT) => return Err(Reply::error(NOT_ALLOWED)),
+            (Err(refusal @ Refusal::WrongArity(_)), _) | (Err(refusal), None) => {
+                return Err(self.refused(refusal, args));
+            }
+            (_, Some(denial)) => return Err(denial),
+            (Ok(call), None) => call,
+        };
+        if let Some(caller) = self.caller {
+            let database = self.txn.pinned_database().unwrap_or_default();
+            permissions::check_sort_patterns(&caller.user, call, database).map_err(Reply::error)?;
+        }
+        Ok(call)
+    }
+
+    /// Counts a call that has run, and shows it to monitors.
+    fn record(&mut self, call: Call<'_>, reply: &Reply) {
+        let calls = self.calls_of(call.command);
+        calls.calls += 1;
+        calls.failed += u64::from(matches!(reply, Reply::Error(_)));
+        if self.txn.tally().is_monitored() {
+            let database = self.txn.pinned_database().unwrap_or_default();
+            self.txn.tally().observe(Observation::ScriptCommand(database, call.args));
+        }
     }
 
     /// The error for a command that the caller may not run. None also for a command that no script can run.
@@ -113,23 +155,24 @@ impl<'t, 'a> TxnHost<'t, 'a> {
     }
 }
 
+impl Drop for TxnHost<'_, '_> {
+    fn drop(&mut self) {
+        self.calls.drain(..).for_each(|calls| self.txn.tally().observe(Observation::ScriptCalls(calls)));
+    }
+}
+
 impl Host for TxnHost<'_, '_> {
     fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop> {
-        let call = match (self.txn.admit(Args(args)), self.denial(Args(args))) {
-            (Ok(call), _) if call.command.flags.has(Flags::NOSCRIPT) => return Ok(Reply::error(NOT_ALLOWED)),
-            (Err(refusal @ Refusal::WrongArity(_)), _) | (Err(refusal), None) => {
-                return Ok(self.refused(refusal, Args(args)));
+        let call = match self.admit(Args(args)) {
+            Ok(call) => call,
+            Err(reply) => {
+                Txn::lookup(Args(args)).into_iter().for_each(|command| self.calls_of(command).rejected += 1);
+                return Ok(reply);
             }
-            (_, Some(denial)) => return Ok(denial),
-            (Ok(call), None) => call,
         };
-        if let Some(Err(refusal)) = self.caller.map(|caller| {
-            permissions::check_sort_patterns(&caller.user, call, self.txn.pinned_database().unwrap_or_default())
-        }) {
-            return Ok(Reply::error(refusal));
-        }
         let start = self.txn.savepoint();
         let reply = self.txn.run(call);
+        self.record(call, &reply);
         let changed = self.txn.changed_bytes_since(start);
         self.room = self.room.checked_sub(changed).ok_or(Stop::Memory)?;
         if changed > 0 && call.command.flags.has(Flags::WRITE) {

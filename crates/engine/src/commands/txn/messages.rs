@@ -92,7 +92,7 @@ impl<'a> Txn<'a> {
 }
 
 /// Whether a command reads its key with this number, counted from 0, as opposed to changing or inspecting it.
-fn counts_as_read(Call { command, args }: Call<'_>, number: usize) -> bool {
+pub(super) fn counts_as_read(Call { command, args }: Call<'_>, number: usize) -> bool {
     let is_other = number > 0 && !command.other_key_flags.is_empty();
     let flags = if is_other { command.other_key_flags } else { command.key_flags };
     let has_option = |from, name| (from..args.len()).any(|index| args.is(index, name));

@@ -15,6 +15,7 @@ use crate::keyspace::{Entry, Hint, Keyspace};
 
 mod collections;
 mod editor;
+mod lookups;
 mod messages;
 mod nested;
 #[cfg(test)]
@@ -262,6 +263,7 @@ impl<'a> Txn<'a> {
 #[inline(always)]
 fn unless_expired<'a>(entry: Entry<'a>, hint: Hint, wall_ms: u64, log: &mut ChangeLog) -> Option<Entry<'a>> {
     if !entry.is_over(wall_ms) {
+        log.tally.has_found_key = true;
         return Some(entry);
     }
     log.delete(hint, entry.key());

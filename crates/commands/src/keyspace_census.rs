@@ -1,0 +1,92 @@
+//! Counts the keys of every database for `INFO keyspace`, by asking the heads of the ranges that `DBSIZE` would ask.
+//!
+//! A range that does not answer keeps its last known count, so `INFO` works while a part of the mesh is down.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keyval_machines::availability::Availability;
+use keyval_machines::chain::key_count_request;
+use keyval_machines::election::Published;
+use keyval_messages::client::{Reply, Request, Words};
+use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
+
+pub use super::info::reports_keyspace;
+use super::view::Facts;
+
+/// The size of one range.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    /// The number of the census that asked.
+    census: u64,
+    keys: u64,
+    /// None from a head below feature level 7.
+    expiring: Option<u64>,
+}
+
+/// What a node last heard of each range.
+#[derive(Debug, Default)]
+pub struct KeyCounts {
+    ranges: BTreeMap<RangeId, Count>,
+    last_census: u64,
+}
+
+/// The ranges that hold keys, with their databases. With a `head`, only those that this node heads.
+fn ranges(published: &Published, head: Option<NodeId>) -> impl Iterator<Item = (usize, RangeId)> {
+    let dictionary = &*published.dictionary;
+    let databases = (0..Database::COUNT).filter_map(|number| Some((number, Database::new(number as i64)?)));
+    let all =
+        databases.flat_map(|(number, database)| dictionary.key_map(database).ranges().map(move |it| (number, it)));
+    all.filter(move |(_, range)| {
+        let chain = dictionary.chains.get(usize::from(range.0));
+        chain.is_some_and(|chain| head.is_none() || chain.head().map(|head| head.node) == head)
+    })
+}
+
+/// One request for each range that is served. See [`Availability::new`] for `commander_lease_expired`.
+pub fn requests(published: &Published, head: Option<NodeId>, commander_lease_expired: bool) -> Vec<Request> {
+    let words: Words = match published.dictionary.feature_level() >= FeatureLevel::OBSERVABILITY {
+        true => key_count_request(),
+        false => vec![Bytes::from_static(b"DBSIZE")].into(),
+    };
+    let availability = Availability::new(published, commander_lease_expired);
+    let is_served = |range: &RangeId| availability.is_served(&published.dictionary.chains[usize::from(range.0)]);
+    let served = ranges(published, head).map(|(_, range)| range).filter(is_served);
+    served.map(|range| Request { range, words: words.clone(), write: false, session: 0 }).collect()
+}
+
+impl KeyCounts {
+    /// The number of a new census.
+    pub fn begin(&mut self) -> u64 {
+        self.last_census += 1;
+        self.last_census
+    }
+
+    /// Takes the reply of a range, unless it is an error or a later census has one.
+    pub fn record(&mut self, census: u64, range: RangeId, reply: &Reply) {
+        let (keys, expiring) = match reply {
+            Reply::Integer(keys) => (*keys as u64, None),
+            Reply::Array(counts) => match counts[..] {
+                [Reply::Integer(keys), Reply::Integer(expiring)] => (keys as u64, Some(expiring as u64)),
+                _ => return,
+            },
+            _ => return,
+        };
+        if self.ranges.get(&range).is_none_or(|known| known.census < census) {
+            self.ranges.insert(range, Count { census, keys, expiring });
+        }
+    }
+
+    /// Replaces the node's own counts in `facts`. Where a head has not counted expiries, they are assumed to be as frequent as here.
+    pub fn apply(&self, facts: &mut Facts, published: &Published, head: Option<NodeId>) {
+        let share = facts.expiring as f64 / facts.keys.max(1) as f64;
+        let mut sums = [(0, 0.0); Database::COUNT];
+        for (number, count) in ranges(published, head).filter_map(|(number, it)| Some((number, self.ranges.get(&it)?)))
+        {
+            sums[number].0 += count.keys;
+            sums[number].1 += count.expiring.map_or(count.keys as f64 * share, |expiring| expiring as f64);
+        }
+        facts.by_database = sums.map(|(keys, expiring)| (keys, expiring.round() as u64));
+        (facts.keys, facts.expiring) = facts.by_database.iter().fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+    }
+}

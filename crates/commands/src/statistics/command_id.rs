@@ -1,0 +1,55 @@
+//! Numbers the commands and subcommands densely, and tells which of them are too quick to be timed one by one.
+
+use std::sync::LazyLock;
+
+use crate::spec::Flags;
+use crate::table::TABLE;
+
+/// The names of all commands and subcommands, sorted.
+static NAMES: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
+    let specs = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
+    let mut names: Vec<_> = specs.map(|spec| spec.name).collect();
+    names.sort_unstable();
+    names
+});
+
+/// A command or subcommand of the table. The number differs between versions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommandId(u16);
+
+impl CommandId {
+    /// All ids, in the order of their names and indexes.
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..NAMES.len() as u16).map(Self)
+    }
+
+    /// The command with exactly this name.
+    pub fn named(name: &str) -> Option<Self> {
+        NAMES.binary_search(&name).ok().map(|index| Self(index as u16))
+    }
+
+    /// Its position in [`CommandId::all`].
+    #[inline]
+    pub fn index(self) -> usize {
+        self.0.into()
+    }
+
+    /// Its name in the table.
+    pub fn name(self) -> &'static str {
+        NAMES[self.index()]
+    }
+}
+
+/// Up to how many arguments, counting its name, a command takes about as little time as `GET`. Zero if it never does for certain.
+pub fn max_cheap_arguments(name: &str, flags: Flags) -> u8 {
+    const FEW: u8 = 8;
+    match name {
+        "set" | "setex" | "psetex" | "del" => FEW,
+        // These may copy a whole value or visit many elements, although they are flagged as fast.
+        "append" | "dbsize" | "pfadd" | "xadd" | "xautoclaim" | "xclaim" => 0,
+        // A third argument is a count.
+        "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => 2,
+        _ if flags.has(Flags::FAST) => FEW,
+        _ => 0,
+    }
+}

@@ -1,0 +1,93 @@
+//! Classifies a reply, and measures the sizes of requests and replies.
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+
+/// The codes of the errors with which a command is refused before it runs.
+const REFUSALS: [&str; 8] = ["MOVED", "CROSSSLOT", "TRYAGAIN", "CLUSTERDOWN", "OOM", "BUSY", "NOAUTH", "NOPERM"];
+
+const MAX_CODE_BYTES: usize = 32;
+
+/// How a command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It ran.
+    Succeeded,
+    /// It ran, and replied with an error.
+    Failed,
+    /// It did not run.
+    Rejected,
+}
+
+impl Outcome {
+    /// The outcome of a command that its session has admitted.
+    #[inline]
+    pub fn of(reply: &Reply) -> Self {
+        match reply {
+            Reply::Error(text) if REFUSALS.contains(&error_code(text)) => Self::Rejected,
+            Reply::Error(_) => Self::Failed,
+            _ => Self::Succeeded,
+        }
+    }
+}
+
+/// The first word of an error. It is `ERR` if that word cannot be the name of an `INFO` field, as may happen with a script's errors.
+pub fn error_code(text: &str) -> &str {
+    let code = text.split(' ').next().unwrap_or_default();
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-';
+    if (1..=MAX_CODE_BYTES).contains(&code.len()) && code.bytes().all(is_plain) { code } else { "ERR" }
+}
+
+/// The size of a command as a RESP array.
+pub fn request_bytes(arguments: &[Bytes]) -> usize {
+    header_bytes(arguments.len()) + arguments.iter().map(|argument| string_bytes(argument.len())).sum::<usize>()
+}
+
+/// The size of a reply in RESP2. A double counts as eight digits.
+#[inline]
+pub fn reply_bytes(reply: &Reply) -> usize {
+    match reply {
+        Reply::Simple(text) | Reply::Error(text) => text.len() + 3,
+        Reply::Bulk(bytes) => string_bytes(bytes.len()),
+        Reply::Verbatim(text) | Reply::Decimal(text) => string_bytes(text.len()),
+        Reply::Integer(number) => header_bytes(number.unsigned_abs() as usize) + usize::from(*number < 0),
+        Reply::Null | Reply::NullArray => 5,
+        Reply::Boolean(_) => 4,
+        Reply::Double(_) => string_bytes(8),
+        Reply::Array(all) | Reply::Set(all) => header_bytes(all.len()) + all.iter().map(reply_bytes).sum::<usize>(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => {
+            let elements = pairs.iter().map(|(key, value)| reply_bytes(key) + reply_bytes(value));
+            header_bytes(2 * pairs.len()) + elements.sum::<usize>()
+        }
+    }
+}
+
+#[inline]
+fn header_bytes(number: usize) -> usize {
+    4 + number.checked_ilog10().unwrap_or(0) as usize
+}
+
+#[inline]
+fn string_bytes(length: usize) -> usize {
+    header_bytes(length) + length + 2
+}
+
+#[cfg(test)]
+mod tests {
+    use keyval_engine::resp::{Protocol, encode_flat};
+
+    use super::*;
+
+    #[test]
+    fn the_size_of_a_reply_is_that_of_its_encoding() {
+        let map = Reply::Map(vec![(Reply::text("ten bytes!"), Reply::Integer(-100)); 5]);
+        let reply = Reply::Array(vec![Reply::ok(), Reply::Null, Reply::Integer(0), Reply::text(""), map]);
+        assert_eq!(reply_bytes(&reply), encode_flat(&reply, Protocol::Resp2).len());
+    }
+
+    #[test]
+    fn an_error_code_is_one_short_plain_word() {
+        let texts = ["WRONGTYPE no", "a:b\r\nc", "", &"X".repeat(33)];
+        assert_eq!(texts.map(error_code), ["WRONGTYPE", "ERR", "ERR", "ERR"]);
+    }
+}

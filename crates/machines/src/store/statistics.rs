@@ -1,0 +1,18 @@
+//! What a store counts about the commands that it runs. A command that is blocked, or replayed by a replica, is not counted.
+
+use keyval_engine::commands::tally::Tally;
+
+use crate::store::Store;
+
+impl Store {
+    /// The hits, misses and samples since the owner last collected them.
+    #[inline]
+    pub fn tally(&mut self) -> &mut Tally {
+        &mut self.around.change_log().tally
+    }
+
+    /// How many data commands each range has run here, by the range's number.
+    pub fn commands_by_range(&self) -> &[u64] {
+        &self.around.commands_by_range
+    }
+}

@@ -1,0 +1,62 @@
+//! Asks the heads for their key counts before an `INFO` that reports them (`commands::keyspace_census`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Addr, Context};
+use actix_rt::time::timeout;
+use bytes::Bytes;
+use keyval_machines::availability::commander_lease_expired;
+use tokio::sync::mpsc::unbounded_channel;
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::router::{Query, Router};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+use crate::commands::Spec;
+use crate::commands::keyspace_census::{self, reports_keyspace};
+use crate::messages::client::{Request, WordList};
+
+/// How long `INFO` waits for a head that is believed to be up.
+const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Session {
+    /// Whether a command is such an `INFO`, or the `EXEC` of a transaction with one, and has not waited for a census yet.
+    pub(super) fn needs_census(&self, spec: &Spec, arguments: &[Bytes]) -> bool {
+        let reports = match spec.name {
+            "exec" => self.transaction.commands().any(|(spec, arguments)| reports_keyspace(spec, arguments)),
+            _ => reports_keyspace(spec, arguments) && !self.transaction.is_open(),
+        };
+        reports && !self.has_caught_up && self.connection.published.is_some()
+    }
+
+    /// Takes a census once the earlier commands are answered, and then dispatches the command again.
+    pub(super) fn take_census(&mut self, arguments: WordList, context: &mut Context<Self>) {
+        let Some(published) = self.connection.published.as_ref().filter(|_| self.batch.is_done()) else {
+            self.suspension = Suspension::AfterBatch(Box::new(arguments));
+            return;
+        };
+        let is_lease_expired = commander_lease_expired(&self.node.health.leases.get(), self.node.now().instant);
+        let requests = keyspace_census::requests(published, self.connection.only_head(&self.node), is_lease_expired);
+        let census = census(self.node.clone(), self.router.clone(), self.client.id, requests);
+        let counted = async {
+            let _ = timeout(CENSUS_TIMEOUT, census).await;
+            Resume::CaughtUp(arguments)
+        };
+        self.suspend(counted, context);
+    }
+}
+
+async fn census(node: Arc<Node>, router: Addr<Router>, client: u64, requests: Vec<Request>) {
+    let number = lock(&node.activity.key_counts).begin();
+    let ranges: Vec<_> = requests.iter().map(|request| request.range).collect();
+    let (reply_to, mut replies) = unbounded_channel();
+    // Bounded: a client has one census under way, and abandons at most one a second, which the router soon answers.
+    deliver(&router, Query { client, requests, reply_to });
+    while let Some(answers) = replies.recv().await {
+        let mut counts = lock(&node.activity.key_counts);
+        answers.iter().for_each(|(place, reply)| counts.record(number, ranges[*place as usize], reply));
+    }
+}

@@ -1,0 +1,44 @@
+//! The session's part of `MONITOR`: becoming a monitor, and showing commands to the monitors.
+//!
+//! While the mesh has a monitor, all commands take the parsed route, so the faster routes know nothing of this.
+
+use actix::Context;
+use bytes::Bytes;
+use keyval_machines::broker::Scope;
+
+use super::Session;
+use crate::commands::statistics::monitor_line;
+use crate::commands::{Flags, Spec};
+use crate::types::FeatureLevel;
+
+impl Session {
+    /// As in Valkey, a second `MONITOR` has no reply.
+    pub(super) fn start_monitoring(&mut self, context: &mut Context<Self>) {
+        if std::mem::replace(&mut self.connection.state.is_monitor, true) {
+            return;
+        }
+        let level = self.connection.published.as_ref().map(|published| published.dictionary.feature_level());
+        let sees_mesh = self.connection.forwards() && level >= Some(FeatureLevel::OBSERVABILITY);
+        let (now, scope) = (self.node.now().instant, if sees_mesh { Scope::Mesh } else { Scope::Node });
+        self.register();
+        self.node.pubsub.with(|broker, effects| broker.add_monitor(now, self.client.id, scope, effects));
+        self.await_confirmation(context);
+    }
+
+    /// What monitors see of a command: nothing of an administrative one, and before `EXEC` the commands that it runs.
+    #[inline]
+    pub(super) fn monitor_lines(&self, spec: &Spec, arguments: &[Bytes]) -> Vec<Bytes> {
+        if !self.node.pubsub.is_monitored() {
+            return Vec::new();
+        }
+        let queued = self.transaction.commands().filter(|_| spec.name == "exec");
+        let shown = queued.chain([(spec, arguments)]).filter(|(spec, _)| !spec.flags.has(Flags::ADMIN));
+        let (wall_ms, database) = (self.node.now().wall_ms, self.connection.database());
+        shown.map(|(_, arguments)| monitor_line(wall_ms, database, self.client.from, arguments)).collect()
+    }
+
+    #[inline]
+    pub(super) fn show_to_monitors(&self, lines: &[Bytes]) {
+        lines.iter().for_each(|line| self.node.pubsub.show_command(line));
+    }
+}

@@ -1,0 +1,96 @@
+//! Counts and times each of a session's commands exactly once, whichever route it takes.
+//!
+//! A command has two times. Its *latency* is how long the node took to have its reply, and goes into the histograms. Its *blame* is
+//! the part of that which it may have caused, and goes into the slow log. They differ when commands of a pipeline wait together.
+//!
+//! - `run` records the direct commands that reply at once.
+//! - `round` records the bundled commands, when their bundles are back.
+//! - `in_flight` records the parsed commands, and the direct writes that wait for replication.
+
+mod exec;
+mod in_flight;
+mod round;
+mod run;
+
+use bytes::Bytes;
+
+use super::Session;
+use crate::actors::store::meter::Metered;
+use crate::commands::lookup;
+use crate::commands::statistics::{LatencyEvent, LogEntry, Outcome, reply_bytes};
+use crate::messages::client::Reply;
+use crate::types::Instant;
+pub(super) use in_flight::InFlight;
+pub(super) use round::{RoundTimes, Sent};
+pub(super) use run::Run;
+
+/// What the statistics need to know of a reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Summary {
+    outcome: Outcome,
+    pub bytes: usize,
+}
+
+impl Summary {
+    /// A reply that was encoded in place, which an error never is.
+    #[inline]
+    pub fn encoded(bytes: usize) -> Self {
+        Self { outcome: Outcome::Succeeded, bytes }
+    }
+
+    #[inline]
+    pub fn of(reply: &Reply) -> Self {
+        Self { outcome: Outcome::of(reply), bytes: reply_bytes(reply) }
+    }
+}
+
+/// One finished command.
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    command: Metered,
+    request_bytes: usize,
+    reply: Summary,
+    latency_ns: u64,
+    /// None keeps the command out of the slow log, whatever the threshold.
+    blame_ns: Option<u64>,
+}
+
+#[inline]
+fn nanos_between(start: Instant, end: Instant) -> u64 {
+    end.0.saturating_sub(start.0)
+}
+
+impl Session {
+    /// Counts a command. `arguments` is called only if the command may have to be logged.
+    #[inline(always)]
+    fn record(&self, measurement: Measurement, arguments: impl FnOnce() -> Vec<Bytes>) {
+        let Measurement { command, request_bytes, reply, latency_ns, blame_ns } = measurement;
+        self.worker.activity().count(command.id, reply.outcome, 1, latency_ns);
+        let logs = &self.node.activity.logs;
+        let is_notable =
+            blame_ns.is_some_and(|nanos| logs.is_slow(nanos)) || logs.is_large(request_bytes.max(reply.bytes));
+        if is_notable && reply.outcome != Outcome::Rejected {
+            self.log_command(measurement, arguments());
+        }
+    }
+
+    #[cold]
+    fn log_command(&self, measurement: Measurement, arguments: Vec<Bytes>) {
+        let Measurement { command, request_bytes, reply, blame_ns, .. } = measurement;
+        let (client, client_name) = (self.client.from.to_string(), self.connection.state.name.clone());
+        let entry = LogEntry { at_ms: self.node.now().wall_ms, value: 0, arguments, client, client_name };
+        let event = if command.is_cheap { LatencyEvent::FastCommand } else { LatencyEvent::Command };
+        self.node.activity.logs.record_command(&entry, event, blame_ns, [request_bytes, reply.bytes]);
+    }
+
+    /// Counts a command that was not admitted, unless it is unknown.
+    pub(super) fn count_rejection(&self, arguments: &[Bytes]) {
+        let spec = arguments.first().and_then(|name| lookup(name)).and_then(|spec| match arguments.get(1) {
+            Some(name) if !spec.subcommands.is_empty() => spec.subcommand(name),
+            _ => Some(spec),
+        });
+        if let Some(spec) = spec {
+            self.worker.activity().count(self.worker.metered(spec, 0).id, Outcome::Rejected, 1, 0);
+        }
+    }
+}

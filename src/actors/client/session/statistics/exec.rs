@@ -1,0 +1,56 @@
+//! Counts the commands of a transaction. They run in one step, so they share the time of `EXEC`.
+//!
+//! If some are not cheap, only those share it. `EXEC` itself is logged if it is slow and no share is.
+
+use super::{Measurement, Session, Summary};
+use crate::actors::store::meter::Metered;
+use crate::actors::store::worker::Worker;
+use crate::commands::statistics::{Excerpt, request_bytes};
+use crate::commands::transaction::Transaction;
+use crate::messages::client::Reply;
+
+pub(super) struct Queued {
+    command: Metered,
+    request_bytes: usize,
+    excerpt: Excerpt,
+}
+
+impl Queued {
+    pub fn all(transaction: &Transaction, worker: &Worker, excerpts: &mut Vec<u8>) -> Box<[Self]> {
+        let commands = transaction.commands().map(|(spec, arguments)| Self {
+            command: worker.metered(spec, arguments.len()),
+            request_bytes: request_bytes(arguments),
+            excerpt: Excerpt::new(arguments, excerpts),
+        });
+        commands.collect()
+    }
+}
+
+impl Session {
+    /// Counts the commands that `EXEC` has run. Returns the blame of `EXEC`.
+    pub(super) fn record_queued(
+        &self,
+        queued: &[Queued],
+        replies: &[Reply],
+        (latency_ns, blame_ns): (u64, u64),
+        excerpts: &[u8],
+    ) -> Option<u64> {
+        let costly = queued.iter().filter(|queued| !queued.command.is_cheap).count();
+        let sharers = if costly > 0 { costly } else { queued.len().max(1) } as u64;
+        for (Queued { command, request_bytes, excerpt }, reply) in queued.iter().zip(replies) {
+            if let Reply::Error(text) = reply {
+                self.node.clients.record_error(text);
+            }
+            let share = |nanos: u64| if costly > 0 && command.is_cheap { 0 } else { nanos / sharers };
+            let measurement = Measurement {
+                command: *command,
+                request_bytes: *request_bytes,
+                reply: Summary::of(reply),
+                latency_ns: share(latency_ns),
+                blame_ns: Some(share(blame_ns)),
+            };
+            self.record(measurement, || excerpt.to_logged(excerpts));
+        }
+        (!self.node.activity.logs.is_slow(blame_ns / sharers)).then_some(blame_ns)
+    }
+}

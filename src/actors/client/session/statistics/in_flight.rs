@@ -1,0 +1,261 @@
+//! Follows a parsed command from its dispatch to its reply, and a direct write until it is replicated.
+//!
+//! A command that is dispatched again starts anew, so it is counted once. The time in which a command is blocked does not count.
+//!
+//! Of the commands that wait in the batch, each one that is not cheap is blamed for its whole wait. A cheap one is blamed only if all
+//! are cheap, and only for the time since the reply before it.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+
+use super::exec::Queued;
+use super::{Measurement, Session, Summary, nanos_between};
+use crate::actors::client::session::batch::Known;
+use crate::actors::client::session::scripting::Suspension;
+use crate::actors::store::meter::Metered;
+use crate::commands::connection::awaits_earlier_commands;
+use crate::commands::statistics::{Excerpt, Outcome, request_bytes};
+use crate::commands::{Spec, Work};
+use crate::messages::client::Reply;
+use crate::types::Instant;
+
+/// A thread keeps this many unused [`InFlight`], unless their excerpts took more than [`MAX_SPARE_BYTES`].
+const MAX_SPARES: usize = 128;
+const MAX_SPARE_BYTES: usize = 64 << 10;
+
+thread_local! {
+    /// So that an idle connection holds no memory, and a busy one allocates none.
+    #[expect(clippy::vec_box, reason = "the boxes themselves are reused")]
+    static SPARES: RefCell<Vec<Box<InFlight>>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A session's commands that have started and have no reply yet.
+#[derive(Default)]
+pub struct InFlight {
+    /// The command that is being dispatched, or that the session is suspended for.
+    current: Option<Current>,
+    /// The commands with a place in the batch.
+    waiting: Vec<Command>,
+    excerpts: Vec<u8>,
+    /// When the waiting commands were submitted. None until then.
+    submitted: Option<Instant>,
+    /// When one of them last got its reply.
+    last_reply: Instant,
+}
+
+struct Command {
+    metered: Metered,
+    request_bytes: usize,
+    excerpt: Excerpt,
+    place: u32,
+    /// None while its time does not count.
+    started: Option<Instant>,
+    /// Its time before it began to wait, or before `started`.
+    own_ns: u64,
+    /// The commands of its transaction, if it is `EXEC`.
+    queued: Option<Box<[Queued]>>,
+}
+
+struct Current {
+    command: Command,
+    /// It may wait for as long as it likes, as `WAIT` and `MESH FOLLOW` do.
+    is_open_ended: bool,
+    /// It is sent to a transaction's queue, and counted with `EXEC`.
+    is_queued: bool,
+    is_refused: bool,
+    /// What monitors see of it, until that is sent.
+    lines: Vec<Bytes>,
+}
+
+impl Session {
+    #[inline]
+    fn in_flight(&mut self) -> &mut InFlight {
+        self.in_flight.get_or_insert_with(|| SPARES.with_borrow_mut(Vec::pop).unwrap_or_default())
+    }
+
+    /// Keeps `in_flight` if it has commands, and else gives it to the thread.
+    fn keep_in_flight(&mut self, mut in_flight: Box<InFlight>) {
+        if in_flight.current.is_some() || !in_flight.waiting.is_empty() {
+            self.in_flight = Some(in_flight);
+        } else if in_flight.excerpts.capacity() <= MAX_SPARE_BYTES {
+            in_flight.excerpts.clear();
+            SPARES.with_borrow_mut(|spares| spares.extend((spares.len() < MAX_SPARES).then_some(in_flight)));
+        }
+    }
+
+    /// Follows a direct write, which has run for `own_ns`.
+    #[inline]
+    pub(super) fn track_write(
+        &mut self,
+        (metered, arguments, request_bytes): (Metered, &[&[u8]], usize),
+        place: u32,
+        started: Instant,
+        own_ns: u64,
+    ) {
+        let in_flight = self.in_flight();
+        let (excerpt, started) = (Excerpt::new(arguments, &mut in_flight.excerpts), Some(started));
+        in_flight.waiting.push(Command { metered, request_bytes, excerpt, place, started, own_ns, queued: None });
+        in_flight.submitted = None;
+    }
+
+    /// Precedes the dispatch of an admitted command.
+    pub(in super::super) fn begin_command(&mut self, spec: &'static Spec, arguments: &[Bytes]) {
+        let is_exec = spec.name == "exec";
+        let is_queued = self.transaction.queues(spec) && !is_exec && spec.name != "discard";
+        let lines = if is_queued { Vec::new() } else { self.monitor_lines(spec, arguments) };
+        self.in_flight();
+        let excerpts = &mut self.in_flight.as_mut().expect("it was just made").excerpts;
+        let command = Command {
+            metered: self.worker.metered(spec, arguments.len()),
+            request_bytes: request_bytes(arguments),
+            excerpt: Excerpt::new(arguments, excerpts),
+            place: self.batch.next_place(),
+            started: (!is_queued).then(|| self.node.environment.instant()),
+            own_ns: 0,
+            queued: is_exec.then(|| Queued::all(&self.transaction, &self.worker, excerpts)),
+        };
+        let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
+        self.in_flight().current = Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
+    }
+
+    /// The reply to the current command will be a refusal.
+    pub(in super::super) fn note_refusal(&mut self) {
+        self.current().into_iter().for_each(|current| current.is_refused = true);
+    }
+
+    /// Stops or restarts the time of the current command.
+    pub(in super::super) fn note_blocked(&mut self, is_blocked: bool) {
+        let now = self.node.environment.instant();
+        let Some(Current { command, .. }) = self.current() else { return };
+        command.own_ns += command.started.map_or(0, |started| nanos_between(started, now));
+        command.started = (!is_blocked).then_some(now);
+    }
+
+    fn current(&mut self) -> Option<&mut Current> {
+        self.in_flight.as_mut()?.current.as_mut()
+    }
+
+    /// Follows a dispatch, whether or not the command has replied.
+    pub(in super::super) fn after_dispatch(&mut self) {
+        let next_place = self.batch.next_place();
+        let Some(place) = self.current().map(|current| current.command.place) else { return };
+        match self.suspension {
+            Suspension::None if next_place > place => {
+                let Some(mut current) = self.in_flight().current.take() else { return };
+                self.show_to_monitors(&current.lines);
+                if current.is_open_ended {
+                    let started = current.command.started.take();
+                    current.command.own_ns = started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
+                }
+                let in_flight = self.in_flight();
+                in_flight.waiting.push(current.command);
+                in_flight.submitted = None;
+            }
+            Suspension::None => self.end_command(None),
+            Suspension::AfterBatch(_) => self.forget_command(),
+            Suspension::Waiting if self.blocking.is_running() => {
+                let lines = self.current().map(|current| std::mem::take(&mut current.lines));
+                self.show_to_monitors(&lines.unwrap_or_default());
+            }
+            Suspension::Waiting => {}
+        }
+    }
+
+    /// The current command will be dispatched again.
+    pub(in super::super) fn forget_command(&mut self) {
+        let Some(mut in_flight) = self.in_flight.take() else { return };
+        in_flight.current = None;
+        self.keep_in_flight(in_flight);
+    }
+
+    /// Counts the current command, if there is one. Its reply is None if it has none, or if that is dropped.
+    #[inline]
+    pub(in super::super) fn end_command(&mut self, reply: Option<&Reply>) {
+        if let Some(current) = self.in_flight.as_mut().and_then(|in_flight| in_flight.current.take())
+            && let Some(in_flight) = self.in_flight.take()
+        {
+            self.record_current(current, reply, &in_flight.excerpts);
+            self.keep_in_flight(in_flight);
+        }
+    }
+
+    fn record_current(&self, current: Current, reply: Option<&Reply>, excerpts: &[u8]) {
+        let Current { command, is_queued, is_refused, lines, .. } = current;
+        let outcome = reply.map_or(Outcome::Succeeded, Outcome::of);
+        if is_refused || outcome == Outcome::Rejected || is_queued && outcome == Outcome::Failed {
+            return self.worker.activity().count(command.metered.id, Outcome::Rejected, 1, 0);
+        }
+        if is_queued {
+            return;
+        }
+        // The commands of a transaction that was aborted have not run.
+        let is_aborted = command.queued.is_some() && !matches!(reply, Some(Reply::Array(_)));
+        self.show_to_monitors(&lines[if is_aborted { lines.len().saturating_sub(1) } else { 0 }..]);
+        let nanos = command.own_ns + command.started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
+        self.record_command(&command, reply.map_or(Known::Encoded(0), Known::Value), (nanos, nanos), excerpts);
+    }
+
+    /// The waiting commands are on their way. The time before that was spent on the commands after them.
+    #[inline]
+    pub(in super::super) fn note_submitted(&mut self) {
+        if let Some(in_flight) = self.in_flight.as_mut().filter(|it| it.submitted.is_none() && !it.waiting.is_empty()) {
+            in_flight.last_reply = *in_flight.submitted.insert(self.node.environment.instant());
+        }
+    }
+
+    /// Counts the waiting commands whose replies are known. It must precede the writing of those replies.
+    #[inline]
+    pub(in super::super) fn record_replies(&mut self) {
+        if let Some(mut in_flight) = self.in_flight.take() {
+            self.record_waiting(&mut in_flight, |place| self.batch.known_at(place));
+            self.keep_in_flight(in_flight);
+        }
+    }
+
+    /// Counts the commands of a connection that has closed before their replies.
+    pub(in super::super) fn record_abandoned(&mut self) {
+        self.end_command(None);
+        if let Some(mut in_flight) = self.in_flight.take() {
+            self.record_waiting(&mut in_flight, |place| self.batch.known_at(place).or(Some(Known::Encoded(0))));
+        }
+    }
+
+    fn record_waiting<'a>(&self, in_flight: &mut InFlight, reply_at: impl Fn(u32) -> Option<Known<'a>>) {
+        let InFlight { waiting, excerpts, submitted, last_reply, .. } = in_flight;
+        let (are_all_cheap, mut clock) = (waiting.iter().all(|command| command.metered.is_cheap), None);
+        waiting.retain(|command| {
+            let Some(reply) = reply_at(command.place) else { return true };
+            let now = *clock.get_or_insert_with(|| self.node.environment.instant());
+            let previous_reply = std::mem::replace(last_reply, now);
+            let times = command.started.map_or((command.own_ns, command.own_ns), |started| {
+                let blamed_since = match submitted {
+                    Some(submitted) if !command.metered.is_cheap => *submitted,
+                    Some(_) if are_all_cheap => previous_reply,
+                    _ => now,
+                };
+                (nanos_between(started, now), command.own_ns + nanos_between(blamed_since, now))
+            });
+            self.record_command(command, reply, times, excerpts);
+            false
+        });
+    }
+
+    #[inline]
+    fn record_command(&self, command: &Command, reply: Known<'_>, (latency_ns, blame_ns): (u64, u64), excerpts: &[u8]) {
+        let blame_ns = match (&command.queued, reply) {
+            (Some(queued), Known::Value(Reply::Array(replies))) => {
+                self.record_queued(queued, replies, (latency_ns, blame_ns), excerpts)
+            }
+            (Some(_), Known::Value(Reply::Error(text))) if text.starts_with("EXECABORT ") => None,
+            _ => Some(blame_ns),
+        };
+        let reply = match reply {
+            Known::Value(reply) => Summary::of(reply),
+            Known::Encoded(bytes) => Summary::encoded(bytes),
+        };
+        let measurement =
+            Measurement { command: command.metered, request_bytes: command.request_bytes, reply, latency_ns, blame_ns };
+        self.record(measurement, || command.excerpt.to_logged(excerpts));
+    }
+}

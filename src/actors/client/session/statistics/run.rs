@@ -1,0 +1,100 @@
+//! Times direct commands. Consecutive cheap ones share one clock reading and its time. Any other is timed alone.
+
+use keyval_engine::commands::Call;
+use smallvec::SmallVec;
+
+use super::{Measurement, Session, Summary, nanos_between};
+use crate::actors::store::meter::Metered;
+use crate::commands::statistics::{CommandId, Excerpt, Outcome};
+use crate::machines::store::GROUP;
+use crate::types::Instant;
+
+/// The direct commands since the last clock reading.
+pub struct Run<'a> {
+    since: Instant,
+    /// The cheap commands that have succeeded, and are not counted yet.
+    calls: SmallVec<[(CommandId, &'a [&'a [u8]]); GROUP]>,
+    /// The number of other commands that share the time.
+    others: u64,
+}
+
+impl Run<'_> {
+    #[inline]
+    pub fn new(since: Instant) -> Self {
+        Self { since, calls: SmallVec::new(), others: 0 }
+    }
+}
+
+impl Session {
+    /// Precedes a direct call.
+    #[inline(always)]
+    pub(in super::super) fn begin_direct(&self, call: Call<'_>, run: &mut Run<'_>) -> Metered {
+        let command = self.worker.metered(call.command, call.args.len());
+        if !command.is_cheap {
+            self.end_run(run);
+        }
+        command
+    }
+
+    /// Follows a direct call that has replied.
+    #[inline(always)]
+    pub(in super::super) fn end_direct<'a>(
+        &self,
+        (command, call, request_bytes): (Metered, Call<'a>, usize),
+        reply: Summary,
+        run: &mut Run<'a>,
+    ) {
+        let is_plain =
+            reply.outcome == Outcome::Succeeded && !self.node.activity.logs.is_large(request_bytes.max(reply.bytes));
+        if command.is_cheap && is_plain {
+            return run.calls.push((command.id, call.args.0));
+        }
+        run.others += 1;
+        let nanos = self.read_clock(run);
+        let measurement = Measurement { command, request_bytes, reply, latency_ns: nanos, blame_ns: Some(nanos) };
+        self.record(measurement, || Excerpt::logged(call.args.0));
+    }
+
+    /// Follows a direct write whose reply will come at this place of the batch.
+    #[inline(always)]
+    pub(in super::super) fn await_direct(
+        &mut self,
+        (command, call, request_bytes): (Metered, Call<'_>, usize),
+        place: u32,
+        run: &mut Run<'_>,
+    ) {
+        let started = run.since;
+        run.others += 1;
+        let own_ns = if command.is_cheap { 0 } else { self.read_clock(run) };
+        self.track_write((command, call.args.0, request_bytes), place, started, own_ns);
+    }
+
+    /// Counts the commands of the run. Returns the time at which it ended.
+    #[inline]
+    pub(in super::super) fn end_run(&self, run: &mut Run<'_>) -> Instant {
+        if !run.calls.is_empty() || run.others > 0 {
+            self.read_clock(run);
+        }
+        run.since
+    }
+
+    /// Counts the commands of the run, and begins the next. Returns the nanoseconds that each command took on average.
+    fn read_clock(&self, run: &mut Run<'_>) -> u64 {
+        let now = self.node.environment.instant();
+        let nanos = nanos_between(run.since, now) / (run.calls.len() as u64 + run.others);
+        for calls in run.calls.chunk_by(|one, next| one.0 == next.0) {
+            self.worker.activity().count(calls[0].0, Outcome::Succeeded, calls.len() as u64, nanos);
+        }
+        if self.node.activity.logs.is_slow(nanos) {
+            for (id, arguments) in &run.calls {
+                let (command, reply) = (Metered { id: *id, is_cheap: true }, Summary::encoded(0));
+                let measurement =
+                    Measurement { command, request_bytes: 0, reply, latency_ns: nanos, blame_ns: Some(nanos) };
+                self.log_command(measurement, Excerpt::logged(arguments));
+            }
+        }
+        run.calls.clear();
+        (run.since, run.others) = (now, 0);
+        nanos
+    }
+}

@@ -1,0 +1,133 @@
+//! A node's command statistics, and the reports that are made of them. No counter here is ever reset.
+//!
+//! - A client's command is counted once, on the node that the client is connected to.
+//! - Hits, misses, hot keys, the load of ranges and the calls inside scripts are counted on the node that runs the command.
+
+mod counters;
+mod hot_keys;
+mod logs;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+use crate::commands::keyspace_census::KeyCounts;
+use crate::commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
+use crate::messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
+pub use counters::WorkerActivity;
+pub use logs::Logs;
+
+pub struct NodeActivity {
+    /// One per worker.
+    pub workers: Vec<WorkerActivity>,
+    pub logs: Logs,
+    /// Denied logins and commands, by the reason in `ACL LOG`.
+    pub acl_denials: Mutex<BTreeMap<&'static str, u64>>,
+    pub key_counts: Mutex<KeyCounts>,
+    /// The highest sample of the stores' memory.
+    pub peak_bytes: AtomicU64,
+}
+
+impl NodeActivity {
+    pub fn new(workers: usize, config: Config) -> Self {
+        Self {
+            workers: (0..workers).map(|_| WorkerActivity::default()).collect(),
+            logs: Logs::new(config),
+            acl_denials: Mutex::default(),
+            key_counts: Mutex::default(),
+            peak_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// The keyspace hits and misses.
+    pub fn lookups(&self) -> (u64, u64) {
+        self.workers.iter().map(WorkerActivity::lookups).fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+    }
+}
+
+/// The node's gauges and counters.
+pub fn activity(node: &Node) -> Activity {
+    let (facts, mut latency) = (info::facts(node), Histogram::default());
+    command_stats(node).values().for_each(|stats| latency.add(&stats.histogram));
+    Activity {
+        uptime_ms: node.now().instant.since(node.started).as_millis() as u64,
+        commands: facts.commands,
+        errors: facts.errors.values().sum(),
+        hits: facts.hits,
+        misses: facts.misses,
+        bytes_in: facts.bytes_in,
+        bytes_out: facts.bytes_out,
+        cpu_ms: ((facts.cpu_user_s + facts.cpu_system_s) * 1000.0).round() as u64,
+        clients: facts.clients,
+        blocked_clients: facts.blocked_clients,
+        keys: facts.keys,
+        memory_used_bytes: facts.used_bytes,
+        memory_max_bytes: node.effective_settings().memory.max as u64,
+        memory_resident_bytes: facts.rss_bytes,
+        latency: latency.buckets().map(|(up_to_us, count)| LatencyBucket { up_to_us, count }).collect(),
+        ranges: ranges(node),
+    }
+}
+
+fn ranges(node: &Node) -> Vec<RangeActivity> {
+    let mut ranges = Vec::new();
+    for worker in &node.activity.workers {
+        let counts = lock(&worker.commands_by_range);
+        let all = counts.iter().zip(0..).map(|(commands, range)| RangeActivity { range, commands: *commands });
+        ranges.extend(all.filter(|range| range.commands > 0));
+    }
+    ranges.sort_unstable_by_key(|range| range.range);
+    ranges
+}
+
+/// The statistics of each command and subcommand that was called or rejected, by its name in the table.
+pub fn command_stats(node: &Node) -> BTreeMap<&'static str, CommandStats> {
+    let sum = |id: CommandId| {
+        let mut stats = CommandStats::default();
+        node.activity.workers.iter().for_each(|worker| worker.add_to(id, &mut stats));
+        (!stats.is_empty()).then(|| (id.name(), stats))
+    };
+    CommandId::all().filter_map(sum).collect()
+}
+
+/// The error replies by their code. The number of codes is bounded.
+pub fn errors(node: &Node) -> BTreeMap<String, u64> {
+    node.clients.errors()
+}
+
+/// The newest entries of the slow log, newest first.
+pub fn slow_commands(node: &Node, count: usize) -> Vec<SlowCommand> {
+    let describe = |(id, entry): (u64, &LogEntry)| SlowCommand {
+        id,
+        at_ms: entry.at_ms,
+        duration_us: entry.value,
+        arguments: entry.arguments.iter().map(|argument| escape(argument)).collect(),
+        client: entry.client.clone(),
+        client_name: entry.client_name.clone(),
+    };
+    node.activity.logs.command_log(LogKind::Slow).entries().take(count).map(describe).collect()
+}
+
+/// The keys on which this node has recently run the most commands, the most used first. A key is cut off after 256 bytes.
+pub fn hot_keys(node: &Node, count: usize) -> Vec<HotKey> {
+    let (now, mut keys) = (node.now().instant, Vec::new());
+    for worker in &node.activity.workers {
+        keys.extend(lock(&worker.hot_keys).rates(now).map(|(database, key, rate)| (database, key.to_vec(), rate)));
+    }
+    keys.sort_by(|one, other| other.2.total_cmp(&one.2));
+    let describe = |(database, key, commands_per_second): (u8, Vec<u8>, f64)| HotKey {
+        database,
+        key: KeyName::new(&key),
+        commands_per_second,
+    };
+    keys.into_iter().take(count).map(describe).collect()
+}
+
+/// Samples what has no counter of its own. Called at each health check.
+pub fn sample(node: &Node) {
+    node.clients.measure(node.now().instant);
+    node.activity.peak_bytes.fetch_max(node.sum(|stats| &stats.bytes), Ordering::Relaxed);
+}

@@ -1,0 +1,112 @@
+//! The counters of one worker. Only that worker writes them, so it needs no atomic read-modify-write. Any thread may read them.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+
+use keyval_engine::commands::tally::{Lookups, ScriptCalls};
+
+use super::hot_keys::HotKeys;
+use crate::commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
+
+#[derive(Default)]
+struct Counter(AtomicU64);
+
+impl Counter {
+    #[inline]
+    fn add(&self, amount: u64) {
+        self.0.store(self.get().wrapping_add(amount), Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The number of calls is the sum of `buckets` and `untimed`.
+#[repr(C)]
+struct CommandCounters {
+    total_ns: Counter,
+    buckets: [Counter; BUCKETS],
+    untimed: Counter,
+    rejected: Counter,
+    failed: Counter,
+}
+
+/// It shares no cache line with that of another worker.
+#[repr(align(128))]
+pub struct WorkerActivity {
+    /// By [`CommandId`]. Allocated at a command's first use.
+    commands: Box<[OnceLock<Box<CommandCounters>>]>,
+    hits: Counter,
+    misses: Counter,
+    pub hot_keys: Mutex<HotKeys>,
+    /// A recent copy of the store's counts.
+    pub commands_by_range: Mutex<Vec<u64>>,
+}
+
+impl Default for WorkerActivity {
+    fn default() -> Self {
+        Self {
+            commands: CommandId::all().map(|_| OnceLock::new()).collect(),
+            hits: Counter::default(),
+            misses: Counter::default(),
+            hot_keys: Mutex::default(),
+            commands_by_range: Mutex::default(),
+        }
+    }
+}
+
+impl WorkerActivity {
+    /// Counts calls that ended alike, and took `nanos` each.
+    #[inline]
+    pub fn count(&self, id: CommandId, outcome: Outcome, calls: u64, nanos: u64) {
+        let counters = self.counters(id);
+        match outcome {
+            Outcome::Rejected => return counters.rejected.add(calls),
+            Outcome::Failed => counters.failed.add(calls),
+            Outcome::Succeeded => {}
+        }
+        counters.total_ns.add(calls * nanos);
+        counters.buckets[Histogram::bucket(nanos)].add(calls);
+    }
+
+    /// Counts the calls of a script, whose time is the script's.
+    pub fn count_script_calls(&self, id: CommandId, calls: ScriptCalls) {
+        let counters = self.counters(id);
+        counters.untimed.add(calls.calls);
+        counters.failed.add(calls.failed);
+        counters.rejected.add(calls.rejected);
+    }
+
+    #[inline]
+    pub fn count_lookups(&self, lookups: Lookups) {
+        self.hits.add(lookups.hits.into());
+        self.misses.add(lookups.misses.into());
+    }
+
+    /// The keyspace hits and misses.
+    pub fn lookups(&self) -> (u64, u64) {
+        (self.hits.get(), self.misses.get())
+    }
+
+    /// Adds this worker's share of a command's statistics.
+    pub fn add_to(&self, id: CommandId, stats: &mut CommandStats) {
+        let Some(counters) = self.commands[id.index()].get() else { return };
+        let histogram = Histogram(counters.buckets.each_ref().map(Counter::get));
+        stats.calls += histogram.count() + counters.untimed.get();
+        stats.total_ns += counters.total_ns.get();
+        stats.rejected += counters.rejected.get();
+        stats.failed += counters.failed.get();
+        stats.histogram.add(&histogram);
+    }
+
+    #[inline]
+    fn counters(&self, id: CommandId) -> &CommandCounters {
+        self.commands[id.index()].get_or_init(|| {
+            let [total_ns, untimed, rejected, failed] = Default::default();
+            let buckets = std::array::from_fn(|_| Counter::default());
+            Box::new(CommandCounters { total_ns, buckets, untimed, rejected, failed })
+        })
+    }
+}

@@ -1,0 +1,90 @@
+//! A worker's side of the command statistics: finds the counters of a command, and collects what the store has tallied.
+
+use std::cell::{Cell, RefCell};
+
+use keyval_engine::commands::CommandSpec;
+use keyval_engine::commands::tally::{Observation, Tally};
+use rustc_hash::FxHashMap;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::activity::WorkerActivity;
+use crate::actors::store::worker::Worker;
+use crate::commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
+use crate::machines::store::Store;
+
+/// A command, as the statistics see it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Metered {
+    pub id: CommandId,
+    /// It takes constant time, and so little that reading the clock for it alone would be a notable cost.
+    pub is_cheap: bool,
+}
+
+/// The address of a table entry, its id, and its [`max_cheap_arguments`].
+type Known = (usize, CommandId, u8);
+
+/// Finds a command by the address of its table entry, which is faster than by its name.
+#[derive(Default)]
+pub(super) struct CommandIds {
+    last: Cell<Known>,
+    all: RefCell<FxHashMap<usize, Known>>,
+}
+
+impl CommandIds {
+    fn find<W>(&self, spec: &CommandSpec<W>, address: usize) -> Known {
+        let look_up = || {
+            let id = CommandId::named(spec.name).expect("every command that runs is in the table");
+            (address, id, max_cheap_arguments(spec.name, spec.flags))
+        };
+        *self.all.borrow_mut().entry(address).or_insert_with(look_up)
+    }
+}
+
+impl Worker {
+    #[inline]
+    pub fn activity(&self) -> &WorkerActivity {
+        &self.node.activity.workers[self.number]
+    }
+
+    /// Identifies a call of a table entry with this many arguments.
+    #[inline(always)]
+    pub fn metered<W>(&self, spec: &CommandSpec<W>, arguments: usize) -> Metered {
+        let (ids, address) = (&self.command_ids, std::ptr::from_ref(spec).addr());
+        if ids.last.get().0 != address {
+            ids.last.set(ids.find(spec, address));
+        }
+        let (_, id, max_cheap_arguments) = ids.last.get();
+        Metered { id, is_cheap: arguments <= max_cheap_arguments.into() }
+    }
+
+    /// Moves the store's tally into the node's statistics.
+    #[inline]
+    pub fn collect_tally(&self, store: &mut Store) {
+        let tally = store.tally();
+        self.activity().count_lookups(tally.take_lookups());
+        if tally.has_observations() {
+            self.collect_observations(tally);
+        }
+    }
+
+    #[inline(never)]
+    fn collect_observations(&self, tally: &mut Tally) {
+        let activity = self.activity();
+        let mut hot_keys = lock(&activity.hot_keys);
+        tally.collect(|observation| match observation {
+            Observation::KeyUsed(database, key, weight) => hot_keys.add(database.number() as u8, key, weight),
+            Observation::ScriptCalls(calls) => activity.count_script_calls(self.metered(calls.command, 0).id, calls),
+            Observation::ScriptCommand(database, args) => {
+                self.node.pubsub.show_command(&monitor_line(self.node.now().wall_ms, database, "lua", args.0));
+            }
+        });
+    }
+
+    /// Ages the hot keys and publishes the load of the ranges. Called at each health check.
+    pub fn publish_activity(&self) {
+        let (mut store, activity) = (self.store(), self.activity());
+        store.tally().sample_more();
+        lock(&activity.hot_keys).decay(self.node.now().instant);
+        store.commands_by_range().clone_into(&mut lock(&activity.commands_by_range));
+    }
+}
