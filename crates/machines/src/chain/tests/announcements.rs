@@ -35,6 +35,7 @@ fn take_announced(world: &mut World) -> Vec<String> {
         Announcement::Published(publication) => publication.message.escape_ascii().to_string(),
         Announcement::Changed { keys, .. } => format!("changed {}", keys.len()),
         Announcement::Flushed => "flushed".into(),
+        Announcement::Command(_) => unreachable!("a head announces no commands"),
     };
     std::mem::take(&mut world.announced).into_iter().map(show).collect()
 }
