@@ -195,18 +195,19 @@ struct Line(ProgressBar);
 
 impl Line {
     fn new(ranges: usize, what: &str) -> Self {
-        let bar = if io::stderr().is_terminal() { ProgressBar::new(ranges as u64) } else { ProgressBar::hidden() };
-        let style = ProgressStyle::with_template("{prefix} {bar:40} {pos}/{len} ranges  {msg}  {elapsed}");
-        bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        Self::with_template(ranges as u64, what, "{prefix} {bar:40} {pos}/{len} ranges  {msg}  {elapsed}")
+    }
+
+    fn with_template(length: u64, what: &str, template: &str) -> Self {
+        let bar = if io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
+        bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
         bar.set_prefix(what.to_owned());
         Self(bar)
     }
 
-    /// The same of bytes: what is to be told is how far it is, of how much.
+    /// A bar that counts bytes. The result takes the position and the total.
     fn of_bytes(what: &'static str) -> impl Fn(u64, u64) {
-        let bar = Self::new(0, what);
-        let style = ProgressStyle::with_template("{prefix} {bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {elapsed}");
-        bar.0.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        let bar = Self::with_template(0, what, "{prefix} {bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {elapsed}");
         move |at, length| {
             bar.0.set_length(length);
             bar.0.set_position(at);

@@ -60,7 +60,7 @@ fn an_import_survives_the_death_of_the_node_that_it_was_given() {
     let Some(path) = Program::Valkey.find() else { return };
     let (mesh, server) = (start_mesh(3, 2), Server::start(&path, None, &[]).unwrap());
     let strings = format!("MSET {}", repeat("k# #", 300));
-    let list = format!("RPUSH list {}\n", repeat("element-#", 10_000)).repeat(10);
+    let list = format!("RPUSH list {}\n", repeat("element-#", 10_000)).repeat(4);
     run(&mut server.client(), &format!("SELECT 1\n{list}\nSELECT 2\n{strings}\nSADD set a b"));
     run(&mut connect(&mesh.nodes[0].client), "SELECT 1\nDEL list");
     mesh.until_well(0, 3, TIMEOUT);

@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io::{BufReader, Read, Seek, Write};
 
 use clap::Args;
-use indicatif::ProgressStyle;
 use keyval_rdb_file::{HEADER_BYTES, ReadError, Reader, has_magic};
 use serde::Serialize;
 
@@ -154,13 +153,11 @@ struct Progress {
 
 impl Progress {
     fn new(what: &str, size: Option<u64>) -> Self {
-        let line = Line::new(size.unwrap_or(0) as usize, what);
         let template = match size {
             Some(_) => "{prefix} {bar:40} {bytes}/{total_bytes}  {msg}  {elapsed}",
             None => "{prefix} {bytes}  {msg}  {elapsed}",
         };
-        line.0.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
-        Self { line, is_aof_base: false }
+        Self { line: Line::with_template(size.unwrap_or(0), what, template), is_aof_base: false }
     }
 }
 
