@@ -192,7 +192,7 @@ impl Record {
             Payload::Empty => "a term begins".to_owned(),
             Payload::Seats(change) => format!("{change:?}"),
             Payload::Command(data) => match codec::decode::<Command>(data) {
-                Ok(command) => format!("{command:?}"),
+                Ok(command) => format!("{:?}", command.untimed().unwrap_or(&command)),
                 Err(error) => format!("{} bytes: {error}", data.len()),
             },
         };

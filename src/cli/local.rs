@@ -28,7 +28,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(50);
 
 const ABOUT: &str = "\
-Prints \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
+Prints the URL of the web console and \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
 A killed node is not restarted automatically, so that you can watch the mesh react. SIGUSR1 restarts all stopped nodes with \
 the same directories and ports. Ctrl-C or SIGTERM stops all nodes. With --cert, --key and --cacert, the nodes use these files \
 for TLS.";
@@ -124,6 +124,8 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
                 News::Ready | News::Late(_) if is_ready => {}
                 News::Ready => {
                     is_ready = true;
+                    let scheme = if tls_settings.iter().any(|(key, _)| key == "tls.cert") { "https" } else { "http" };
+                    say(format_args!("console: {scheme}://{}/", nodes[0].console));
                     say("mesh ready");
                 }
                 News::Late(why) => complain(format_args!("not ready yet: {why}; logs are in {}", arguments.dir.display())),
@@ -237,6 +239,7 @@ mod tests {
             idle_meshes: &[],
             security_problems: &[],
             tls: None,
+            skewed_clocks: &Default::default(),
             chronicle: &chronicle,
         };
         (mesh::status(&view), mesh::nodes(&view))

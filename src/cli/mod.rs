@@ -9,6 +9,7 @@ pub mod client;
 mod ctl;
 mod dump;
 mod local;
+mod log;
 mod manual;
 mod node;
 pub mod sim;
@@ -105,6 +106,8 @@ mod tests {
             "ctl step-down --to node-2",
             "ctl drop node-2",
             "ctl watch",
+            "ctl top -i 500ms -n 3",
+            "ctl hotkeys --count 20 --json",
             "ctl health",
             "ctl verify --archive",
             "ctl backup d --at 127.0.0.1:6235 --json",

@@ -2,17 +2,16 @@
 //!
 //! Reads the settings, says what is wrong with them in one line, sets up the log, and hands over to the actors.
 
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use tracing_subscriber::EnvFilter;
 
-use super::output::{complain, say};
+use super::log::{self, StartupLog};
+use super::output::say;
 use super::parent;
 use crate::actors;
-use crate::settings::{LogFormat, LogSettings, Settings, Sources};
+use crate::settings::{LogFormat, Settings, Sources};
 
 /// Arguments of `keyval node`. Flags override the environment, which overrides the settings file and the defaults.
 #[derive(Debug, Args)]
@@ -67,30 +66,30 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    match start(arguments) {
+    let mut warnings = Vec::new();
+    let (settings, format) = Settings::load_with_log_format(&arguments.sources(), &mut warnings);
+    let startup_log = StartupLog { is_json: format == Some(LogFormat::Json) && !arguments.check };
+    warnings.iter().for_each(|warning| startup_log.warn(warning));
+    match settings.map_err(|error| error.to_string()).and_then(|settings| start(arguments, settings)) {
         Ok(code) => code,
         Err(why) => {
-            complain(why);
+            startup_log.error(&why);
             ExitCode::FAILURE
         }
     }
 }
 
-fn start(arguments: &Arguments) -> Result<ExitCode, String> {
+fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> {
     if let Some(parent) = arguments.parent {
         parent::end_with(parent)?;
     }
-    let mut warnings = Vec::new();
-    let settings = Settings::load_with_warnings(&arguments.sources(), &mut warnings);
-    warnings.iter().for_each(|warning| complain(format_args!("warning: {warning}")));
-    let settings = settings.map_err(|error| error.to_string())?;
-    let filter = filter(&settings.log)?;
+    let filter = log::filter(&settings.log)?;
     if arguments.check {
         settings.tls.files().map(|files| files.load()).transpose().map_err(|error| error.to_string())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }
-    set_up_log(&settings.log, filter);
+    log::install(settings.log.format, filter);
     #[cfg(feature = "planted")]
     crate::planted::plant(arguments.plant);
     Ok(actors::run(settings))
@@ -122,24 +121,6 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
     Ok((key.trim().to_owned(), value.to_owned()))
 }
 
-fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
-    let wanted =
-        "expected error, warn, info, debug or trace, or per-module levels as in \"info,keyval::machines=debug\"";
-    EnvFilter::builder().parse(&log.level).map_err(|error| format!("log.level = {:?}: {error}; {wanted}", log.level))
-}
-
-/// Lines go to the standard error; the standard output belongs to whoever started the node.
-fn set_up_log(log: &LogSettings, filter: EnvFilter) {
-    let colours = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(colours);
-    // Reporting a failed write to the same stream would panic, so a full disk under the log would end the process.
-    let lines = lines.log_internal_errors(false);
-    match log.format {
-        LogFormat::Text => lines.init(),
-        LogFormat::Plain => lines.without_time().with_target(false).init(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -161,12 +142,5 @@ mod tests {
         assert_eq!(sources.flags, [pair("node.name", "a=b"), pair("node.name", "n"), pair("mesh.join", "a:1,b:2,c")]);
         let settings = Settings::load(&Sources { environment: Some(Vec::new()), ..sources }).unwrap();
         assert_eq!((settings.node.name.as_str(), settings.mesh.join.len()), ("n", 3));
-    }
-
-    #[test]
-    fn a_level_that_is_none_is_named() {
-        let log = LogSettings { level: "info,keyval=loud".into(), format: LogFormat::Text };
-        assert!(filter(&log).unwrap_err().starts_with("log.level = \"info,keyval=loud\": "));
-        assert!(filter(&LogSettings { level: "info,keyval::machines=debug".into(), ..log }).is_ok());
     }
 }

@@ -102,6 +102,9 @@ pub struct KeyReport {
     pub hot: Vec<HotKey>,
     /// The largest first.
     pub large: Vec<LargeKey>,
+    /// Whether a scan for large keys is under way. `large` is then the result of the previous scan, or empty.
+    #[serde(default)]
+    pub scanning: bool,
 }
 
 /// A frequently used key.
@@ -122,6 +125,9 @@ pub struct LargeKey {
     pub database: u8,
     /// The key.
     pub key: KeyName,
+    /// Whether `key` is only the beginning of a long key.
+    #[serde(default)]
+    pub truncated: bool,
     /// Its type, as `TYPE` names it.
     #[serde(rename = "type")]
     pub kind: String,

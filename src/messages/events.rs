@@ -1,8 +1,8 @@
-//! What happened to the mesh, for people: kept by each node, told by `explain` and `watch`, and written to the log.
+//! Events: what happened to the mesh and why. They are logged, kept in the history, and shown by `explain` and `watch`.
 
 use serde::{Deserialize, Serialize};
 
-use keyval_types::{NodeId, RangeId, Term, Version};
+use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 /// One thing that happened, with its cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,4 +50,28 @@ pub enum EventKind {
     Noticed,
     /// A node was told to give away what it holds and leave, or to stay after all.
     NodeDraining,
+    /// A node's wall clock is far from the commander's. Needs feature level 7.
+    ClockSkew,
+}
+
+/// Events that one process has observed and that do not follow from the Raft log, on their way into the history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observations {
+    /// The node that observed them.
+    pub observer: NodeId,
+    /// Its incarnation.
+    pub incarnation: Incarnation,
+    /// Oldest first.
+    pub events: Vec<Observation>,
+}
+
+/// One of [`Observations`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observation {
+    /// Counts from 1 in each incarnation, so that a repeated observation is recorded once.
+    pub sequence: u64,
+    /// How long before the enclosing message or command it happened. An age does not depend on the observer's wall clock.
+    pub age_ms: u64,
+    /// What happened.
+    pub event: Event,
 }

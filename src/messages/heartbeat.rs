@@ -77,6 +77,12 @@ pub struct Beacon {
     /// Which of the sender's stores are full, where it has several and one is. Else `filled` holds for all its ranges.
     #[serde(default, skip_serializing_if = "Levels::is_empty")]
     pub stores: Levels,
+    /// The sender's wall clock, in milliseconds since the Unix epoch. Sent from feature level 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wall_ms: Option<u64>,
+    /// From the commander: nodes whose wall clock is far from its own, and by how many milliseconds each is ahead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skewed_clocks: Vec<(NodeId, i64)>,
 }
 
 /// How full the stores of a node are, by worker, in thousandths of what each may hold; 0 for one that has room.

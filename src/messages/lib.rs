@@ -14,6 +14,7 @@ pub mod events;
 pub mod follow;
 pub mod heartbeat;
 pub mod joining;
+pub mod monitoring;
 pub mod orders;
 pub mod ownership;
 pub mod peer;

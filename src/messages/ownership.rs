@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::Counted;
 use crate::config::ConfigChange;
+use crate::events::Observations;
 pub use crate::orders::Order;
 use crate::scripts::ScriptChange;
 use crate::tasks::Task;
@@ -493,6 +494,28 @@ pub enum Command {
     SetPeerKey(crate::peer::PeerKey),
     /// Change the users. Needs feature level 6.
     ChangeUsers(keyval_acl::UserChange),
+    /// Apply a command, and add its events and some observations to the history. From feature level 7 the election machine wraps
+    /// every proposal in this.
+    Timed {
+        /// The commander's time at the proposal, in milliseconds since the Unix epoch.
+        wall_ms: u64,
+        /// Recorded before the events of the command.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        observations: Vec<Observations>,
+        /// Absent if the entry only carries observations.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        command: Option<Box<Command>>,
+    },
+}
+
+impl Command {
+    /// The command that changes the dictionary: this one, or the one inside [`Command::Timed`].
+    pub fn untimed(&self) -> Option<&Self> {
+        match self {
+            Self::Timed { command, .. } => command.as_ref()?.untimed(),
+            command => Some(command),
+        }
+    }
 }
 
 /// An operator's word that clients' writes shall wait.

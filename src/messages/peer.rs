@@ -8,6 +8,7 @@ use crate::chain::ChainFrame;
 use crate::client::RelayMessage;
 use crate::election::ElectionMessage;
 use crate::heartbeat::HeartbeatMessage;
+use crate::monitoring::MonitoringMessage;
 use crate::ownership::OwnershipMessage;
 use crate::pubsub::PubSubMessage;
 use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
@@ -44,6 +45,8 @@ pub enum PeerMessage {
     Relay(RelayMessage),
     /// Subscriptions, published messages and invalidations.
     PubSub(PubSubMessage),
+    /// Events and reports for operators.
+    Monitoring(MonitoringMessage),
 }
 
 impl PeerMessage {
@@ -51,7 +54,7 @@ impl PeerMessage {
     pub fn lane(&self) -> Lane {
         match self {
             Self::Election(message) if message.is_bulk() => Lane::Bulk,
-            Self::Election(_) | Self::Heartbeat(_) | Self::Ownership(_) => Lane::Control,
+            Self::Election(_) | Self::Heartbeat(_) | Self::Ownership(_) | Self::Monitoring(_) => Lane::Control,
             Self::Chain(frame) if frame.is_bulk() => Lane::Bulk,
             Self::Chain(_) | Self::Relay(_) | Self::PubSub(_) => Lane::Data,
         }

@@ -273,7 +273,7 @@ pub struct Explanation {
 /// `MESH WATCH [after]`: what has happened after a number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watched {
-    /// The asked node's life. Another one: numbers have begun anew.
+    /// The asked node's incarnation. Below feature level 7, numbers start again with each one.
     pub incarnation: u64,
     /// Ask for those after this number next.
     pub last: u64,
@@ -286,9 +286,12 @@ pub struct Watched {
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventStatus {
-    /// Its number at the asked node.
+    /// Its number in the history. 0 while the event is `local`.
     pub number: u64,
-    /// When that node noticed it, in milliseconds since 1970.
+    /// Whether only the asked node has it so far, because no commander could record it.
+    #[serde(default)]
+    pub local: bool,
+    /// When it happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
     /// What kind of thing.
     pub kind: String,

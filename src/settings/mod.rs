@@ -242,6 +242,8 @@ pub enum LogFormat {
     Text,
     /// Without time and place, for whoever adds them.
     Plain,
+    /// One JSON object per line.
+    Json,
 }
 
 /// A text that is never printed.
@@ -335,9 +337,29 @@ impl Settings {
 
     /// Like [`Self::load`], and reports input that is valid but probably not what the user meant.
     pub(crate) fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<Self, SettingsError> {
+        Self::from_written(collect(sources, warnings)?, warnings)
+    }
+
+    /// Like [`Self::load_with_warnings`]. It also returns the log format if other settings are wrong, so that the error can be logged in it.
+    pub(crate) fn load_with_log_format(
+        sources: &Sources,
+        warnings: &mut Vec<String>,
+    ) -> (Result<Self, SettingsError>, Option<LogFormat>) {
+        let written = collect(sources, warnings);
+        let format = match &written {
+            Ok(written) => log_format(written),
+            Err(_) => {
+                let without_file = Sources { file: None, ..sources.clone() };
+                collect(&without_file, &mut Vec::new()).ok().and_then(|written| log_format(&written))
+            }
+        };
+        (written.and_then(|written| Self::from_written(written, warnings)), format)
+    }
+
+    fn from_written(written: Vec<(String, Written)>, warnings: &mut Vec<String>) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         let mut said = Vec::new();
-        for (name, text) in collect(sources, warnings)? {
+        for (name, text) in written {
             let key = keys().iter().find(|key| key.name == name).ok_or_else(|| SettingsError::UnknownKey {
                 near: keys::near(&name),
                 key: name.clone(),
@@ -528,6 +550,13 @@ fn collect(sources: &Sources, warnings: &mut Vec<String>) -> Result<Vec<(String,
     flatten(String::new(), config.cache, &mut found);
     found.sort_by(|a, b| a.0.cmp(&b.0));
     Ok(found)
+}
+
+fn log_format(written: &[(String, Written)]) -> Option<LogFormat> {
+    let key = keys().iter().find(|key| key.name == "log.format")?;
+    let (_, text) = written.iter().find(|(name, _)| name == key.name)?;
+    let mut settings = Settings::default();
+    (key.read)(&mut settings, &text.written).ok().map(|()| settings.log.format)
 }
 
 fn flatten(name: String, value: Value, found: &mut Vec<(String, Written)>) {

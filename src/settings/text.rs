@@ -214,7 +214,7 @@ words!(ReplicationMode: "value" => Self::Value, "command" => Self::Command);
 words!(OnTotalLoss: "recover" => Self::Recover, "wait" => Self::Wait);
 words!(ArchiveMode: "off" => Self::Off, "behind" => Self::Behind, "through" => Self::Through);
 words!(TlsMode: "required" => Self::Required, "optional" => Self::Optional);
-words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain);
+words!(LogFormat: "text" => Self::Text, "plain" => Self::Plain, "json" => Self::Json);
 
 impl Text for Eviction {
     fn read(text: &str) -> Result<Self, String> {

@@ -13,6 +13,7 @@ use keyval::types::FeatureLevel;
 use serde_json::Value;
 
 use crate::backup::{keyval, verify};
+use crate::events::history;
 use crate::mesh::{Mesh, Plan, until};
 use crate::pinned::{self, connect, expect};
 
@@ -151,4 +152,12 @@ fn a_data_directory_of_feature_level_6_keeps_its_users_too() {
         &mut connect(&mesh.nodes[0].client, 0),
         &[("AUTH reader fixture", "OK"), ("GET name", "db0"), ("DBSIZE", denied)],
     );
+}
+
+#[test]
+fn a_data_directory_of_feature_level_7_keeps_its_event_history_too() {
+    let mesh = open_state("state-7");
+    let recorded = fs::read_to_string(mesh.folder().join("events.jsonl")).expect("the fixture has its events");
+    let recorded: Vec<Value> = recorded.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+    assert!(recorded.len() > 2 && history(&mesh, 0).starts_with(&recorded), "{recorded:?}");
 }

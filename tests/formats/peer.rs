@@ -6,7 +6,9 @@ use bytes::BytesMut;
 use keyval::messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
 use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
 use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
+use keyval::messages::events::EventKind;
 use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
+use keyval::messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval::messages::ownership::{Order, OwnershipMessage};
 use keyval::messages::peer::PeerMessage;
 use keyval::messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
@@ -70,6 +72,7 @@ fn envelopes_keep_their_bytes() {
         Chain(chain(ChainMessage::Released)),
         Relay(RelayMessage::Carry { id: 1, requests: Vec::new() }),
         PubSub(PubSubMessage::Confirmed { version: 7 }),
+        Monitoring(MonitoringMessage::Request { id: 9, request: ReportRequest::Activity }),
     );
     check_frames("envelope.txt", cases);
 }
@@ -112,9 +115,12 @@ fn heartbeat_messages_keep_their_bytes() {
         filled: 750,
         others_ailing: vec![(B, vec!["store".into()])],
         stores: Levels(vec![0, 1000]),
+        wall_ms: None,
+        skewed_clocks: Vec::new(),
     };
     let (ailing, others_ailing, stores) = Default::default();
     let plain = Beacon { commander: None, ailing, progress: None, others_ailing, stores, ..beacon.clone() };
+    let with_clocks = Beacon { wall_ms: Some(EXPIRY_MS), skewed_clocks: vec![(B, -5000)], ..plain.clone() };
     let report = |why| HeartbeatMessage::Report { about: B, incarnation: LIFE, why };
     let cases = [
         variants!(HeartbeatMessage:
@@ -126,6 +132,7 @@ fn heartbeat_messages_keep_their_bytes() {
             Transferring { for_ms: 1500 },
         ),
         case("HeartbeatMessage::Beacon/plain", HeartbeatMessage::Beacon(plain)),
+        case("HeartbeatMessage::Beacon/clocks", HeartbeatMessage::Beacon(with_clocks)),
         wrap(variants!(Silence: NoBeacon, LinkBroken, Unreachable, Unanswered, Deaf, Stuck), report),
     ];
     check_frames("heartbeat.txt", wrap(cases.concat(), PeerMessage::Heartbeat));
@@ -177,6 +184,18 @@ fn ownership_messages_keep_their_bytes() {
     let tasks = wrap(variants!(Task: Adopt(VERSION), Save, Compact), |task| OwnershipMessage::Task { id, task });
     let cases = [messages, refused, tasks, wrap(orders, |order| OwnershipMessage::Order { id, order })];
     check_frames("ownership.txt", wrap(cases.concat(), PeerMessage::Ownership));
+}
+
+#[test]
+fn monitoring_messages_keep_their_bytes() {
+    let messages = variants!(MonitoringMessage:
+        Observed(observations(EventKind::Noticed)),
+        Request { id: 9, request: ReportRequest::Activity },
+        Report { id: 9, json: "{}".into() },
+    );
+    let requests = variants!(ReportRequest: Activity, SlowCommands { count: 10 }, Keys { count: 10, rescan: true });
+    let cases = [messages, wrap(requests, |request| MonitoringMessage::Request { id: 9, request })];
+    check_frames("monitoring.txt", wrap(cases.concat(), PeerMessage::Monitoring));
 }
 
 /// Packs writes as a head does, and checks that they unpack to the same.

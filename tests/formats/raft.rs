@@ -1,10 +1,12 @@
 //! Raft entries, their commands, and snapshots of the dictionary.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyval::machines::dictionary::Dictionary;
+use keyval::machines::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
 use keyval::messages::config::ConfigChange;
 use keyval::messages::election::{Entry, HardState, Payload, SeatsChange};
+use keyval::messages::events::EventKind;
 use keyval::messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
@@ -14,6 +16,7 @@ use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, 
 use keyval::types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
 use keyval::wire::codec;
 use keyval_acl::{User, UserChange, UserEdit};
+use keyval_machines::history::{History, Topic};
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
@@ -56,6 +59,11 @@ fn log_entries_keep_their_bytes() {
         ChangeConfig(Vec::new()),
         SetPeerKey(PeerKey([7; 32])),
         ChangeUsers(UserChange { id: 7, revision: 4, edit: UserEdit::Delete(Vec::new()) }),
+        Timed {
+            wall_ms: EXPIRY_MS,
+            observations: vec![observations(EventKind::CommanderLost)],
+            command: Some(Box::new(Command::Pause(None))),
+        },
     );
     let payloads = variants!(Payload:
         Empty,
@@ -206,4 +214,24 @@ fn users_keep_their_bytes() {
         apply(&mut dictionary, &Command::ChangeUsers(UserChange { id: 7 + revision, revision, edit: edit.clone() }));
     }
     Golden::open("users.txt").cbor(edits).cbor(case("Dictionary/users", dictionary)).finish();
+}
+
+#[test]
+fn the_event_history_keeps_its_bytes() {
+    let mut dictionary = Dictionary::found_at(FeatureLevel::OBSERVABILITY, MESH, settings(), candidate(A));
+    let (mut history, command) = (History::default(), Command::Admit(candidate(B)));
+    history.record_observed(EXPIRY_MS, &[observations(EventKind::Noticed)], &dictionary);
+    history.record_applied(EXPIRY_MS, &command, &dictionary.apply(&command).1);
+    let kinds = variants!(EventKind:
+        CommanderElected, CommanderLost, NodeAdmitted, NodeUp, NodeSuspect, NodeLost, NodeRemoved, SeatsChanged,
+        ChainsChanged, RangesLost, SettingChanged, Noticed, NodeDraining, ClockSkew,
+    );
+    let encode = |(dictionary, history): &(Dictionary, Arc<History>)| encode_snapshot(dictionary, history);
+    let decode = |bytes: &[u8], _: &_| decode_snapshot(bytes).expect("a snapshot");
+    Golden::open("history.txt")
+        .cbor(kinds)
+        .cbor(variants!(Topic: Failure, Move, Change, Notice))
+        .cbor(case("Command::Timed/empty", Command::Timed { wall_ms: 1, observations: Vec::new(), command: None }))
+        .check(case("Dictionary/history", (dictionary, Arc::new(history))), encode, decode)
+        .finish();
 }

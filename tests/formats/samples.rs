@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use keyval::messages::chain::{Change, Value};
 use keyval::messages::election::{Seats, Snapshot};
+use keyval::messages::events::{Event, EventKind, Observation, Observations};
 use keyval::messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
 use keyval::types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Sequence, Stamp, Term, Timing, Version};
 
@@ -80,4 +81,9 @@ pub fn changes() -> Cases<Change> {
 
 pub fn all_changes() -> Vec<Change> {
     changes().into_iter().map(|(_, change)| change).take(4).collect()
+}
+
+pub fn observations(kind: EventKind) -> Observations {
+    let event = Event { kind, term: TERM, version: VERSION, node: Some(B), ranges: vec![RANGE], text: "why".into() };
+    Observations { observer: A, incarnation: LIFE, events: vec![Observation { sequence: 4, age_ms: 300, event }] }
 }

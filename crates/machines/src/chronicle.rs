@@ -1,26 +1,52 @@
-//! The chronicle: what happened to the mesh, as one node has seen it, for people who ask.
+//! The events that a node shows to operators in `explain` and `watch`. No decision depends on them.
 //!
-//! Events are numbered from 1 in each life of a node, and the newest are kept; who asks for those after a number is told how
-//! many it has missed. No decision rests on it: it is written by the postmen from the machines' notes, and read by `explain`
-//! and `watch`.
+//! From feature level 7 they are the shared [`History`], followed by this node's observations that no commander has recorded yet.
+//! Below that level they are what this process has seen, numbered from 1.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::history::{History, Topic};
 use keyval_messages::events::Event;
-use keyval_types::{NodeId, Now};
+use keyval_types::{Instant, NodeId, Now};
 
-/// How many events a node keeps unless told otherwise: some days of a quiet mesh, some minutes of a wild one.
+/// How many events a node keeps below feature level 7.
 pub const KEPT: usize = 2048;
 
-/// One event in its place.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A healthy mesh records an observation well within this time, so that it is shown only once.
+const SHOW_UNRECORDED_AFTER: Duration = Duration::from_secs(1);
+
+/// An event with its number and time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
-    /// Counts from 1 in each life of the node.
+    /// Counts from 1. It is 0 in an [`Unrecorded`] observation.
     pub number: u64,
-    /// When it was noticed here, in milliseconds since 1970.
+    /// When it happened, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
+    /// Decides how long the history keeps it.
+    pub topic: Topic,
     /// What happened.
     pub event: Event,
+}
+
+impl Recorded {
+    pub(crate) fn new(number: u64, now: Now, event: Event) -> Self {
+        Self { number, wall_ms: now.wall_ms, topic: Topic::of(event.kind), event }
+    }
+}
+
+/// An observation of this process that is not in the history yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unrecorded {
+    /// Counts this process's observations from 1.
+    pub sequence: u64,
+    /// When it was made.
+    pub at: Instant,
+    /// The event, with this node's time.
+    pub entry: Recorded,
 }
 
 /// The newest events, oldest first.
@@ -28,7 +54,10 @@ pub struct Recorded {
 pub struct Chronicle {
     capacity: usize,
     last: u64,
-    events: VecDeque<Recorded>,
+    events: VecDeque<Arc<Recorded>>,
+    /// Replaces `last` and `events` once it is known.
+    history: Option<Arc<History>>,
+    unrecorded: Vec<Unrecorded>,
 }
 
 impl Default for Chronicle {
@@ -38,47 +67,57 @@ impl Default for Chronicle {
 }
 
 impl Chronicle {
-    /// An empty one that keeps the newest `capacity` events.
+    /// An empty one that keeps the newest `capacity` events until it follows a history.
     pub fn new(capacity: usize) -> Self {
         assert!(capacity > 0, "a chronicle keeps something");
-        Self { capacity, last: 0, events: VecDeque::new() }
+        Self { capacity, last: 0, events: VecDeque::new(), history: None, unrecorded: Vec::new() }
     }
 
-    /// Writes an event down, and gives it its number.
+    /// Keeps an event, unless the history is in use. Returns the number of the newest event.
     pub fn record(&mut self, now: Now, event: Event) -> u64 {
-        if self.events.len() == self.capacity {
-            self.events.pop_front();
+        if self.history.is_none() {
+            if self.events.len() == self.capacity {
+                self.events.pop_front();
+            }
+            self.last += 1;
+            self.events.push_back(Arc::new(Recorded::new(self.last, now, event)));
         }
-        self.last += 1;
-        self.events.push_back(Recorded { number: self.last, wall_ms: now.wall_ms, event });
-        self.last
+        self.last()
+    }
+
+    /// Shows this state of the history from now on.
+    pub fn follow(&mut self, history: Arc<History>, unrecorded: Vec<Unrecorded>) {
+        (self.history, self.unrecorded, self.events) = (Some(history), unrecorded, VecDeque::new());
     }
 
     /// The number of the newest event; 0 when there is none.
     pub fn last(&self) -> u64 {
-        self.last
+        self.history.as_ref().map_or(self.last, |history| history.last())
     }
 
-    /// All that are kept, oldest first.
+    /// All numbered events that are kept, oldest first.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Recorded> {
-        self.events.iter()
+        self.history.as_ref().map_or(&self.events, |history| history.events()).iter().map(Arc::as_ref)
     }
 
-    /// Those after a number, oldest first.
+    /// The events after a number, oldest first.
     pub fn after(&self, number: u64) -> impl Iterator<Item = &Recorded> {
-        let place = self.events.partition_point(|recorded| recorded.number <= number);
-        self.events.range(place..)
+        self.events().skip_while(move |recorded| recorded.number <= number)
     }
 
     /// How many events after a number are not kept any more.
     pub fn missed_after(&self, number: u64) -> u64 {
-        let oldest = self.last - self.events.len() as u64;
-        oldest.saturating_sub(number)
+        self.last().saturating_sub(number).saturating_sub(self.after(number).count() as u64)
     }
 
-    /// Those that concern a node, oldest first.
+    /// The events that concern a node, oldest first.
     pub fn about_node(&self, node: NodeId) -> impl Iterator<Item = &Recorded> {
-        self.events.iter().filter(move |recorded| recorded.event.node == Some(node))
+        self.events().filter(move |recorded| recorded.event.node == Some(node))
+    }
+
+    /// This node's observations that should be in the history by now, oldest first.
+    pub fn unrecorded(&self, now: Instant) -> impl Iterator<Item = &Unrecorded> {
+        self.unrecorded.iter().filter(move |observation| now.since(observation.at) >= SHOW_UNRECORDED_AFTER)
     }
 }
 

@@ -15,6 +15,7 @@ pub mod dictionary;
 pub mod door;
 pub mod election;
 pub mod heartbeat;
+pub mod history;
 pub mod joining;
 pub mod large_transfers;
 #[cfg(feature = "actix")]

@@ -18,6 +18,7 @@ use keyval_faults::sites::{self, Luck};
 use keyval_machines::door::Door;
 use keyval_machines::election::{Election, Published};
 use keyval_machines::heartbeat::{Adoption, Heartbeat};
+use keyval_machines::history::History;
 use keyval_machines::joining::Joining;
 use keyval_machines::ownership::Ownership;
 use keyval_machines::store::{Limits, Store};
@@ -28,6 +29,7 @@ use keyval_messages::client::{RelayMessage, Reply};
 use keyval_messages::election::{Recovered, Save};
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
+use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::ownership::{Candidate, Chain, Command, MeshSettings};
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_messages::pubsub::Announcement;
@@ -98,6 +100,8 @@ pub enum Out {
     Announced(RangeId, Arc<Chain>, Vec<Announcement>),
     /// Something to remember for people.
     Note(Event),
+    /// The event history as this node has applied it.
+    History(Arc<History>),
     /// Something for the operator of a node that is not in a mesh yet.
     Say(String),
     /// This process ends, and why.
@@ -109,6 +113,8 @@ pub enum Out {
 /// How a node begins.
 #[derive(Clone, Debug)]
 pub struct Setup {
+    /// Whether its observations never reach the commander, so that recording them causes no messages or disk writes.
+    pub loses_observations: bool,
     /// As it presents itself.
     pub candidate: Candidate,
     /// What it would found a mesh with, and what it goes by until it knows one.
@@ -315,7 +321,8 @@ impl Node {
         self.mesh = Some(mesh);
         self.joining = None;
         self.ownership = Ownership::new(self.setup.candidate.clone(), self.setup.seed ^ 2).of_mesh(mesh);
-        self.election = Some(Election::new(config, recovered, now).with_feature_level(self.feature_level));
+        let election = Election::new(config, recovered, now).with_incarnation(self.me().1);
+        self.election = Some(election.with_feature_level(self.feature_level));
         self.heard = u32::MAX;
     }
 
@@ -395,6 +402,16 @@ impl Node {
         }
     }
 
+    /// The event history, once this node belongs to a mesh.
+    pub fn history(&self) -> Option<&Arc<History>> {
+        self.election.as_ref().map(Election::history)
+    }
+
+    /// How wall clocks compare with the commander's, as this node knows it.
+    pub fn clocks(&self, now: Now) -> heartbeat::Clocks {
+        self.heartbeat.clocks(now.instant)
+    }
+
     /// Another node says something.
     pub fn on_peer(
         &mut self,
@@ -417,6 +434,10 @@ impl Node {
                 let worker = self.worker(frame.range);
                 Mail::Store(worker, store::Input::Peer { from: peer, incarnation, frame })
             }
+            PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
+                Mail::Election(election::Input::Observed { from: peer, observations })
+            }
+            PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.ask_stores(Asker::Peer { node: peer, connection, id }, requests);

@@ -39,7 +39,7 @@ impl FeatureLevel {
 
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::SECURITY;
+    pub const HIGHEST: Self = Self::OBSERVABILITY;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {

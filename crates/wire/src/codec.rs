@@ -279,6 +279,8 @@ mod tests {
             filled: 1_013,
             stores: 1_013.into(),
             others_ailing: vec![(NodeId(2), vec!["archive".into()])],
+            wall_ms: Some(u64::MAX),
+            skewed_clocks: vec![(NodeId(2), i64::MIN)],
         };
         survives(PeerMessage::Heartbeat(HeartbeatMessage::Beacon(Beacon {
             progress: Some(Progress { done: 1, left: 2, bytes: u64::MAX, rate: 3, remaining_s: None }),

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
 use crate::actors::client::pin_zero;
+use crate::actors::control::reports;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
@@ -37,6 +38,7 @@ pub fn mesh(node: &Arc<Node>, arguments: &[Bytes]) -> Answer {
         mesh::Answer::Order(order) => Answer::Later(Box::pin(send_order(node.clone(), order))),
         mesh::Answer::Verify(range) => Answer::Later(Box::pin(verify(node.clone(), range))),
         mesh::Answer::Check => Answer::Later(Box::pin(check(node.clone()))),
+        mesh::Answer::Collect(request) => Answer::Later(Box::pin(reports::collect(node.clone(), request))),
         mesh::Answer::Watch { after } => Answer::Later(Box::pin(watch(node.clone(), after))),
     }
 }
@@ -59,6 +61,7 @@ pub fn with_view<T>(node: &Node, read: impl FnOnce(&mesh::View<'_>) -> T) -> T {
         idle_meshes: &node.health.idle_meshes.get(),
         security_problems: &security::problems(node),
         tls: node.tls.as_deref().map(security::tls_status).as_ref(),
+        skewed_clocks: &node.health.clocks.get().skewed,
         chronicle: &chronicle,
     })
 }
@@ -99,12 +102,16 @@ async fn check(node: Arc<Node>) -> Reply {
 }
 
 async fn watch(node: Arc<Node>, after: u64) -> Reply {
-    let recorded = node.event_recorded.notified();
-    tokio::pin!(recorded);
-    // Register before checking, so that no event is missed in between.
-    recorded.as_mut().enable();
-    if lock(&node.events).last() == after {
-        let _ = timeout(mesh::WATCH_PATIENCE, recorded).await;
-    }
+    let news = async {
+        loop {
+            // Created before the check, so that no event is missed in between.
+            let recorded = node.event_recorded.notified();
+            if with_view(&node, |view| mesh::has_news(view, after)) {
+                return;
+            }
+            recorded.await;
+        }
+    };
+    let _ = timeout(mesh::WATCH_PATIENCE, news).await;
     with_view(&node, |view| mesh::watched(view, after))
 }

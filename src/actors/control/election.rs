@@ -18,6 +18,7 @@ use crate::io::journal::Journal;
 use crate::machines::election::{self, Effect, Input};
 use crate::machines::{heartbeat, ownership};
 use crate::messages::election::Save;
+use crate::messages::monitoring::MonitoringMessage;
 use crate::messages::peer::PeerMessage;
 
 pub struct Election {
@@ -66,6 +67,10 @@ impl MachineActor for Election {
                 offer(&node.actors().heartbeat, heartbeat::Input::Again { ask });
             }
             Effect::Note(event) => node.record_event(event),
+            Effect::SendObservations { to, observations } => {
+                let _ = node.send(to, PeerMessage::Monitoring(MonitoringMessage::Observed(observations)));
+            }
+            Effect::History { history, unrecorded } => node.follow_history(history, unrecorded),
             Effect::End(reason) => node.fail(reason),
             Effect::Removed(reason) => node.exit_removed(reason),
         }

@@ -54,11 +54,23 @@ impl Heartbeat {
         }
     }
 
+    /// Publishes the clock offsets. A skewed node logs its own event, and the commander warns too because its clock may be the wrong one.
+    fn update_clocks(&self, now: Instant) {
+        let (known, clocks) = (self.node.health.clocks.get(), self.driver.machine().clocks(now));
+        for (node, offset_ms) in clocks.skewed.iter().filter(|(node, _)| !known.skewed.contains_key(node)) {
+            if self.node.is_commander() {
+                tracing::warn!("{}", heartbeat::describe_skew(&self.node.name_of(*node), *offset_ms));
+            }
+        }
+        self.node.health.clocks.set(clocks);
+    }
+
     /// Reports changes in this node's health to the machine, and sends the next health checks.
     fn check_health(&mut self, context: &mut Context<Self>) {
         let now = self.node.now().instant;
         activity::sample(&self.node);
         self.update_observed();
+        self.update_clocks(now);
         let timing = self.node.timing();
         let timeout = timing.failure_timeout * 2;
         let archive_problem = self.node.archive_problem();
@@ -183,7 +195,7 @@ impl MachineActor for Heartbeat {
                 node.health.full.set(full);
             }
             Effect::Progress(progress) => node.health.progress.set(progress),
-            Effect::Note(event) => node.record_event(event),
+            Effect::Note(event) => node.observe_event(event),
         }
     }
 }

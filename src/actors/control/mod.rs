@@ -9,5 +9,6 @@ pub mod joining;
 mod journal_writer;
 pub mod ownership;
 pub mod recovery;
+pub mod reports;
 pub mod tasks;
 pub mod transfer_notices;

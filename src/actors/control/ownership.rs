@@ -10,12 +10,12 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context, Handler};
 use tokio::sync::oneshot;
 
-use crate::actors::control::tasks;
+use crate::actors::control::{reports, tasks};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::messages::{JoinRequest, OrderRequest, VerifyRequest};
+use crate::actors::state::messages::{JoinRequest, OrderRequest, ReportWanted, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::machines::ownership::{self, Effect, Input};
 use crate::machines::{election, heartbeat, store};
@@ -121,6 +121,14 @@ impl Handler<OrderRequest> for Ownership {
     }
 }
 
+impl Handler<ReportWanted> for Ownership {
+    type Result = ();
+
+    fn handle(&mut self, wanted: ReportWanted, _context: &mut Context<Self>) {
+        actix_rt::spawn(reports::send_report(self.node.clone(), wanted));
+    }
+}
+
 impl Handler<VerifyRequest> for Ownership {
     type Result = ();
 
@@ -198,7 +206,7 @@ impl MachineActor for Ownership {
             Effect::Moves { done, left } => {
                 deliver(&actors.heartbeat, heartbeat::Input::Moves { done, left });
             }
-            Effect::Note(event) => self.node.record_event(event),
+            Effect::Note(event) => self.node.observe_event(event),
             Effect::BeginAgain(reason) => self.node.exit(reason, Exit::Restart),
         }
     }

@@ -34,8 +34,8 @@ pub fn peer_key(recovered: &Recovered) -> Option<PeerKey> {
     let in_snapshot = codec::decode::<Dictionary>(&recovered.snapshot.as_ref()?.data).ok()?.peer_key;
     in_snapshot.or_else(|| {
         recovered.entries.iter().find_map(|entry| match &entry.payload {
-            Payload::Command(data) => match codec::decode(data) {
-                Ok(Command::SetPeerKey(key)) => Some(key),
+            Payload::Command(data) => match codec::decode::<Command>(data).ok()?.untimed()? {
+                Command::SetPeerKey(key) => Some(*key),
                 _ => None,
             },
             _ => None,

@@ -62,7 +62,10 @@ impl Dispatcher {
     /// Returns false if the message could not be delivered and the connection must be closed.
     pub async fn deliver(&self, from: Remote, message: PeerMessage, replies: &Arc<Outbox>) -> bool {
         match message {
-            PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => {
+            PeerMessage::Election(_)
+            | PeerMessage::Heartbeat(_)
+            | PeerMessage::Ownership(_)
+            | PeerMessage::Monitoring(_) => {
                 self.node.offer_to_control_plane(from.node, from.incarnation, message);
                 true
             }

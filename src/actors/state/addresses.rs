@@ -7,7 +7,8 @@ use actix::Recipient;
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
-    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, RosterChanged, Unblock, UsersChanged, VerifyRequest,
+    Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, ReportWanted, RosterChanged, Unblock, UsersChanged,
+    VerifyRequest,
 };
 use crate::machines::{door, heartbeat, ownership, store};
 
@@ -23,6 +24,8 @@ pub struct Actors {
     pub orders: Recipient<OrderRequest>,
     /// The ownership actor, for replica comparisons.
     pub verifications: Recipient<VerifyRequest>,
+    /// The ownership actor, for other nodes that ask for a report.
+    pub reports: Recipient<ReportWanted>,
     pub link_manager: Recipient<RosterChanged>,
     /// One per worker, as are the fields below.
     pub stores: Vec<Recipient<store::Input>>,

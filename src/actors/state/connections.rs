@@ -190,7 +190,10 @@ pub fn push(outbox: &Outbox, message: &PeerMessage) -> Result<(), SendError> {
 
 fn kind(message: &PeerMessage) -> FrameKind {
     match message {
-        PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => FrameKind::Control,
+        PeerMessage::Election(_)
+        | PeerMessage::Heartbeat(_)
+        | PeerMessage::Ownership(_)
+        | PeerMessage::Monitoring(_) => FrameKind::Control,
         PeerMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
         PeerMessage::Relay(RelayMessage::Carried { .. }) => FrameKind::Reply,
         // Like a chain frame, a broker's message is valid on one connection and must not be lost unnoticed.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::actors::runtime::sync::lock;
-use crate::machines::heartbeat::Leases;
+use crate::machines::heartbeat::{Clocks, Leases};
 use crate::messages::heartbeat::{Full, Progress};
 use crate::types::{Instant, MeshId, NodeId};
 
@@ -33,6 +33,8 @@ pub struct Health {
     pub progress: Latest<Option<Progress>>,
     /// The nodes that are out of memory, with their fill level in thousandths.
     pub full: Latest<Arc<Full>>,
+    /// How wall clocks compare with the commander's. `offset_ms` is this node's.
+    pub clocks: Latest<Clocks>,
     /// Other meshes that have keys in the shared archive and are not writing to it.
     pub idle_meshes: Latest<Vec<MeshId>>,
     /// Why the journal cannot be written.

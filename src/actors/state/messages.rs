@@ -10,8 +10,10 @@ use crate::actors::runtime::exit::Exit;
 use crate::commands::blocking::Interruption;
 use crate::machines::election::Published;
 use crate::messages::joining::JoinAnswer;
+use crate::messages::monitoring::ReportRequest;
 use crate::messages::ownership::{Candidate, Order};
 use crate::messages::status::Verification;
+use crate::types::NodeId;
 
 /// Asks the supervisor to exit the process.
 #[derive(Clone, Debug, Message)]
@@ -61,6 +63,15 @@ pub struct OrderRequest {
 pub struct VerifyRequest {
     pub ranges: Option<Range<u16>>,
     pub answer: oneshot::Sender<Result<Verification, String>>,
+}
+
+/// Another node asks for a report.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct ReportWanted {
+    pub from: NodeId,
+    pub id: u64,
+    pub request: ReportRequest,
 }
 
 /// Asks a gateway to stop accepting clients and to close its sessions.

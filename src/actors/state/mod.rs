@@ -12,6 +12,7 @@ pub mod clients;
 pub mod connections;
 pub mod health;
 pub mod info;
+pub mod large_keys;
 pub mod large_transfers;
 pub mod long_steps;
 pub mod lost_peers;

@@ -12,7 +12,7 @@ use crate::commands::view::Facts;
 use crate::io::sockets;
 use crate::messages::config::RuntimeConfig;
 use crate::settings::Settings;
-use crate::types::{Instant, Now};
+use crate::types::{Instant, NodeId, Now};
 
 /// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
 const MIN_RESERVED_FILES: u64 = 256;
@@ -44,6 +44,8 @@ pub struct ServerState {
     pub last_task_id: AtomicU64,
     /// The tasks that other nodes have not answered yet, by id.
     pub tasks: Mutex<BTreeMap<u64, TaskReply>>,
+    /// The reports that other nodes have not sent yet, by node and id.
+    pub reports: Mutex<BTreeMap<(NodeId, u64), oneshot::Sender<String>>>,
 }
 
 impl ServerState {

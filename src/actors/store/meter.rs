@@ -54,7 +54,7 @@ impl Worker {
             ids.last.set(ids.find(spec, address));
         }
         let (_, id, max_cheap_arguments) = ids.last.get();
-        Metered { id, is_cheap: arguments <= max_cheap_arguments.into() }
+        Metered { id, is_cheap: arguments <= usize::from(max_cheap_arguments) }
     }
 
     /// Moves the store's tally into the node's statistics.

@@ -52,6 +52,7 @@ pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn 
         joins: ownership.clone().recipient(),
         orders: ownership.clone().recipient(),
         verifications: ownership.clone().recipient(),
+        reports: ownership.clone().recipient(),
         link_manager: link_manager.clone().recipient(),
         stores: recipients(&store_addresses),
         health_checks: recipients(&store_addresses),
@@ -96,7 +97,7 @@ pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, reco
     let _election = control.start(move |context| {
         // Set before the first publication, because the links that it starts report to this address.
         shared.set_election(context.address().recipient());
-        let machine = election::Election::new(config, recovered, shared.now());
+        let machine = election::Election::new(config, recovered, shared.now()).with_incarnation(shared.me.incarnation);
         Election::new(shared, machine, journal, context.address())
     });
     #[cfg(test)]

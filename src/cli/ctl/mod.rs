@@ -5,8 +5,11 @@
 
 mod archives;
 mod confirm;
+mod hotkeys;
 mod recover;
 mod render;
+mod reports;
+mod top;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -220,12 +223,16 @@ enum Verb {
         #[command(flatten)]
         rdb: backup::RdbOptions,
     },
-    /// Print the node's recent events, then follow new ones.
+    /// Show each node's commands, errors, hit rate, latency, clients, memory, CPU and traffic, live.
+    Top(top::Options),
+    /// List the most used and the largest keys of the mesh. Exits with 1 if a node does not answer.
+    Hotkeys(hotkeys::Options),
+    /// Print the mesh's event history, then follow new events.
     Watch {
         /// Start after this event number.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         after: u64,
-        /// Print the recent events and exit.
+        /// Print the history and exit.
         #[arg(long)]
         once: bool,
     },
@@ -307,6 +314,8 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
         Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
+        Verb::Top(options) => top::run(asked.client, options, json, asked.output),
+        Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
         Verb::Export { file, rdb: true, server, .. } => {
@@ -354,7 +363,7 @@ impl Asked<'_> {
             let asked = Instant::now();
             let watched: Watched = self.client.json(&["MESH", "WATCH", &after.to_string()])?;
             if watched.missed > 0 && !self.json {
-                say_to(self.output, format_args!("({} earlier events are no longer available)", watched.missed));
+                say_to(self.output, format_args!("({} older events are no longer kept)", watched.missed));
             }
             for event in &watched.events {
                 say_to(self.output, if self.json { to_json(event) } else { render::event(event) });

@@ -76,7 +76,7 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 /// What speaks against starting another node anew: all that is wrong, and all that is under way. What will always be so is not.
 pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
-        let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh"];
+        let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
         let security = ["peer-port-open", "tls-optional", "tls-expiring"];
         !problem.grave && capacity.iter().chain(&security).any(|code| *code == problem.code)
     };
@@ -226,8 +226,8 @@ pub(super) fn explanation(explanation: &Explanation) -> String {
     let mut lines = vec![explanation.what.clone()];
     lines.extend(explanation.now.iter().map(|line| format!("  {line}")));
     lines.push(match explanation.events.len() {
-        0 => "the queried node has no events for it".to_owned(),
-        _ => "events, as seen by the queried node:".to_owned(),
+        0 => "the history has no events for it".to_owned(),
+        _ => "events:".to_owned(),
     });
     lines.extend(explanation.events.iter().map(|told| format!("  {}", event(told))));
     lines.join("\n")
@@ -237,7 +237,8 @@ pub(super) fn explanation(explanation: &Explanation) -> String {
 pub(super) fn event(event: &EventStatus) -> String {
     let when = SystemTime::UNIX_EPOCH + Duration::from_millis(event.wall_ms);
     let when = humantime::format_rfc3339_millis(when);
-    format!("{when}  term {}  version {}  {}: {}", event.term, event.version, event.kind, event.text)
+    let local = if event.local { " (known to this node only)" } else { "" };
+    format!("{when}  term {}  version {}  {}: {}{local}", event.term, event.version, event.kind, event.text)
 }
 
 /// What an order came to.
@@ -328,6 +329,7 @@ mod tests {
     fn events_have_their_time() {
         let text = event(&EventStatus {
             number: 4,
+            local: false,
             wall_ms: 1_500,
             kind: "NodeLost".into(),
             term: 2,

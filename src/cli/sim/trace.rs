@@ -138,7 +138,9 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
         PeerMessage::Chain(frame) => {
             matches!(&frame.message, ChainMessage::Forward { writes, .. } if writes.is_empty())
         }
-        PeerMessage::Ownership(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => false,
+        PeerMessage::Ownership(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) | PeerMessage::Monitoring(_) => {
+            false
+        }
     };
     if routine && !all {
         return None;
@@ -166,6 +168,7 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
             format!("{}{more} (range {}, epoch {})", first_word(&frame.message), frame.range, frame.epoch)
         }
         PeerMessage::Relay(message) => first_word(message),
+        PeerMessage::Monitoring(message) => first_word(message),
         PeerMessage::PubSub(message) => first_word(message),
     })
 }

@@ -277,6 +277,7 @@ pub(super) fn event(view: &View<'_>, recorded: &Recorded) -> EventStatus {
     };
     EventStatus {
         number: recorded.number,
+        local: recorded.number == 0,
         wall_ms: recorded.wall_ms,
         kind: format!("{:?}", event.kind),
         term: event.term.0,

@@ -7,12 +7,16 @@ use super::describe::{self, NO_MESH, availability, role, standing};
 use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
+use keyval_machines::history::Topic;
 use keyval_messages::events::{Event, EventKind};
 use keyval_messages::status::{EventStatus, Explanation};
 use keyval_types::{Database, NodeId, RangeId, SLOTS, Slot};
 
-/// So many of the newest events are told.
-const TOLD: usize = 50;
+/// An explanation has at most this many events.
+const MAX_EVENTS: usize = 50;
+
+/// This many of them are the newest failures, however many moves have followed.
+const RESERVED_FOR_FAILURES: usize = 25;
 
 enum Target {
     Range(RangeId),
@@ -107,8 +111,7 @@ fn explain_range(view: &View<'_>, agreed: &Published, range: RangeId) -> Explana
         EventKind::NodeSuspect | EventKind::NodeUp => event.node.is_some_and(|node| members.contains(&node)),
         _ => event.ranges.contains(&range),
     };
-    let events = view.chronicle.events().filter(|recorded| concerns(&recorded.event));
-    let events = newest(events.map(|recorded| describe::event(view, recorded)).collect());
+    let events = newest_events(view, concerns);
     Explanation { what: format!("range {range}, {}", dictionary.describe_range(range)), now, events }
 }
 
@@ -136,11 +139,20 @@ fn explain_node(view: &View<'_>, agreed: &Published, node: NodeId) -> Explanatio
     if let Some(ails) = view.ailing.get(&node).filter(|ails| !ails.is_empty()) {
         now.push(format!("reports that it is unhealthy: {}", ails.join("; ")));
     }
-    let events = newest(view.chronicle.about_node(node).map(|recorded| describe::event(view, recorded)).collect());
+    let events = newest_events(view, |event| event.node == Some(node));
     Explanation { what, now, events }
 }
 
-fn newest(mut events: Vec<EventStatus>) -> Vec<EventStatus> {
-    events.drain(..events.len().saturating_sub(TOLD));
-    events
+fn newest_events(view: &View<'_>, concerns: impl Fn(&Event) -> bool) -> Vec<EventStatus> {
+    let local = view.chronicle.unrecorded(view.now.instant).map(|observation| &observation.entry);
+    let all: Vec<_> = view.chronicle.events().chain(local).filter(|recorded| concerns(&recorded.event)).collect();
+    let newest_first = (0..all.len()).rev();
+    let failures = newest_first.clone().filter(|index| all[*index].topic == Topic::Failure);
+    let mut chosen: BTreeSet<usize> = failures.take(RESERVED_FOR_FAILURES).collect();
+    for index in newest_first {
+        if chosen.len() < MAX_EVENTS {
+            chosen.insert(index);
+        }
+    }
+    chosen.into_iter().map(|index| describe::event(view, all[index])).collect()
 }

@@ -8,7 +8,9 @@
 mod describe;
 mod explain;
 mod problems;
+mod reports;
 mod table;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,13 +23,16 @@ use keyval_machines::election::Published;
 use keyval_machines::heartbeat::Leases;
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::{Full, Progress};
+use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::ownership::{Candidate, Order};
-use keyval_messages::status::{ArchiveChecked, Problem, Status, TlsStatus, Verification, Watched};
+use keyval_messages::status::{ArchiveChecked, Problem, Status, TlsStatus, Verification};
 use keyval_types::{MeshId, NodeId, Now, RangeId, Version};
 
 pub use describe::{locate, map, nodes};
 pub use explain::explain;
+pub use reports::{MAX_REPORT_ENTRIES, reported};
 pub(super) use table::COMMANDS;
+pub use watch::{has_news, watched};
 
 /// How long a `MESH WATCH` may be held until something happens.
 pub const WATCH_PATIENCE: Duration = Duration::from_secs(1);
@@ -59,6 +64,8 @@ pub struct View<'a> {
     pub security_problems: &'a [Problem],
     /// This node's TLS state, if it has a certificate.
     pub tls: Option<&'a TlsStatus>,
+    /// The nodes whose wall clocks are far from the commander's, and by how many milliseconds each is ahead.
+    pub skewed_clocks: &'a BTreeMap<NodeId, i64>,
     /// What has happened.
     pub chronicle: &'a Chronicle,
 }
@@ -75,6 +82,8 @@ pub enum Answer {
     Verify(Option<RangeId>),
     /// Read the archive of this node through, and say [`checked`] of what was found.
     Check,
+    /// Collect this report from every node, and reply with [`reported`].
+    Collect(ReportRequest),
     /// Nothing has happened after this number: say [`watched`] once something has, or after [`WATCH_PATIENCE`].
     Watch {
         /// The number.
@@ -130,6 +139,12 @@ const HELP: &[&str] = &[
     "    Return the last write of each range, and whether its writes are paused.",
     "WATCH [<after>]",
     "    Return the events after this event number. Waits up to a second for one.",
+    "TOP",
+    "    Return every node's counters: commands, errors, hits, latency, clients, memory, CPU and traffic.",
+    "SLOWLOG [<count>]",
+    "    Return the newest entries of every node's slow log (default 10, at most 128 per node).",
+    "HOTKEYS [<count>] [RESCAN]",
+    "    Return every node's most used and largest keys. RESCAN looks for large keys even if a recent result exists.",
     "Specify a node by name or id. Replies are JSON.",
 ];
 
@@ -190,6 +205,9 @@ pub fn answer(view: &View<'_>, words: &[Bytes]) -> Answer {
             Some(after) => watch(view, after),
             None => refusal("ERR value is not an integer or out of range"),
         },
+        (b"TOP", []) => Answer::Collect(ReportRequest::Activity),
+        (b"SLOWLOG", [] | [_]) => reports::slow_commands(arguments),
+        (b"HOTKEYS", [] | [_] | [_, _]) => reports::keys(arguments),
         (b"HELP", []) | (b"", _) => {
             Answer::Reply(Reply::Array(HELP.iter().map(|line| Reply::Simple((*line).into())).collect()))
         }
@@ -219,20 +237,6 @@ pub fn status(view: &View<'_>) -> Status {
         feature_level: view.published.map(|agreed| describe::feature_level(&agreed.dictionary)),
         tls: view.tls.cloned(),
     }
-}
-
-/// What has happened after a number, as a reply.
-pub fn watched(view: &View<'_>, after: u64) -> Reply {
-    let chronicle = view.chronicle;
-    // A number of an earlier life of this node: begin anew.
-    let after = if after > chronicle.last() { 0 } else { after };
-    let watched = Watched {
-        incarnation: view.me.incarnation.0,
-        last: chronicle.last(),
-        missed: chronicle.missed_after(after),
-        events: chronicle.after(after).map(|recorded| describe::event(view, recorded)).collect(),
-    };
-    json_reply(&watched)
 }
 
 /// What came of an order, as a reply.
@@ -281,7 +285,7 @@ fn is_dry_run(word: &[u8]) -> bool {
 }
 
 fn watch(view: &View<'_>, after: u64) -> Answer {
-    if after == view.chronicle.last() { Answer::Watch { after } } else { Answer::Reply(watched(view, after)) }
+    if has_news(view, after) { Answer::Reply(watched(view, after)) } else { Answer::Watch { after } }
 }
 
 fn order(view: &View<'_>, node: &[u8], order: impl FnOnce(NodeId) -> Order) -> Answer {

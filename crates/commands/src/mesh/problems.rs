@@ -8,6 +8,7 @@ use super::describe::{availability, has, is_of_before, runs};
 use keyval_machines::availability::Availability;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
+use keyval_machines::heartbeat::describe_skew;
 use keyval_messages::heartbeat::Progress;
 use keyval_messages::ownership::{Chain, HolderState, Member, OnTotalLoss, Role, Standing};
 use keyval_messages::status::Problem;
@@ -34,6 +35,7 @@ pub(super) fn problems(view: &View<'_>) -> Vec<Problem> {
             under_way(&agreed.dictionary, &mut found);
             seats(agreed, &mut found);
             addresses(view, &agreed.dictionary, &mut found);
+            found.extend(view.skewed_clocks.iter().map(|(node, offset_ms)| clock_skew(agreed, *node, *offset_ms)));
         }
     }
     full(view, &mut found);
@@ -93,6 +95,11 @@ fn silenced(view: &View<'_>, agreed: &Published) -> Option<Problem> {
             "it serves nothing until it reaches a commander again",
         )
     })
+}
+
+fn clock_skew(agreed: &Published, node: NodeId, offset_ms: i64) -> Problem {
+    let doing = "keys expire by the clock of their head, so they may expire early or late; check NTP on that node and on the commander";
+    problem(false, "clock-skew", describe_skew(&agreed.dictionary.name_of(node), offset_ms), doing)
 }
 
 fn paused(dictionary: &Dictionary) -> Option<Problem> {

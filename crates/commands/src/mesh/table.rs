@@ -15,6 +15,8 @@ const TELL: Spec = Spec {
 /// Asked of the heads of ranges, like a read.
 const COPY: Spec = Spec { flags: Flags::READONLY.and(Flags::ADMIN).and(Flags::NOSCRIPT), ..TELL };
 const ORDER: Spec = Spec { flags: TELL.flags.and(Flags::ADMIN), complexity: "O(1)", ..TELL };
+/// Shows keys and values, whatever key patterns the user has.
+const REVEALING: Spec = Spec { flags: ORDER.flags, since: "0.2.0", ..TELL };
 
 /// This family's part of the table.
 pub(crate) const COMMANDS: &[Spec] = &[Spec {
@@ -47,6 +49,13 @@ pub(crate) const COMMANDS: &[Spec] = &[Spec {
             ..ORDER
         },
         Spec { name: "mesh|watch", summary: "Returns new events.", ..TELL },
+        Spec { name: "mesh|top", arity: 2, since: "0.2.0", summary: "Returns the counters of every node.", ..TELL },
+        Spec { name: "mesh|slowlog", summary: "Returns the slow log of every node.", ..REVEALING },
+        Spec {
+            name: "mesh|hotkeys",
+            summary: "Returns the most used and the largest keys of every node.",
+            ..REVEALING
+        },
         Spec { name: "mesh|stepdown", summary: "Transfers leadership, optionally to a given node.", ..ORDER },
         Spec {
             name: "mesh|takeover",

@@ -24,6 +24,7 @@ struct World {
     ailing: BTreeMap<NodeId, Vec<String>>,
     progress: Option<Progress>,
     full: Full,
+    skewed_clocks: BTreeMap<NodeId, i64>,
     chronicle: Chronicle,
 }
 
@@ -85,6 +86,7 @@ impl World {
             ailing: BTreeMap::new(),
             progress: None,
             full: BTreeMap::new(),
+            skewed_clocks: BTreeMap::new(),
             chronicle: Chronicle::new(10),
         }
     }
@@ -125,6 +127,7 @@ impl World {
             idle_meshes: &[],
             security_problems: &[],
             tls: None,
+            skewed_clocks: &self.skewed_clocks,
             chronicle: &self.chronicle,
         }
     }
@@ -338,6 +341,28 @@ fn explain_tells_state_cause_and_events() {
     assert!(world.refusal("MESH EXPLAIN range:16").contains("0 to 15"));
     assert!(world.refusal("MESH EXPLAIN abcd").contains("several"));
     assert!(world.refusal("MESH EXPLAIN nobody").contains("nobody"));
+}
+
+#[test]
+fn explain_shows_a_failure_however_many_moves_have_followed() {
+    let mut world = World::well();
+    world.chronicle = Chronicle::default();
+    for kind in [EventKind::NodeSuspect].into_iter().chain([EventKind::ChainsChanged; 300]) {
+        let event =
+            Event { kind, term: Term(1), version: Version(1), node: Some(id(3)), ranges: vec![], text: "x".into() };
+        world.chronicle.record(Now::default(), event);
+    }
+    let Explanation { events, .. } = world.json("MESH EXPLAIN node-3");
+    assert_eq!((events.len(), events[0].kind.as_str(), events[49].number), (50, "NodeSuspect", 301));
+}
+
+#[test]
+fn a_skewed_clock_is_a_warning() {
+    let mut world = World::well();
+    world.skewed_clocks.insert(id(3), -3_600_000);
+    let Status { well, problems, .. } = status(&world.view());
+    assert_eq!((well, problems[0].code.as_str()), (true, "clock-skew"));
+    assert_eq!(problems[0].what, "the clock of node-3 is 3600.0 s behind the commander's");
 }
 
 #[test]

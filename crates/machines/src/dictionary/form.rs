@@ -10,12 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::dictionary::chains::well_formed;
 use crate::dictionary::{Counts, Dictionary, Gone, ReportedLevels, check_supported};
+use crate::history::History;
 use keyval_acl::Users;
 use keyval_messages::config::RuntimeConfig;
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Member, MeshSettings, Pause};
 use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
+use keyval_wire::codec;
 
 /// What is written in place of a [`Dictionary`].
 #[derive(Clone, Serialize, Deserialize)]
@@ -50,6 +52,25 @@ pub(super) struct Form {
     /// Present once a user was stored, which needs feature level 6.
     #[serde(default, skip_serializing_if = "Users::is_unused")]
     users: Arc<Users>,
+    /// Present once an event was recorded, which needs feature level 7. Not part of the dictionary: see [`decode_snapshot`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<Arc<History>>,
+}
+
+/// The data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the history.
+pub fn encode_snapshot(dictionary: &Dictionary, history: &Arc<History>) -> Vec<u8> {
+    let history = (history.last() > 0).then(|| Arc::clone(history));
+    codec::encode(&Form { history, ..dictionary.clone().into() })
+}
+
+/// Reads the data of a Raft snapshot. The history is empty below feature level 7.
+///
+/// # Errors
+/// When the data is malformed, or of a feature level that this build does not support.
+pub fn decode_snapshot(data: &[u8]) -> Result<(Dictionary, Arc<History>), String> {
+    let mut form: Form = codec::decode(data).map_err(|error| error.to_string())?;
+    let history = form.history.take().unwrap_or_default();
+    Ok((form.try_into()?, history))
 }
 
 /// The first field of a snapshot.
@@ -106,6 +127,7 @@ impl From<Dictionary> for Form {
             config: dictionary.config,
             peer_key: dictionary.peer_key,
             users: dictionary.users,
+            history: None,
             lives: lives.list,
             causes,
             chains,

@@ -25,6 +25,7 @@ mod users;
 
 pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
+pub use form::{decode_snapshot, encode_snapshot};
 pub use roster::{may_assign, part_words};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,6 +224,8 @@ impl Dictionary {
             Command::ChangeConfig(changes) => self.change_config(changes),
             Command::SetPeerKey(key) => self.set_peer_key(*key),
             Command::ChangeUsers(change) => self.change_users(change),
+            Command::Timed { command: Some(command), .. } => return self.apply(command),
+            Command::Timed { command: None, .. } => Err("the entry only records observations".into()),
         };
         assert!(self.version == version, "the version is raised here alone");
         match outcome {

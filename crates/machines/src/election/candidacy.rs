@@ -180,7 +180,8 @@ impl Election {
                     self.led_term = self.node.raft.term;
                     self.first_words.clear();
                     let text = format!("{} is the commander in term {}", self.name(leader), self.node.raft.term);
-                    self.note(EventKind::CommanderElected, Some(leader), text, effects);
+                    let event = self.event(EventKind::CommanderElected, Some(leader), text);
+                    self.note_for_all(self.led_term, event, effects);
                 }
             }
             None => {

@@ -15,7 +15,7 @@ use std::mem;
 
 use raft::eraftpb as lib;
 
-use super::{Effect, Election, Proposed, convert, storage};
+use super::{Effect, Election, Proposed, convert};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{MessageKind, Save, SeatsChange, Snapshot};
@@ -222,9 +222,8 @@ impl Election {
     /// The log begins anew where a received snapshot ends. It is not published before it is stable.
     fn begin_at(&mut self, snapshot: &Snapshot) {
         self.desk.deaf = Some((self.desk.asked, snapshot.index));
-        match storage::read_dictionary(&snapshot.data) {
-            Ok(dictionary) => self.node.mut_store().begin_at(snapshot, dictionary.into()),
-            Err(reason) => self.end(reason),
+        if let Err(reason) = self.node.mut_store().begin_at(snapshot) {
+            self.end(reason);
         }
     }
 
@@ -254,22 +253,26 @@ impl Election {
                     .end(format!("record {} of the log cannot be read: {error}; upgrade this node", entry.index));
             }
         };
-        if let Command::RaiseFeatureLevel(level) = command {
-            self.end_unless_supported(level);
+        if let Some(Command::RaiseFeatureLevel(level)) = command.untimed() {
+            self.end_unless_supported(*level);
         }
         // The entries after one that this build cannot apply would be misread.
         if self.ended.is_some() {
+            return;
+        }
+        self.record_observations(&command);
+        // Leaving the dictionary alone spares the stores a new copy of it.
+        if command.untimed().is_none() {
             return;
         }
         let Some(dictionary) = self.node.mut_store().dictionary_mut() else {
             return self
                 .end(format!("record {} of the log changes a dictionary that this node does not have", entry.index));
         };
-        let (applied, events) = dictionary.apply(&command);
-        effects.extend(events.into_iter().map(|mut event| {
-            event.term = Term(entry.term);
-            Effect::Note(event)
-        }));
+        let (applied, mut events) = dictionary.apply(&command);
+        events.iter_mut().for_each(|event| event.term = Term(entry.term));
+        self.record_applied(entry.term, &command, &events);
+        effects.extend(events.into_iter().map(Effect::Note));
         // Ours is what stands where we put it, in the term in which we did.
         let ours = self.reign.as_mut().filter(|reign| reign.term == entry.term);
         if let Some(request) = ours.and_then(|reign| reign.proposals.remove(&entry.index)) {
@@ -291,7 +294,8 @@ impl Election {
                 let seats = convert::seats_out(&state);
                 self.node.mut_store().set_seats(seats);
                 let text = self.seats_in_words(&change);
-                self.note(EventKind::SeatsChanged, None, text, effects);
+                let event = self.event(EventKind::SeatsChanged, None, text);
+                self.note_for_all(entry.term, event, effects);
             }
             // The same on every node that applies it: nobody's seats change.
             Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),

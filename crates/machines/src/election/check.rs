@@ -137,7 +137,7 @@ fn snapshot(taken: &Snapshot, message: &ElectionMessage, known: &Known<'_>) -> R
     if !sound(&taken.seats) {
         return Err(Refused("an inconsistent set of voters"));
     }
-    let dictionary = storage::read_dictionary(&taken.data).map_err(|error| {
+    let (dictionary, _) = storage::read_snapshot(&taken.data).map_err(|error| {
         Fatal(format!("{error}; the commander runs another version? Upgrade this node; nothing here was changed"))
     })?;
     if taken.index > known.committed && dictionary.version < known.version {

@@ -4,7 +4,7 @@
 //! and publishes what came out, whole. The consensus is Raft (Ongaro and Ousterhout, 2014), by the library `raft`, with
 //! pre-vote, check-quorum, joint changes of voters, and ReadIndex. Around it stand our own decisions: when a node stands
 //! (`timer`, `candidacy`), who should count (`seats`), what a commander owes its reign (`reign`), how many share a quorum round
-//! (`rounds`), what is believed of a peer (`check`).
+//! (`rounds`), what is believed of a peer (`check`), how events get into the history (`observations`).
 //!
 //! **Stable first.** A write goes out as [`Effect::Persist`], and whatever depends on it is held (`carry`) until
 //! [`Input::Persisted`] says that it is on disk: votes and acknowledgements always, and a new commander's own words until
@@ -23,6 +23,7 @@ mod carry;
 mod check;
 mod convert;
 mod feature_level;
+mod observations;
 mod quiet;
 mod recovery;
 mod reign;
@@ -39,15 +40,18 @@ use std::sync::Arc;
 use raft::{RawNode, ReadOnlyOption, StateRole};
 
 use crate::Machine;
+use crate::chronicle::Unrecorded;
 use crate::dictionary::{Dictionary, ReportedLevels};
+use crate::history::History;
 use keyval_messages::election::{ElectionMessage, HardState, MessageKind, Recovered, Save, Seats, Snapshot};
-use keyval_messages::events::{Event, EventKind};
+use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::ownership::{Applied, Command, Role};
 use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 use keyval_wire::codec;
 
 use carry::Desk;
 use check::{Fault, Known};
+use observations::Observer;
 use reign::Reign;
 use storage::Mirror;
 use timer::{Patience, TICKS};
@@ -115,6 +119,15 @@ pub enum Input {
         /// Its highest level, or this node's if that is lower.
         level: FeatureLevel,
     },
+    /// Another machine of this node has an event for the history.
+    Observe(Event),
+    /// A node, possibly this one, has events for the history.
+    Observed {
+        /// The sender.
+        from: NodeId,
+        /// Its events.
+        observations: Observations,
+    },
 }
 
 /// What the election machine can ask for.
@@ -154,6 +167,20 @@ pub enum Effect {
     },
     /// Something to remember for people.
     Note(Event),
+    /// Send observations to the commander; they may be lost.
+    SendObservations {
+        /// The commander, which may be this node.
+        to: NodeId,
+        /// The oldest ones that the history lacks.
+        observations: Observations,
+    },
+    /// The event history has changed, or what this node is waiting to add to it.
+    History {
+        /// The history as applied here.
+        history: Arc<History>,
+        /// Oldest first.
+        unrecorded: Vec<Unrecorded>,
+    },
     /// This process must end now, and why: a false belief, or a disk that fails.
     End(String),
     /// This node is off the roster: its process must end.
@@ -253,6 +280,7 @@ pub struct Election {
     end_said: bool,
     supported_level: FeatureLevel,
     reported_levels: ReportedLevels,
+    observer: Observer,
 }
 
 impl Machine for Election {
@@ -260,6 +288,7 @@ impl Machine for Election {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        self.observer.now = now;
         let now = now.instant;
         if self.ended.is_none() {
             self.pass_time(now, effects);
@@ -268,9 +297,11 @@ impl Machine for Election {
         if self.ended.is_none() {
             // What was heard is carried out before anything follows from it.
             self.settle(now, effects);
+            self.send_observations(effects);
             self.act(now, effects);
             self.settle(now, effects);
             self.publish(effects);
+            self.publish_history(effects);
             self.leave_if_removed(now);
         }
         self.due = self.next_deadline();
@@ -320,6 +351,7 @@ impl Election {
             end_said: false,
             supported_level: FeatureLevel::HIGHEST,
             reported_levels: ReportedLevels::default(),
+            observer: Observer::default(),
         }
     }
 
@@ -374,9 +406,14 @@ impl Election {
         self.dictionary().map_or_else(|| node.to_string(), |dictionary| dictionary.name_of(node))
     }
 
-    fn note(&self, kind: EventKind, node: Option<NodeId>, text: String, effects: &mut Vec<Effect>) {
-        let event =
-            Event { kind, term: Term(self.node.raft.term), version: self.version(), node, ranges: Vec::new(), text };
+    fn event(&self, kind: EventKind, node: Option<NodeId>, text: String) -> Event {
+        Event { kind, term: Term(self.node.raft.term), version: self.version(), node, ranges: Vec::new(), text }
+    }
+
+    /// Logs something that only this node knows, and queues it for the history.
+    fn note(&mut self, kind: EventKind, node: Option<NodeId>, text: String, effects: &mut Vec<Effect>) {
+        let event = self.event(kind, node, text);
+        self.observe(&event);
         effects.push(Effect::Note(event));
     }
 
@@ -402,6 +439,8 @@ impl Election {
             Input::Hears(nodes) => self.patience.set_hears(nodes),
             Input::TimeOut => self.stand(effects),
             Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
+            Input::Observe(event) => self.observe(&event),
+            Input::Observed { from, observations } => self.on_observed(from, observations),
         }
     }
 

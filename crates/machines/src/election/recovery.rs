@@ -6,13 +6,12 @@
 
 use super::storage::Mirror;
 use super::{Election, library};
-use crate::dictionary::LEAP;
+use crate::dictionary::{LEAP, encode_snapshot};
 use crate::election::Effect;
 use keyval_messages::election::{HardState, Recovered, Seats};
 use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;
 use keyval_types::{Instant, NodeId, Term, Version};
-use keyval_wire::codec;
 
 impl Election {
     /// This node alone counts from now on, if it knows just this version of the dictionary.
@@ -25,7 +24,7 @@ impl Election {
         let Some(mut dictionary) = self.dictionary().map(|known| (**known).clone()) else { return };
         dictionary.leap();
         (snapshot.index, snapshot.term) = (last.index + LEAP, term);
-        snapshot.data = codec::encode(&dictionary);
+        snapshot.data = encode_snapshot(&dictionary, self.mirror().history());
         snapshot.seats = Seats { voters: vec![self.me()], ..Seats::default() };
         let hard = HardState { term, vote: None, commit: snapshot.index };
         let mirror = Mirror::new(Recovered { hard, snapshot: Some(snapshot.clone()), entries: Vec::new() });

@@ -145,6 +145,7 @@ impl Election {
         self.on_slow_disk(now, timing, effects);
         self.pass_on(now, timing, effects);
         self.end_hand_over(now, effects);
+        self.propose_observations();
         let Some(reign) = &mut self.reign else { return };
         reign.look_again = true;
         if now.since(reign.spoke) >= timing.beat() / 2 {
@@ -398,7 +399,8 @@ impl Election {
     }
 
     fn propose(&mut self, request: u64, command: &Command, effects: &mut Vec<Effect>) {
-        match self.node.propose(Vec::new(), codec::encode(command)) {
+        let data = if self.has_history() { codec::encode(&self.timed(Some(command))) } else { codec::encode(command) };
+        match self.node.propose(Vec::new(), data) {
             Ok(()) => {
                 let place = self.node.raft.raft_log.last_index();
                 if let Some(reign) = &mut self.reign {

@@ -10,11 +10,11 @@ use raft::eraftpb as lib;
 use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use super::convert;
-use crate::dictionary::Dictionary;
+use crate::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
+use crate::history::History;
 use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{HardState, Recovered, Seats, Snapshot};
 use keyval_types::{NodeId, Term};
-use keyval_wire::codec;
 
 /// After so many records, or so many bytes of them, the applied state is written as a snapshot.
 const SNAPSHOT_RECORDS: u64 = 1_000;
@@ -41,6 +41,7 @@ pub(super) struct Mirror {
     applied: Place,
     seats: Seats,
     dictionary: Option<Arc<Dictionary>>,
+    history: Arc<History>,
     /// Up to where the newest snapshot reaches, and the size of the records applied since.
     snapshot_index: u64,
     bytes_since_snapshot: usize,
@@ -59,12 +60,12 @@ impl Mirror {
             applied: Place::default(),
             seats: Seats::default(),
             dictionary: None,
+            history: Arc::default(),
             snapshot_index: 0,
             bytes_since_snapshot: 0,
         };
         if let Some(snapshot) = recovered.snapshot {
-            let dictionary = read_dictionary(&snapshot.data)?;
-            mirror.begin_at(&snapshot, Arc::new(dictionary));
+            mirror.begin_at(&snapshot)?;
         }
         for (place, entry) in recovered.entries.into_iter().enumerate() {
             let expected = mirror.truncated.index + 1 + place as u64;
@@ -98,6 +99,14 @@ impl Mirror {
     /// For the next record to apply: changed in place where nobody else holds it.
     pub(super) fn dictionary_mut(&mut self) -> Option<&mut Dictionary> {
         self.dictionary.as_mut().map(Arc::make_mut)
+    }
+
+    pub(super) fn history(&self) -> &Arc<History> {
+        &self.history
+    }
+
+    pub(super) fn history_mut(&mut self) -> &mut History {
+        Arc::make_mut(&mut self.history)
     }
 
     /// The newest term the journal knew, and up to where it knew the log to be committed.
@@ -146,14 +155,17 @@ impl Mirror {
     }
 
     /// Forgets the log, and begins with what another node has made of it.
-    pub(super) fn begin_at(&mut self, snapshot: &Snapshot, dictionary: Arc<Dictionary>) {
+    pub(super) fn begin_at(&mut self, snapshot: &Snapshot) -> std::result::Result<(), String> {
+        let (dictionary, history) = read_snapshot(&snapshot.data)?;
         self.truncated = Place { index: snapshot.index, term: snapshot.term.0 };
         self.entries.clear();
         self.applied = self.truncated;
         self.seats = snapshot.seats.clone();
-        self.dictionary = Some(dictionary);
+        self.dictionary = Some(Arc::new(dictionary));
+        self.history = history;
         self.snapshot_index = snapshot.index;
         self.bytes_since_snapshot = 0;
+        Ok(())
     }
 
     /// The log without most of its records, if it has grown long: what replaces them.
@@ -191,7 +203,7 @@ impl Mirror {
             index: self.applied.index,
             term: Term(self.applied.term),
             seats: self.seats.clone(),
-            data: codec::encode(&**dictionary),
+            data: encode_snapshot(dictionary, &self.history),
         })
     }
 }
@@ -204,8 +216,8 @@ fn size(entry: &lib::Entry) -> usize {
 ///
 /// # Errors
 /// In words, when the bytes are no dictionary.
-pub(super) fn read_dictionary(data: &[u8]) -> std::result::Result<Dictionary, String> {
-    codec::decode(data).map_err(|error| format!("the snapshot of the dictionary cannot be read: {error}"))
+pub(super) fn read_snapshot(data: &[u8]) -> std::result::Result<(Dictionary, Arc<History>), String> {
+    decode_snapshot(data).map_err(|error| format!("the snapshot of the dictionary cannot be read: {error}"))
 }
 
 impl Storage for Mirror {

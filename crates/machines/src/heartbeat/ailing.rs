@@ -30,7 +30,7 @@ impl Heartbeat {
     }
 
     /// Those whose last beacon is younger than a failure timeout.
-    fn lately(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
+    pub(super) fn lately(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
         let span = self.timing().map(|timing| timing.failure_timeout).unwrap_or_default();
         let peers = self.peers.iter().map(|(node, peer)| (*node, peer));
         peers.filter(move |(_, peer)| peer.asked.is_some_and(|(_, at)| now.since(at) < span))

@@ -31,6 +31,7 @@ use keyval_messages::ownership::MeshSettings;
 use keyval_types::{Incarnation, Instant, NodeId, Now, Term, Timing, Version};
 
 mod ailing;
+mod clocks;
 mod contact;
 mod facts;
 mod filled;
@@ -41,6 +42,8 @@ mod progress;
 #[cfg(test)]
 mod tests;
 mod watch;
+
+pub use clocks::{Clocks, describe_skew};
 
 /// Up to so many nodes, all speak to all while nobody is known to command, and each passes on who does once a term.
 const SMALL_MESH: usize = 50;
@@ -245,6 +248,10 @@ pub struct Heartbeat {
     /// Whether people were told that this node has stopped by itself (G24).
     silenced: bool,
     last_step: Instant,
+    /// The wall clock at the current step.
+    wall_ms: u64,
+    /// Whether the last event about this node's clock said that it is skewed.
+    is_clock_skewed: bool,
 }
 
 impl Machine for Heartbeat {
@@ -252,6 +259,7 @@ impl Machine for Heartbeat {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
+        self.wall_ms = now.wall_ms;
         let now = now.instant;
         self.notice_absence(now);
         match input {
@@ -309,6 +317,8 @@ impl Heartbeat {
             shortened: None,
             silenced: false,
             last_step: Instant(0),
+            wall_ms: 0,
+            is_clock_skewed: false,
         }
     }
 
@@ -365,6 +375,8 @@ impl Heartbeat {
             filled: self.filled.level(),
             stores: self.filled.stores(),
             others_ailing: self.ailing_to_say_on(now),
+            wall_ms: self.wall_ms_to_send(),
+            skewed_clocks: self.skewed_clocks(now),
         };
         effects.extend(to.iter().map(|to| send(*to, HeartbeatMessage::Beacon(beacon.clone()))));
     }
@@ -419,6 +431,7 @@ impl Heartbeat {
             self.giving.on_timer(now, &timing, effects);
         }
         self.hear_news(now, from.0, &beacon, effects);
+        self.compare_clock(now, from.0, &beacon, effects);
     }
 
     /// A grant for the adopted version, if the asker answers for a chain that this node is in, and a promise with it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::clocks::PeerClock;
 use super::contact::Contact;
 use super::facts::Tally;
 use super::watch::Suspicion;
@@ -41,6 +42,8 @@ pub(super) struct Peer {
     pub suspicion: Suspicion,
     /// Whether its heartbeats reach this node, for status replies.
     pub contact: Contact,
+    /// Its wall clock, compared with this node's.
+    pub clock: PeerClock,
 }
 
 impl Peer {
@@ -59,6 +62,7 @@ impl Peer {
             gone: false,
             suspicion: Suspicion::default(),
             contact: Contact::NotExpected,
+            clock: PeerClock::default(),
         }
     }
 
@@ -78,6 +82,7 @@ impl Peer {
         self.asked = None;
         self.ailing.clear();
         self.streamed = None;
+        self.clock = PeerClock::default();
         self.suspicion.begin_life();
     }
 }

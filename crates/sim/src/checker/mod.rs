@@ -22,6 +22,7 @@ mod pops;
 mod readers;
 mod registers;
 mod same_dictionary;
+mod same_history;
 mod same_log;
 mod search;
 mod shares;
@@ -51,6 +52,7 @@ pub use pops::{Pops, QueueEvent};
 pub use readers::Readers;
 pub use registers::{Contradiction, Kind, Operation, Registers, judge as judge_register};
 pub use same_dictionary::SameDictionary;
+pub use same_history::SameHistory;
 pub use same_log::SameLog;
 pub use shares::{Shares, uneven};
 pub use stable_words::StableWords;
@@ -60,11 +62,12 @@ use super::clock::Time;
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
+use keyval_machines::history::History;
 use keyval_machines::store::Progress;
 use keyval_messages::archive::Archived;
 use keyval_messages::election::{ElectionMessage, Recovered};
 use keyval_messages::ownership::Chain;
-use keyval_types::{Incarnation, NodeId, RangeId, Term};
+use keyval_types::{Incarnation, NodeId, RangeId, Term, Version};
 
 /// Something that occurred, as the world saw it.
 #[derive(Debug)]
@@ -106,6 +109,15 @@ pub enum Fact<'a> {
         life: Incarnation,
         /// What.
         published: &'a Arc<Published>,
+    },
+    /// A node published its event history.
+    History {
+        /// Which node.
+        node: NodeId,
+        /// The version of its dictionary.
+        version: Version,
+        /// The history.
+        history: &'a Arc<History>,
     },
     /// A store carried out commands of one range and answers.
     Answered {
@@ -285,6 +297,7 @@ impl Default for Checkers {
                 Box::<OneCommander>::default(),
                 Box::<NeverBack>::default(),
                 Box::<SameDictionary>::default(),
+                Box::<SameHistory>::default(),
                 Box::<SameLog>::default(),
                 Box::<StableWords>::default(),
                 Box::<Complete>::default(),

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use super::{Asked, Asker, Mail, Node, Out, Part};
 use keyval_machines::{door, election, heartbeat, joining, ownership, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
+use keyval_messages::events::Event;
 use keyval_messages::heartbeat::Silence;
+use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
 
@@ -40,6 +42,11 @@ impl Node {
                 self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Again { ask }));
             }
             election::Effect::Note(event) => out.push(Out::Note(event)),
+            election::Effect::SendObservations { .. } if self.setup.loses_observations => {}
+            election::Effect::SendObservations { to, observations } => {
+                self.send(to, PeerMessage::Monitoring(MonitoringMessage::Observed(observations)), out);
+            }
+            election::Effect::History { history, .. } => out.push(Out::History(history)),
             election::Effect::End(reason) | election::Effect::Removed(reason) => out.push(Out::End(reason)),
         }
     }
@@ -80,7 +87,7 @@ impl Node {
             heartbeat::Effect::Full(full) => self.tell_stores(|| store::Input::Full(full.clone())),
             // Nobody looks at it here; at the end of long moves there is a note.
             heartbeat::Effect::Progress(_) => {}
-            heartbeat::Effect::Note(event) => out.push(Out::Note(event)),
+            heartbeat::Effect::Note(event) => self.observe(event, out),
         }
     }
 
@@ -114,8 +121,15 @@ impl Node {
             ownership::Effect::Moves { done, left } => {
                 self.mail.push_back(Mail::Heartbeat(heartbeat::Input::Moves { done, left }));
             }
-            ownership::Effect::Note(event) => out.push(Out::Note(event)),
+            ownership::Effect::Note(event) => self.observe(event, out),
             ownership::Effect::BeginAgain(reason) => out.push(Out::BeginAgain(reason)),
+        }
+    }
+
+    fn observe(&mut self, event: Event, out: &mut Vec<Out>) {
+        out.push(Out::Note(event.clone()));
+        if !self.setup.loses_observations {
+            self.mail.push_back(Mail::Election(election::Input::Observe(event)));
         }
     }
 
@@ -193,7 +207,10 @@ impl Node {
             PeerMessage::Ownership(message) => {
                 Mail::Ownership(ownership::Input::Peer { from: me, incarnation, message })
             }
-            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => {
+            PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
+                Mail::Election(election::Input::Observed { from: me, observations })
+            }
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) | PeerMessage::Monitoring(_) => {
                 panic!("{me:?} forwards to itself: {message:?}")
             }
         };

@@ -88,6 +88,12 @@ pub(super) fn start_mesh(
     }
     let workers = workers(arguments)?;
     let level = feature_level(arguments)?.unwrap_or(FeatureLevel::HIGHEST);
+    // Recording observations shifts the timing that most scenarios depend on.
+    world.loses_observations = match arguments.key("observations").as_deref() {
+        None => true,
+        Some("yes") => false,
+        Some(other) => return Err(format!("observations={other}: expected yes").into()),
+    };
     let start = arguments.key("start").unwrap_or("founder".into());
     let limits = match arguments.key("parts").as_deref() {
         None => Limits::default(),

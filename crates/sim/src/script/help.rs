@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 /// [`CONDITIONS`].
 pub const COMMANDS: &[(&str, &str)] = &[
     (
-        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [commander=bare]",
-        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
+        "mesh nodes=3 [copies=1] [min_copies=1] [mode=command] [reads=anywhere] [parts=small] [packed=960] [sweep=256] [archive=through] [shared=yes] [ranges=16] [db=1] [voters=5] [witness=1] [level=1] [timeout=500ms] [workers=1] [expiry=15min] [give_up=never] [memory=100000] [policy=allkeys-lru] [seed=1] [start=founder] [wait=no] [observations=yes] [commander=bare]",
+        "creates a mesh and waits until it is settled; `start=together` starts all nodes at once, `start=none` none; `wait=no` does not wait; without `observations=yes` the history gets only the events of Raft commands; with `parts=small` keys are streamed byte by byte, and one recent write is kept; `packed=` is the size up to which a collection is packed; `sweep=` is how many orphans or expired keys a range deletes per step; `memory=` limits the bytes of keys and values per worker; with `commander=bare` the last node, which must be a voter, is the commander and has so little weight that it holds no range",
     ),
     (
         "new n4 [join=n2] [role=witness] [level=1] [weight=100] [zone=a] [workers=1] [memory=100000] [policy=allkeys-lru]",
@@ -121,6 +121,8 @@ pub const SHOWS: &[(&str, &str)] = &[
         "show elements KEY",
         "how many elements of large collections each node has in a key's range, and how many are orphans",
     ),
+    ("show history at=n1 [about=TEXT]", "the shared event history, as one node has it"),
+    ("show clocks", "the wall clocks that each node reports as far from the commander's"),
     ("show events [KIND] [at=n1] [about=TEXT]", "the events that nodes recorded since the last `remember`"),
     ("show state", "all of it, on one line"),
 ];
@@ -161,7 +163,7 @@ mod tests {
         stall n1 store 1ms\nuntil commander\nadvance 1ms\nexpect commander\nremember\nanswers\nclients 4\nadvance 2s\n\
         rest\nfill n1\nhello n1\nrumour n3 n2\nlines\ncast color\nhelp cut\nhead color\nshow commander\nshow roster\n\
         show heads\nshow seats\nshow terms\nshow memory\nshow level\nshow votes\nshow holders color\nshow elements color\nshow transfers\nshow chain color\n\
-        show events\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
+        show events\nshow history at=n1\nshow clocks\nshow state\nstepdown\ntakeover n3\nuntil commander\ndrop n4\ndrain n3\nabort n3\npromote n3\ndemote n3\n\
         weight n3\nzone n3\nrebalance\nconfig node_expiry 1h\npausewrites\nresumewrites\nverify\ntamper n2 color";
 
     /// The words in quotation marks before `=>` in a part of a source file.

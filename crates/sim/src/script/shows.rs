@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use super::summary::Summary;
 use super::{Arguments, Story, place};
 use crate::clock::Time;
+use crate::node::Node;
 use crate::world::{Place, World};
 use keyval_machines::store::Store;
 use keyval_messages::ownership::{Chain, HolderState};
@@ -59,6 +60,28 @@ fn shown(world: &World, what: &str, arguments: &mut Arguments) -> Result<String,
         "level" => {
             for place in &world.places {
                 writeln!(output, "{}: {}", place.name, feature_level(place))?;
+            }
+        }
+        "history" => {
+            let host = place(world, &arguments.key("at").ok_or("show history needs at=NODE")?)?;
+            let history =
+                world.places[host.0].node.as_ref().and_then(Node::history).ok_or("the node is not running")?;
+            let about = arguments.key("about").unwrap_or_default();
+            for event in history.events().iter().map(|recorded| &recorded.event) {
+                let line = format!("{:?}: {}", event.kind, world.named(&event.text));
+                if line.contains(&about) {
+                    writeln!(output, "{line}")?;
+                }
+            }
+        }
+        "clocks" => {
+            for host in world.hosts() {
+                let Some(node) = &world.places[host.0].node else { continue };
+                let skewed = node.clocks(world.clock(host)).skewed.into_iter();
+                let mut skewed: Vec<_> =
+                    skewed.map(|(node, ms)| format!("{} {:+.0}s", world.name(node), ms as f64 / 1e3)).collect();
+                skewed.sort();
+                writeln!(output, "{}: skewed [{}]", world.places[host.0].name, skewed.join(", "))?;
             }
         }
         "heads" => writeln!(output, "{}", summary.heads())?,

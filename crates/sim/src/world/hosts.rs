@@ -264,7 +264,18 @@ impl World {
         let settings = self.settings.clone();
         let seed = self.random.r#gen();
         let luck = if self.sites { Luck::of(seed) } else { Luck::default() };
-        Setup { candidate, settings, join, found, workers, park, limits, seed, luck }
+        Setup {
+            loses_observations: self.loses_observations,
+            candidate,
+            settings,
+            join,
+            found,
+            workers,
+            park,
+            limits,
+            seed,
+            luck,
+        }
     }
 
     /// Adds what a life has met to what all have.

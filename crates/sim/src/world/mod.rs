@@ -39,6 +39,7 @@ use asks::Ask;
 use keyval_engine::commands::KeyMap;
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::election::Published;
+use keyval_machines::history::History;
 use keyval_machines::store::{Archiving, Lookup};
 use keyval_machines::{door, election, joining};
 use keyval_messages::client::Reply;
@@ -122,6 +123,8 @@ pub struct World {
     pub settings: MeshSettings,
     /// The database that all connections select.
     pub database: Database,
+    /// See [`crate::node::Setup::loses_observations`].
+    pub loses_observations: bool,
     /// The network.
     pub network: Network,
     /// The rules.
@@ -172,6 +175,7 @@ impl World {
         let mut world = Self {
             settings,
             database: Database::ZERO,
+            loses_observations: false,
             network: Network::default(),
             checkers: Checkers::default(),
             trace: Trace::default(),
@@ -423,6 +427,7 @@ impl World {
                 Out::Read(range, chain) => self.on_read(host, range, &chain),
                 Out::Announced(range, chain, all) => self.on_announced(range, &chain, &all),
                 Out::Note(event) => self.on_note(host, event),
+                Out::History(history) => self.on_history(host, history),
                 Out::Say(text) => {
                     self.tell_of(host, || format!("says: {text}"));
                 }
@@ -482,6 +487,12 @@ impl World {
     fn on_read(&mut self, host: Host, range: RangeId, chain: &Chain) {
         let Some((node, life)) = self.places[host.0].node.as_ref().map(Node::me) else { return };
         self.checkers.observe(self.queue.now(), &Fact::Read { node, life, range, chain });
+    }
+
+    fn on_history(&mut self, host: Host, history: Arc<History>) {
+        let Some(node) = &self.places[host.0].node else { return };
+        let version = node.published.as_ref().map(|published| published.dictionary.version).unwrap_or_default();
+        self.checkers.observe(self.queue.now(), &Fact::History { node: node.me().0, version, history: &history });
     }
 
     fn on_note(&mut self, host: Host, event: events::Event) {

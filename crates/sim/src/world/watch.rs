@@ -105,6 +105,7 @@ fn word_of(message: &PeerMessage) -> (String, Option<RangeId>) {
             message => (first_word(message), Some(frame.range)),
         },
         PeerMessage::Relay(message) => (first_word(message), None),
+        PeerMessage::Monitoring(message) => (first_word(message), None),
         PeerMessage::PubSub(message) => (first_word(message), None),
     }
 }

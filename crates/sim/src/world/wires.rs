@@ -38,7 +38,10 @@ impl World {
         self.watch_message(Deed::Says, (from, to), &message);
         let lane = message.lane();
         let kind = match &message {
-            PeerMessage::Election(_) | PeerMessage::Heartbeat(_) | PeerMessage::Ownership(_) => Kind::Word,
+            PeerMessage::Election(_)
+            | PeerMessage::Heartbeat(_)
+            | PeerMessage::Ownership(_)
+            | PeerMessage::Monitoring(_) => Kind::Word,
             PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
             PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Chain(_) | PeerMessage::PubSub(_) => {
                 Kind::InOrder

@@ -42,7 +42,9 @@ impl Node {
             self.apply_config(&published.dictionary.config);
         }
         let previous = write(&self.view.published).replace(published.clone());
-        if previous.is_none() {
+        if let Some(previous) = &previous {
+            self.mesh_counters.count(previous, published);
+        } else {
             for (key, local, effective) in self.settings.overruled(&published.dictionary.settings) {
                 tracing::warn!(
                     "{key} = {local} has no effect: the mesh uses {effective}, set by its founding node or by an operator"

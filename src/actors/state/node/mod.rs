@@ -3,6 +3,7 @@
 //! Nothing here makes protocol decisions.
 
 mod config;
+mod events;
 mod exit;
 mod mesh;
 mod peer_keys;
@@ -19,13 +20,13 @@ use crate::actors::runtime::environment::Environment;
 #[cfg(test)]
 use crate::actors::runtime::faults::Faults;
 use crate::actors::runtime::mailbox::deliver;
-use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::NodeActivity;
 use crate::actors::state::addresses::{Actors, GatewayAddress, for_client};
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::clients::Clients;
 use crate::actors::state::connections::ConnectionTable;
 use crate::actors::state::health::Health;
+use crate::actors::state::large_keys::LargeKeys;
 use crate::actors::state::large_transfers::TransferTracker;
 use crate::actors::state::long_steps::StepCounter;
 use crate::actors::state::lost_peers::LostPeers;
@@ -39,10 +40,10 @@ use crate::actors::state::users::NodeUsers;
 use crate::commands::view::Identity;
 use crate::machines::chronicle::Chronicle;
 use crate::machines::election;
-use crate::messages::events::{Event, EventKind};
 use crate::messages::ownership::Candidate;
 use crate::settings::Settings;
 use crate::types::{Instant, Now};
+use events::MeshCounters;
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
 use mesh::MeshView;
@@ -77,6 +78,8 @@ pub struct Node {
     /// Recent events, for operators.
     pub events: Mutex<Chronicle>,
     pub event_recorded: Notify,
+    pub mesh_counters: MeshCounters,
+    pub large_keys: LargeKeys,
     #[cfg(test)]
     pub faults: Faults,
     view: MeshView,
@@ -121,6 +124,8 @@ impl Node {
             health: Health::default(),
             events: Mutex::default(),
             event_recorded: Notify::new(),
+            mesh_counters: MeshCounters::default(),
+            large_keys: LargeKeys::default(),
             #[cfg(test)]
             faults: Faults::default(),
             view: MeshView::default(),
@@ -213,18 +218,6 @@ impl Node {
         if self.archive().is_some_and(|archive| archive.writer.send(message).is_err()) {
             self.fail("the archive thread stopped");
         }
-    }
-
-    /// Logs an event and keeps it for operators.
-    pub fn record_event(&self, event: Event) {
-        match event.kind {
-            EventKind::RangesLost | EventKind::NodeLost | EventKind::NodeSuspect | EventKind::CommanderLost => {
-                tracing::warn!(term = event.term.0, version = event.version.0, "{}", event.text);
-            }
-            _ => tracing::info!(term = event.term.0, version = event.version.0, "{}", event.text),
-        }
-        lock(&self.events).record(self.now(), event);
-        self.event_recorded.notify_waiters();
     }
 }
 

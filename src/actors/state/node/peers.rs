@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use super::Node;
 use crate::actors::runtime::mailbox::offer;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
 use crate::machines::{election, heartbeat, ownership};
 use crate::messages::heartbeat::HeartbeatMessage;
+use crate::messages::monitoring::MonitoringMessage;
 use crate::messages::peer::PeerMessage;
 use crate::types::{Incarnation, NodeId, Version};
 use crate::wire::handshake::Known;
@@ -20,7 +23,7 @@ impl Node {
         if self.offer_to_control_plane(to, self.me.incarnation, message) { Ok(()) } else { Err(SendError::Full) }
     }
 
-    /// Passes an election, heartbeat or ownership message to its actor. Returns false if the actor's mailbox is full
+    /// Passes a message of the control lane to its actor. Returns false if the actor's mailbox is full
     /// or the actor has not started.
     pub fn offer_to_control_plane(&self, from: NodeId, incarnation: Incarnation, message: PeerMessage) -> bool {
         match message {
@@ -37,8 +40,23 @@ impl Node {
             PeerMessage::Ownership(message) => {
                 offer(&self.actors().ownership, ownership::Input::Peer { from, incarnation, message })
             }
+            PeerMessage::Monitoring(message) => self.offer_monitoring(from, message),
             PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => {
                 unreachable!("not a control plane message")
+            }
+        }
+    }
+
+    fn offer_monitoring(&self, from: NodeId, message: MonitoringMessage) -> bool {
+        match message {
+            MonitoringMessage::Observed(observations) => self
+                .election()
+                .is_some_and(|election| offer(election, election::Input::Observed { from, observations })),
+            MonitoringMessage::Request { id, request } => {
+                offer(&self.actors().reports, ReportWanted { from, id, request })
+            }
+            MonitoringMessage::Report { id, json } => {
+                lock(&self.server.reports).remove(&(from, id)).is_some_and(|reply| reply.send(json).is_ok())
             }
         }
     }

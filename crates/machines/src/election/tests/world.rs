@@ -347,6 +347,7 @@ impl World {
                 self.again.insert((node, ask));
             }
             Effect::Note(event) => self.nodes.get_mut(&node).unwrap().notes.push(event),
+            Effect::SendObservations { .. } | Effect::History { .. } => {}
             Effect::End(reason) | Effect::Removed(reason) => {
                 self.crash(node.0);
                 self.node(node.0).ended = Some(reason);

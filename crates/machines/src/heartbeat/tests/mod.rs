@@ -142,6 +142,8 @@ fn beacon_of(life: Incarnation, number: u64) -> HeartbeatMessage {
         filled: 0,
         stores: Default::default(),
         others_ailing: Vec::new(),
+        wall_ms: None,
+        skewed_clocks: Vec::new(),
         progress: None,
     })
 }

@@ -48,8 +48,18 @@ async function loadEvents() {
   const known = events.data;
   const reply = await get("events", { after: known?.last });
   // A node that has restarted may number its events differently.
-  if (known && (reply.incarnation !== known.incarnation || reply.last < known.last)) return get("events");
-  return { ...reply, events: [...(known?.events ?? []), ...reply.events].slice(-MAX_EVENTS) };
+  const isRenumbered = known && (reply.incarnation !== known.incarnation || reply.last < known.last);
+  // Local events come again once they are recorded.
+  const isReplaced = known?.events.some((event) => event.local) && reply.events.length > 0;
+  if (isRenumbered || isReplaced) return withNumbers(await get("events"));
+  return withNumbers({ ...reply, events: [...(known?.events ?? []), ...reply.events].slice(-MAX_EVENTS) });
+}
+
+/** Local events have no number yet, but the views identify and order events by it. */
+function withNumbers(reply) {
+  let last = 0;
+  const numbered = (event) => ({ ...event, number: (last = event.local ? last + 1 : event.number) });
+  return { ...reply, events: reply.events.map(numbered) };
 }
 
 // A node keeps its number while the page is open, whichever nodes come and go.

@@ -21,6 +21,7 @@ const KINDS = {
   ChainsChanged: ["busy", "Replicas changed"],
   RangesLost: ["bad", "Ranges lost"],
   SettingChanged: ["note", "Setting changed"],
+  ClockSkew: ["warn", "Clock skew"],
   Noticed: ["note", "Notice"],
 };
 
@@ -52,7 +53,7 @@ export function history(title, events) {
   const item = (event) =>
     h(
       "li",
-      { key: event.number, class: classify(event)[0] },
+      { key: event.number || `${event.wall_ms} ${event.text}`, class: classify(event)[0] },
       h("time", {}, format.time(event.wall_ms)),
       h("p", {}, event.text),
     );

@@ -1,0 +1,60 @@
+//! Nodes whose event histories end at the same number keep the same events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Checker, Fact};
+use crate::clock::Time;
+use keyval_machines::dictionary::LEAP;
+use keyval_machines::history::History;
+use keyval_types::NodeId;
+
+/// Nodes that are more states apart than this are not compared.
+const REMEMBERED: usize = 256;
+
+/// Compares event histories. A takeover discards committed entries, so only histories after the same number of takeovers are compared.
+#[derive(Debug, Default)]
+pub struct SameHistory {
+    first: BTreeMap<(u64, u64), (NodeId, Arc<History>)>,
+}
+
+impl Checker for SameHistory {
+    fn name(&self) -> &'static str {
+        "same_history"
+    }
+
+    fn observe(&mut self, _: Time, fact: &Fact<'_>) -> Result<(), String> {
+        let Fact::History { node, version, history } = fact else { return Ok(()) };
+        let state = (version.0 / LEAP, history.last());
+        let (first, known) = self.first.entry(state).or_insert_with(|| (*node, Arc::clone(history)));
+        if known.events() != history.events() {
+            return Err(format!("{first:?} and {node:?} have different events up to number {}", history.last()));
+        }
+        if self.first.len() > REMEMBERED {
+            self.first.pop_first();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use keyval_messages::events::{Event, EventKind};
+    use keyval_messages::ownership::Command;
+    use keyval_types::{Term, Version};
+
+    #[test]
+    fn two_times_for_one_event_are_a_violation() {
+        let (mut checker, version) = (SameHistory::default(), Version(1));
+        let mut publish = |wall_ms| {
+            let (kind, text) = (EventKind::SettingChanged, "paused".into());
+            let event = Event { kind, term: Term(1), version, node: None, ranges: Vec::new(), text };
+            let mut history = History::default();
+            history.record_applied(wall_ms, &Command::Pause(None), &[event]);
+            checker.observe(Time(0), &Fact::History { node: NodeId(1), version, history: &Arc::new(history) })
+        };
+        assert_eq!((publish(1), publish(1)), (Ok(()), Ok(())));
+        assert!(publish(2).is_err());
+    }
+}

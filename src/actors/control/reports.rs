@@ -1,0 +1,92 @@
+//! Collects a report from every node, for `MESH TOP`, `MESH SLOWLOG` and `MESH HOTKEYS`. A request is sent once.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix_rt::time::timeout;
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::activity;
+use crate::actors::state::messages::ReportWanted;
+use crate::actors::state::node::Node;
+use crate::actors::store::large_keys;
+use crate::commands::mesh::{self, MAX_REPORT_ENTRIES};
+use crate::messages::activity::{KeyReport, SlowCommand};
+use crate::messages::client::Reply;
+use crate::messages::monitoring::{MonitoringMessage, ReportRequest};
+use crate::messages::peer::PeerMessage;
+use crate::messages::status::NodeName;
+use crate::types::{FeatureLevel, NodeId};
+
+/// How long a client waits for a node that is frozen or cut off.
+const TIMEOUT: Duration = Duration::from_millis(900);
+
+/// Bounds the arguments in a report of slow commands, which shares a connection with heartbeats.
+const MAX_SLOW_LOG_BYTES: usize = 256 << 10;
+
+/// Asks all nodes on the roster at once. A node that has no roster yet reports on itself.
+pub async fn collect(node: Arc<Node>, request: ReportRequest) -> Reply {
+    let members = match node.published() {
+        Some(published) => published.dictionary.roster.values().map(|member| member.node.clone()).collect(),
+        None => vec![node.me.clone()],
+    };
+    let asked = members.iter().map(|member| actix_rt::spawn(report_of(node.clone(), member.id, request)));
+    let asked: Vec<_> = asked.collect();
+    let mut results = Vec::new();
+    for (member, result) in members.into_iter().zip(asked) {
+        let result = result.await.unwrap_or_else(|_| Err("the asked node is shutting down".into()));
+        results.push((NodeName { id: member.id.to_string(), name: member.name }, result));
+    }
+    mesh::reported(request, results)
+}
+
+/// Answers another node's request.
+pub async fn send_report(node: Arc<Node>, ReportWanted { from, id, request }: ReportWanted) {
+    let json = own_report(&node, request).await;
+    let _ = node.send(from, PeerMessage::Monitoring(MonitoringMessage::Report { id, json }));
+}
+
+async fn report_of(node: Arc<Node>, target: NodeId, request: ReportRequest) -> Result<String, String> {
+    if target == node.me.id {
+        return Ok(own_report(&node, request).await);
+    }
+    if let Some(published) = node.published() {
+        let level = published.dictionary.require_feature_level(FeatureLevel::OBSERVABILITY);
+        level.map_err(|too_low| format!("a report from another node {too_low}"))?;
+    }
+    let (id, (reply, report)) = (node.server.last_task_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+    lock(&node.server.reports).insert((target, id), reply);
+    let result = match node.send(target, PeerMessage::Monitoring(MonitoringMessage::Request { id, request })) {
+        Ok(()) => timeout(TIMEOUT, report).await.ok().and_then(Result::ok).ok_or("the node did not answer in time"),
+        Err(_) => Err("the node is unreachable"),
+    };
+    lock(&node.server.reports).remove(&(target, id));
+    result.map_err(String::from)
+}
+
+async fn own_report(node: &Arc<Node>, request: ReportRequest) -> String {
+    let limited = |count: u16| usize::from(count.min(MAX_REPORT_ENTRIES));
+    let json = match request {
+        ReportRequest::Activity => serde_json::to_string(&activity::activity(node)),
+        ReportRequest::SlowCommands { count } => {
+            serde_json::to_string(&within_limit(activity::slow_commands(node, limited(count))))
+        }
+        ReportRequest::Keys { count, rescan } => {
+            let (large, scanning) = large_keys::largest(node, limited(count), rescan).await;
+            serde_json::to_string(&KeyReport { hot: activity::hot_keys(node, limited(count)), large, scanning })
+        }
+    };
+    json.expect("plain data always has an encoding")
+}
+
+/// Drops the oldest commands that exceed [`MAX_SLOW_LOG_BYTES`].
+fn within_limit(mut commands: Vec<SlowCommand>) -> Vec<SlowCommand> {
+    let mut bytes = 0;
+    commands.retain(|command| {
+        bytes += command.arguments.iter().map(String::len).sum::<usize>() + command.client_name.len();
+        bytes <= MAX_SLOW_LOG_BYTES
+    });
+    commands
+}

@@ -1,0 +1,134 @@
+//! Finds the largest keys in the ranges that this node heads.
+//!
+//! A scan runs only on request, so commands pay nothing for it. Each worker scans its own ranges in short steps and serves clients
+//! in between. Like `SCAN`, it sees every key that exists throughout.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use keyval_engine::keyspace::{Entry, Keyspace, Kind};
+use keyval_engine::values::stream::Stream;
+use keyval_engine::values::string::Str;
+use tokio::sync::oneshot;
+
+use crate::actors::state::node::Node;
+use crate::actors::store::worker::Worker;
+use crate::commands::mesh::MAX_REPORT_ENTRIES;
+use crate::messages::activity::{KeyName, LargeKey};
+use crate::types::RangeId;
+
+const KEYS_PER_STEP: usize = 4096;
+
+/// Visiting a range counts as at least this many keys.
+const MIN_KEYS_PER_RANGE: usize = 8;
+
+const PAUSE_BETWEEN_STEPS: Duration = Duration::from_millis(1);
+
+/// How long a request waits for a scan before it returns the previous result.
+const MAX_WAIT: Duration = Duration::from_millis(400);
+
+/// A report has only this much of a longer key.
+const MAX_KEY_BYTES: usize = 256;
+
+const KEPT: usize = MAX_REPORT_ENTRIES as usize;
+
+/// The largest keys, and whether a scan is still under way. Starts one unless the last result is recent and `rescan` is false.
+pub async fn largest(node: &Arc<Node>, count: usize, rescan: bool) -> (Vec<LargeKey>, bool) {
+    let finished = node.large_keys.finished.notified();
+    if node.large_keys.request(node.now().instant, rescan) {
+        actix_rt::spawn(scan_node(node.clone()));
+    }
+    if node.large_keys.is_scanning() {
+        let _ = timeout(MAX_WAIT, finished).await;
+    }
+    node.large_keys.largest(count)
+}
+
+async fn scan_node(node: Arc<Node>) {
+    loop {
+        let began = node.now().instant;
+        let mut keys = Vec::new();
+        for result in (0..node.workers).map(|worker| start_scan(&node, worker)).collect::<Vec<_>>() {
+            keys.extend(result.await.unwrap_or_default());
+        }
+        keys.sort_by_key(|key| Reverse(key.bytes));
+        keys.truncate(KEPT);
+        if !node.large_keys.finish(keys, began, node.now().instant) {
+            return;
+        }
+    }
+}
+
+fn start_scan(node: &Arc<Node>, worker: usize) -> oneshot::Receiver<Vec<LargeKey>> {
+    let (done, result) = oneshot::channel();
+    let mut scan = Scan { node: node.clone(), worker, range: 0, cursor: 0, largest: Vec::new() };
+    node.actors().threads[worker].spawn(async move {
+        while scan.step().is_some() {
+            sleep(PAUSE_BETWEEN_STEPS).await; // not a guess: pacing
+        }
+        let _ = done.send(scan.largest);
+    });
+    result
+}
+
+/// One worker's part of a scan.
+struct Scan {
+    node: Arc<Node>,
+    worker: usize,
+    /// Where to continue.
+    range: u16,
+    cursor: u64,
+    /// Largest first.
+    largest: Vec<LargeKey>,
+}
+
+impl Scan {
+    /// Examines the next keys. Returns `None` at the end.
+    fn step(&mut self) -> Option<()> {
+        let (worker, published) = (Worker::find(&self.node, self.worker)?, self.node.published()?);
+        let (store, dictionary, wall_ms) = (worker.store(), &published.dictionary, self.node.now().wall_ms);
+        let mut budget = KEYS_PER_STEP;
+        while budget > 0 {
+            let (range, chain) = (RangeId(self.range), dictionary.chains.get(usize::from(self.range))?);
+            let is_own = range.worker(self.node.workers) == self.worker
+                && chain.head().is_some_and(|head| head.node == self.node.me.id);
+            let mut next = None;
+            if let Some(keyspace) = is_own.then(|| store.keyspace(range)).flatten() {
+                let database = dictionary.pinned_database(range).map_or(0, |database| database.number() as u8);
+                let page = keyspace.scan(self.cursor, budget);
+                budget = budget.saturating_sub(page.entries.len().max(MIN_KEYS_PER_RANGE));
+                let live = page.entries.into_iter().filter(|entry| !entry.is_over(wall_ms));
+                live.for_each(|entry| self.examine(keyspace, entry, database));
+                next = page.next;
+            }
+            (self.range, self.cursor) = next.map_or((self.range + 1, 0), |cursor| (self.range, cursor));
+        }
+        Some(())
+    }
+
+    fn examine(&mut self, keyspace: &Keyspace, entry: Entry<'_>, database: u8) {
+        let smallest = self.largest.get(KEPT - 1).map_or(0, |key| key.bytes);
+        let bytes = match entry.is_collection() {
+            true => keyspace.usage(entry.key()).map_or(0, |usage| usage.bytes),
+            false => entry.key().len() + entry.data().len(),
+        } as u64;
+        if bytes > smallest {
+            let (key, length) = (entry.key(), length(keyspace, entry) as u64);
+            let (key, truncated) = (KeyName::new(&key[..key.len().min(MAX_KEY_BYTES)]), key.len() > MAX_KEY_BYTES);
+            let found = LargeKey { database, key, truncated, kind: entry.kind().name().into(), bytes, length };
+            self.largest.insert(self.largest.partition_point(|key| key.bytes >= bytes), found);
+            self.largest.truncate(KEPT);
+        }
+    }
+}
+
+/// What `STRLEN`, `XLEN`, `HLEN` and their relatives report.
+fn length(keyspace: &Keyspace, entry: Entry<'_>) -> usize {
+    match (entry.kind(), keyspace.collection(entry)) {
+        (Kind::Stream, Some(collection)) => Stream::of(collection).length(),
+        (Kind::String, blocks) | (_, blocks @ None) => Str::of(entry, blocks).len(),
+        (_, Some(collection)) => collection.len(),
+    }
+}
