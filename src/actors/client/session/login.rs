@@ -106,7 +106,8 @@ impl Session {
         let exists = self.login.refresh(&self.node, &mut self.connection) && self.login.user.continues(&earlier);
         let is_void = was_provisional && !self.login.user.accepts_logins_of(&earlier);
         let state = &self.connection.state;
-        let cannot_log_in = state.subscriptions.any() || self.transaction.is_open() || self.blocking.is_running();
+        let listens = state.subscriptions.any() || state.is_monitor;
+        let cannot_log_in = listens || self.transaction.is_open() || self.blocking.is_running();
         if !exists || is_void && cannot_log_in || !self.may_keep_subscriptions() {
             (self.connection.state.authenticated, self.closing, self.answered) = (false, true, true);
         } else if is_void {
