@@ -1,4 +1,4 @@
-//! The subcommands that need no mesh: the version, shell completions and manual pages.
+//! The subcommands that need no mesh: the version, shell completions, manual pages and `config from-redis`.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -56,4 +56,20 @@ fn man_names_a_directory_that_it_cannot_write() {
     assert!(
         String::from_utf8_lossy(&output.stderr).starts_with("keyval: cannot write manual pages to /dev/null/man: ")
     );
+}
+
+#[test]
+fn a_redis_conf_on_standard_input_becomes_settings_that_a_node_accepts() {
+    let directory = tempfile::tempdir().unwrap();
+    let [conf, toml] = ["redis.conf", "keyval.toml"].map(|name| directory.path().join(name));
+    fs::write(&conf, "port 6400\nmaxmemory 2gb\nloadmodule search.so\n").unwrap();
+    let refusal = keyval(&["node", "--check", "--config", conf.to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("keyval config from-redis"));
+
+    let mut convert = Command::new(env!("CARGO_BIN_EXE_keyval"));
+    let output = convert.args(["config", "from-redis", "-"]).stdin(fs::File::open(&conf).unwrap()).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).starts_with("keyval: warning: loadmodule (standard input:3): "));
+    fs::write(&toml, output.stdout).unwrap();
+    let settings = stdout_of(&["node", "--check", "--config", toml.to_str().unwrap()]);
+    assert!(settings.contains("memory.max = \"2GiB\"") && settings.contains("client.listen = \"[::]:6400\""));
 }

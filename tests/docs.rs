@@ -18,7 +18,7 @@ const COMMON_OPTIONS: [&str; 9] =
     ["--at ", "--json", "--password ", "--tls", "--cacert ", "--cert ", "--key ", "-h, ", "-V, "];
 
 /// The groups of `COMMAND DOCS` and their headings, in the order of the page.
-const COMMAND_GROUPS: [(&str, &str); 17] = [
+const COMMAND_GROUPS: [(&str, &str); 18] = [
     ("string", "Strings"),
     ("hash", "Hashes"),
     ("list", "Lists"),
@@ -35,6 +35,7 @@ const COMMAND_GROUPS: [(&str, &str); 17] = [
     ("connection", "Connection"),
     ("server", "Server"),
     ("cluster", "Cluster"),
+    ("sentinel", "Sentinel"),
     ("mesh", "Mesh"),
 ];
 

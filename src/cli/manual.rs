@@ -1,7 +1,6 @@
 //! `keyval completions` and `keyval man`: shell completions and manual pages, generated from the command-line definition.
 
 use std::fs;
-use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 
 use clap::{Args, Command, ValueEnum};
@@ -36,10 +35,7 @@ pub(super) fn print_completions(arguments: &CompletionsArguments, mut program: C
     // clap_complete panics on a write error, so it writes to memory.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "keyval", &mut script);
-    match io::stdout().write_all(&script) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot write the script: {error}")),
-        _ => Ok(()),
-    }
+    super::print_file(&script)
 }
 
 pub(super) fn write_man_pages(arguments: &ManArguments, program: Command) -> Result<(), String> {

@@ -6,6 +6,7 @@
 mod backup;
 pub mod chaos;
 pub mod client;
+mod config;
 mod ctl;
 mod dump;
 mod local;
@@ -14,6 +15,7 @@ mod manual;
 mod node;
 pub mod sim;
 
+use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
@@ -45,6 +47,8 @@ enum Command {
     Restore(backup::Arguments),
     /// Show the vote, Raft log, roster and archive in a stopped node's data directory, or export its keys.
     Dump(dump::Arguments),
+    /// Convert a Redis configuration to a settings file.
+    Config(config::Arguments),
     /// Run a mesh in the deterministic simulator.
     Sim(sim::Arguments),
     /// Inject faults into a real mesh under load, and check the replies that clients received.
@@ -65,11 +69,20 @@ pub fn run() -> ExitCode {
         Command::Ctl(arguments) => ctl::run(&arguments),
         Command::Restore(arguments) => backup::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
+        Command::Config(arguments) => exit_code(config::run(&arguments)),
         Command::Sim(arguments) => sim::run(arguments),
         Command::Chaos(arguments) => keyval_chaos::run(&arguments),
         Command::Bench(arguments) => keyval_bench::run(&arguments),
         Command::Completions(arguments) => exit_code(manual::print_completions(&arguments, Arguments::command())),
         Command::Man(arguments) => exit_code(manual::write_man_pages(&arguments, Arguments::command())),
+    }
+}
+
+/// Prints output that is meant to be saved, so that a full disk is an error. A reader that has exited is none.
+fn print_file(contents: &[u8]) -> Result<(), String> {
+    match io::stdout().write_all(contents).and_then(|()| io::stdout().flush()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot write the output: {error}")),
+        _ => Ok(()),
     }
 }
 

@@ -23,7 +23,7 @@ const LEAST_DRIFT_PPM: u32 = 1_000;
 const LONGEST_NAME: usize = 64;
 
 /// Less is filled by the pages of ranges that have a key or two each.
-const LEAST_MEMORY: usize = 4 << 20;
+pub(crate) const LEAST_MEMORY: usize = 4 << 20;
 
 type Verdict = Result<(), SettingsError>;
 

@@ -1,6 +1,7 @@
 //! The one table of keys: name, where its value stands, how it is read and shown.
 
 use super::log_level::LogLevel;
+use super::sentinel::ServiceNames;
 use super::text::{self, Bytes, Drift, Text};
 use super::{Settings, redis_conf};
 
@@ -54,6 +55,7 @@ macro_rules! keys {
     (@secret archive.url) => { true };
     (@secret $($other:ident).+) => { false };
     (@list mesh.join) => { true };
+    (@list sentinel.names) => { true };
     (@list $($other:ident).+) => { false };
 }
 
@@ -83,6 +85,8 @@ keys! {
     Node "client.idle_timeout" client.idle_timeout,
     Node "acl.file" acl.file,
     Node "acl.protect_monitoring" acl.protect_monitoring,
+    Node "sentinel.names" sentinel.names as ServiceNames,
+    Node "sentinel.open_discovery" sentinel.open_discovery,
     Node "cluster.listen" cluster.listen,
     Node "cluster.announce" cluster.announce,
     Node "console.listen" console.listen,
@@ -133,6 +137,12 @@ keys! {
 /// All keys.
 pub fn keys() -> &'static [Key] {
     KEYS
+}
+
+/// Checks one value of a known key.
+pub(crate) fn check_value(name: &str, value: &str) -> Result<(), String> {
+    let key = KEYS.iter().find(|key| key.name == name).expect("a key of the table");
+    (key.read)(&mut Settings::default(), value)
 }
 
 /// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.

@@ -16,6 +16,7 @@ mod keys;
 mod log_level;
 mod redis_conf;
 mod secret_files;
+mod sentinel;
 mod statistics;
 mod text;
 mod tls;
@@ -32,9 +33,12 @@ use crate::messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnT
 use crate::messages::statistics::Config as Statistics;
 use crate::types::{Eviction, Incarnation, NodeId, Timing, Version};
 
-pub(crate) use keys::normalize;
+pub(crate) use check::LEAST_MEMORY;
 pub use keys::{Key, Scope, keys};
+pub(crate) use keys::{check_value, normalize};
+pub use sentinel::SentinelSettings;
 pub use statistics::{CommandLogSettings, LatencySettings};
+pub(crate) use text::show_size;
 pub use tls::{TlsMode, TlsSettings};
 pub(crate) use units::parse_size;
 
@@ -48,6 +52,7 @@ pub struct Settings {
     pub node: NodeSettings,
     pub client: ClientSettings,
     pub acl: AclSettings,
+    pub sentinel: SentinelSettings,
     pub cluster: DoorSettings,
     pub console: DoorSettings,
     pub peer: DoorSettings,
@@ -585,6 +590,7 @@ impl Default for Settings {
             node: NodeSettings::default(),
             client: ClientSettings::default(),
             acl: AclSettings::default(),
+            sentinel: SentinelSettings::default(),
             cluster: door(7234),
             console: door(8234),
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.

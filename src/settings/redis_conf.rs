@@ -37,6 +37,7 @@ const DIRECTIVES: &[(&str, Option<&str>)] = &[
     ("replicaof", Some("mesh.join")),
     ("requirepass", Some("client.password")),
     ("save", Some("archive.mode")),
+    ("sentinel", None),
     ("slaveof", Some("mesh.join")),
     ("slowlog-log-slower-than", Some("commandlog.slower_than")),
     ("slowlog-max-len", Some("commandlog.slow_max_len")),
@@ -68,7 +69,7 @@ pub(super) fn explain(text: &str) -> Option<String> {
     }
     let matches = found.iter().filter_map(|(name, setting)| Some(format!("{name} is {}; ", (*setting)?)));
     Some(format!(
-        "this looks like a redis.conf, but keyval's settings are TOML: {}config/default.toml lists all settings",
+        "this looks like a redis.conf, but keyval's settings are TOML: {}`keyval config from-redis FILE` converts it",
         matches.collect::<String>()
     ))
 }

@@ -289,6 +289,11 @@ impl Text for Bytes {
     }
 }
 
+/// A size in the largest unit that divides it.
+pub(crate) fn show_size(bytes: usize) -> String {
+    Bytes(bytes).show()
+}
+
 impl From<usize> for Bytes {
     fn from(bytes: usize) -> Self {
         Self(bytes)

@@ -59,6 +59,7 @@ mod ruler;
 mod s3;
 mod scripts;
 mod security;
+mod sentinel;
 mod shared;
 mod shift;
 mod siege;

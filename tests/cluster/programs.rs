@@ -3,6 +3,7 @@
 mod client_errors;
 mod failover;
 pub mod process;
+mod sentinel;
 mod snippets;
 
 use std::time::Duration;

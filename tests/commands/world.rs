@@ -77,9 +77,14 @@ impl World {
             term: Term(4),
             commander: Some(NodeId(2)),
             commanding: false,
-            seats: Seats::default(),
+            seats: Seats { voters: (1..=3).map(NodeId).collect(), ..Seats::default() },
         };
-        let settings = [("client.park", "1500ms"), ("mesh.secret", "s3cret"), ("replication.factor", "1")];
+        let settings = [
+            ("client.park", "1500ms"),
+            ("mesh.secret", "s3cret"),
+            ("replication.factor", "1"),
+            ("sentinel.names", "mymaster"),
+        ];
         let me = Identity {
             node: NodeId(1),
             incarnation: Incarnation(1),

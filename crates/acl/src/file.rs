@@ -46,8 +46,8 @@ fn add(users: &mut BTreeMap<Bytes, User>, line: &[u8], catalog: Catalog<'_>) -> 
     }
 }
 
-/// Quotes only the rules for commands, because any other invalid text could be a password.
-fn describe(error: InvalidRule) -> String {
+/// The text of an error. It quotes only the rules for commands, because any other invalid text could be a password.
+pub fn describe(error: InvalidRule) -> String {
     match error {
         InvalidRule::Rule(rule, why @ Invalid::UnknownName) => format!("Error in applying operation '{rule}': {why}"),
         InvalidRule::Rule(_, why) => why.to_string(),

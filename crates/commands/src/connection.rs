@@ -335,9 +335,7 @@ fn hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Ran {
 }
 
 fn read_hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Result<(), Reply> {
-    let [version, options @ ..] = words else {
-        return if state.authenticated { Ok(()) } else { Err(hello_needs_auth()) };
-    };
+    let [version, options @ ..] = words else { return check_hello_login(state, view) };
     let version =
         resp::integer(version).ok_or_else(|| Reply::error("ERR Protocol version is not an integer or out of range"))?;
     state.protocol = match version {
@@ -362,7 +360,12 @@ fn read_hello(state: &mut ConnectionState, view: &View, words: &[Bytes]) -> Resu
             }
         };
     }
-    if state.authenticated { Ok(()) } else { Err(hello_needs_auth()) }
+    check_hello_login(state, view)
+}
+
+/// Sentinel clients choose their protocol before they ask for a primary, so open discovery includes `HELLO`.
+fn check_hello_login(state: &ConnectionState, view: &View) -> Result<(), Reply> {
+    if state.authenticated || super::sentinel::is_open(view) { Ok(()) } else { Err(hello_needs_auth()) }
 }
 
 fn hello_needs_auth() -> Reply {

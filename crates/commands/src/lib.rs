@@ -28,6 +28,7 @@ pub mod mesh;
 mod plan;
 pub mod pubsub;
 pub mod scripting;
+pub mod sentinel;
 pub mod server;
 mod spec;
 #[doc(hidden)]

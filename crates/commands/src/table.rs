@@ -19,6 +19,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::server::COMMANDS,
     super::statistics::COMMANDS,
     cluster::COMMANDS,
+    super::sentinel::COMMANDS,
     mesh::COMMANDS,
     usage::COMMANDS,
     streams::COMMANDS,

@@ -224,7 +224,7 @@ fn what_is_kept_does_not_hold_the_buffer_it_came_in() {
     assert!(!buffer.as_ptr_range().contains(&key.as_ptr()) && !buffer.as_ptr_range().contains(&value.data.as_ptr()));
 }
 
-fn candidate(number: u64, host: &str) -> Candidate {
+pub(crate) fn candidate(number: u64, host: &str) -> Candidate {
     let address = |port: u16| if host.is_empty() { String::new() } else { format!("{host}:{port}") };
     Candidate {
         id: NodeId(number),
@@ -244,7 +244,7 @@ fn candidate(number: u64, host: &str) -> Candidate {
     }
 }
 
-fn published(change: impl FnOnce(&mut Published, &mut Dictionary)) -> Option<Arc<Published>> {
+pub(crate) fn published(change: impl FnOnce(&mut Published, &mut Dictionary)) -> Option<Arc<Published>> {
     let settings = MeshSettings { ranges: 16, factor: 1, ..MeshSettings::default() };
     let mut dictionary = Dictionary::found(MeshId(5), settings, candidate(1, "[::1]"));
     let mut published = Published {
@@ -259,7 +259,7 @@ fn published(change: impl FnOnce(&mut Published, &mut Dictionary)) -> Option<Arc
     Some(Arc::new(published))
 }
 
-fn view() -> View {
+pub(crate) fn view() -> View {
     let me = Identity {
         node: NodeId(1),
         incarnation: Incarnation(1),
@@ -281,7 +281,7 @@ fn with_password(password: &str) -> View {
     view
 }
 
-fn said(state: &mut ConnectionState, view: &View, text: &str) -> Reply {
+pub(crate) fn said(state: &mut ConnectionState, view: &View, text: &str) -> Reply {
     let words = words(text);
     match admit(state, &words) {
         Ok(spec) => run(state, view, spec, &words).reply,

@@ -21,6 +21,7 @@ use tokio::sync::Semaphore;
 use crate::actors::client::acl_actions;
 use crate::actors::client::announcer;
 use crate::actors::client::router::Router;
+use crate::actors::client::sentinel;
 use crate::actors::client::session::{Announce, IdleTimeoutChanged, Overdue, Part, ReplyCache, Session};
 use crate::actors::runtime::accept::{ACCEPT_RETRY_DELAY, Handshakes};
 use crate::actors::runtime::environment::Thread;
@@ -269,6 +270,8 @@ impl Handler<Open> for Gateway {
         }
         let recipients = gateways.iter().cloned().map(Addr::recipient).collect();
         context.spawn(announcer::run(self.node.clone(), recipients).into_actor(self));
+        context.spawn(sentinel::announce_switches(self.node.clone()).into_actor(self));
+        context.spawn(sentinel::record_primary(self.node.clone()).into_actor(self));
     }
 }
 

@@ -8,6 +8,7 @@ pub mod gateway;
 mod pin_zero;
 pub mod router;
 mod script_orders;
+mod sentinel;
 mod server_actions;
 mod session;
 mod slot_map_delay;

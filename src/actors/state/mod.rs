@@ -23,6 +23,7 @@ pub mod pubsub;
 pub mod pushes;
 pub mod scripts;
 pub mod security;
+pub mod sentinel;
 pub mod server;
 pub mod stats;
 pub mod tls;

@@ -203,7 +203,12 @@ fn a_file_may_be_saved_as_windows_saves_it() {
 #[test]
 fn a_redis_conf_is_recognized_and_translated() {
     let line = load("# cache\nbind 127.0.0.1\nrequirepass hunter2\ndaemonize no\n", &[], &[]).unwrap_err().to_string();
-    for part in ["looks like a redis.conf", "bind is client.listen", "requirepass is client.password"] {
+    for part in [
+        "looks like a redis.conf",
+        "bind is client.listen",
+        "requirepass is client.password",
+        "keyval config from-redis",
+    ] {
         assert!(line.contains(part) && !line.contains("hunter2"), "{line}");
     }
     assert!(complaint(&[("maxmemory-policy", "allkeys-lru")]).contains("did you mean memory.policy?"));

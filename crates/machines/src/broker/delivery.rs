@@ -46,6 +46,13 @@ impl Broker {
         count
     }
 
+    /// Sends a message only to the subscribers on this node.
+    pub fn publish_locally(&self, publication: &Publication, effects: &mut Vec<Effect>) {
+        for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
+            push_message(publication, pattern, listeners, effects);
+        }
+    }
+
     /// How many subscribers in the mesh a message would reach.
     pub fn receivers(&self, is_sharded: bool, channel: &[u8]) -> usize {
         self.subscribers(is_sharded, channel).map(|(_, listeners)| listeners.count(Scope::Mesh)).sum()
@@ -96,11 +103,7 @@ impl Broker {
     /// Hands an announcement to this node's clients.
     pub(super) fn deliver(&mut self, announcement: &Announcement, effects: &mut Vec<Effect>) {
         match announcement {
-            Announcement::Published(publication) => {
-                for (pattern, listeners) in self.subscribers(publication.is_sharded, &publication.channel) {
-                    push_message(publication, pattern, listeners, effects);
-                }
-            }
+            Announcement::Published(publication) => self.publish_locally(publication, effects),
             Announcement::Changed { keys, writer } => {
                 let spared = writer.filter(|(node, client)| *node == self.me && self.no_loop.contains(client));
                 let spared = spared.map(|(_, client)| client);

@@ -14,9 +14,11 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
+use crate::actors::state::sentinel::discovery_state;
 use crate::commands::acl;
 use crate::commands::connection::{self as connection_commands, Need};
 use crate::commands::errors;
+use crate::commands::sentinel;
 use crate::commands::server::runs_alone;
 use crate::commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
 use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
@@ -95,7 +97,7 @@ impl Connection {
         let need = connection_commands::need(spec);
         View {
             me: if need == Some(Need::Settings) { Arc::new(self.identity(node)) } else { node.identity.clone() },
-            published: self.published.clone(),
+            published: if sentinel::is_discovery(spec) { discovery_state(node) } else { self.published.clone() },
             door: self.door,
             now: node.now(),
             clients: match need {
@@ -181,10 +183,7 @@ impl Session {
                 self.dispatch_admitted(spec, arguments, context);
                 self.after_dispatch();
             }
-            Err(reply) => {
-                self.count_rejection(&arguments);
-                self.refuse(&arguments, reply);
-            }
+            Err(reply) => self.on_not_admitted(arguments, reply, context),
         }
     }
 
@@ -238,6 +237,24 @@ impl Session {
         }
     }
 
+    /// Refuses a command, unless it only lacks a login and `sentinel.open_discovery` allows it.
+    #[cold]
+    fn on_not_admitted(&mut self, arguments: WordList, refusal: Reply, context: &mut Context<Self>) {
+        let is_open = self.node.settings.sentinel.open_discovery && !self.connection.is_authenticated();
+        let spec = is_open.then(|| sentinel::admit_unauthenticated(&self.connection.state, &arguments)).flatten();
+        let Some(spec) = spec else {
+            self.count_rejection(&arguments);
+            return self.refuse(&arguments, refusal);
+        };
+        self.begin_command(spec, &arguments);
+        self.connection.command = spec.name;
+        match spec.work {
+            Work::PubSub(command) => self.on_pubsub(spec, command, arguments, context),
+            _ => self.on_connection(spec, &arguments, context),
+        }
+        self.after_dispatch();
+    }
+
     fn on_connection(&mut self, spec: &'static Spec, arguments: &[Bytes], context: &mut Context<Self>) {
         if is_cached(spec.name, arguments.len()) {
             return self.on_cached(spec, arguments, context);
@@ -262,6 +279,9 @@ impl Session {
         }
         if matches!(connection_commands::need(spec), Some(Need::Facts | Need::Statistics)) {
             self.worker.count_now();
+        }
+        if sentinel::is_discovery(spec) {
+            self.node.sentinel.record(arguments.get(2));
         }
         let view = self.connection.view(&self.node, spec);
         let ran = connection_commands::run(&mut self.connection.state, &view, spec, arguments);

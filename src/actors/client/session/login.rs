@@ -1,6 +1,7 @@
 //! The session's user: logging in, checking each command, and following changes of the users.
 //!
-//! - Every command passes [`Session::authorize`], or on the direct and bundled routes [`Login::allows`].
+//! - Every command passes [`Session::authorize`], or on the direct and bundled routes [`Login::allows`]. The exception is
+//!   what `sentinel.open_discovery` allows without a login.
 //! - A node that does not know the mesh's users yet runs no command that reaches the mesh.
 //! - A login from that time ends if the mesh's users would not have accepted it.
 
@@ -118,7 +119,9 @@ impl Session {
     }
 
     fn may_keep_subscriptions(&self) -> bool {
-        if self.login.restrictions.is_none() || !self.connection.state.subscriptions.any() {
+        // Without a login, a client has only the subscriptions of open discovery, which no user's rules govern.
+        let state = &self.connection.state;
+        if self.login.restrictions.is_none() || !state.subscriptions.any() || !state.authenticated {
             return true;
         }
         [Topic::Channel, Topic::ShardChannel, Topic::Pattern].into_iter().all(|topic| {

@@ -33,6 +33,7 @@ use crate::actors::state::lost_peers::LostPeers;
 use crate::actors::state::messages::{Evict, Shutdown, Unblock};
 use crate::actors::state::pubsub::PubSub;
 use crate::actors::state::scripts::NodeScripts;
+use crate::actors::state::sentinel::SentinelQueries;
 use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::tls::Tls;
@@ -68,6 +69,7 @@ pub struct Node {
     pub users: NodeUsers,
     pub scripts: NodeScripts,
     pub pubsub: Arc<PubSub>,
+    pub sentinel: SentinelQueries,
     pub server: ServerState,
     /// One per worker.
     pub stats: Vec<WorkerStats>,
@@ -105,6 +107,7 @@ impl Node {
             identity: Arc::new(identity(&settings, &me)),
             scripts: NodeScripts::default(),
             pubsub: Arc::new(PubSub::new(me.id, settings.client.output_limit)),
+            sentinel: SentinelQueries::default(),
             server: ServerState::new(&settings, environment.now()),
             started: environment.now().instant,
             transfers: TransferTracker::new(me.id),

@@ -1,0 +1,56 @@
+//! What `sentinel.open_discovery` lets a client do without logging in. None of it reads data or the messages of applications.
+
+use bytes::Bytes;
+
+use super::{SWITCH_CHANNEL, is_discovery};
+use crate::pubsub::check_subscriber;
+use crate::spec::Spec;
+use crate::table::resolve;
+use crate::view::{ConnectionState, View};
+
+/// What clients send to set up a connection and to keep it alive. `HELLO` checks the setting itself.
+const CONNECTION_COMMANDS: [&str; 9] = [
+    "ping",
+    "client|id",
+    "client|setname",
+    "client|getname",
+    "client|setinfo",
+    "client|capa",
+    "client|maint_notifications",
+    "unsubscribe",
+    "punsubscribe",
+];
+
+/// The channels and patterns that client libraries subscribe to. Each pattern matches only Sentinel's own channels.
+const EVENTS: [&str; 14] = [
+    SWITCH_CHANNEL,
+    "switch-master",
+    "+slave",
+    "+sentinel",
+    "+reboot",
+    "+failover-end",
+    "+slave-reconf-done",
+    "+replica-reconf-done",
+    "+sdown",
+    "-sdown",
+    "[-+]sdown",
+    "+odown",
+    "-odown",
+    "[-+]odown",
+];
+
+/// Whether `sentinel.open_discovery` is set.
+pub(crate) fn is_open(view: &View) -> bool {
+    view.me.settings.get("sentinel.open_discovery").is_some_and(|value| value == "true")
+}
+
+/// The command, if open discovery lets a connection run it without a login.
+pub fn admit_unauthenticated(state: &ConnectionState, arguments: &[Bytes]) -> Option<&'static Spec> {
+    let spec = resolve(arguments).ok()?;
+    check_subscriber(state, spec).ok()?;
+    let is_allowed = match spec.name {
+        "subscribe" | "psubscribe" => arguments[1..].iter().all(|name| EVENTS.iter().any(|event| name == event)),
+        name => is_discovery(spec) || CONNECTION_COMMANDS.contains(&name),
+    };
+    is_allowed.then_some(spec)
+}

@@ -1,0 +1,190 @@
+//! `SENTINEL`: the discovery commands, with which a Sentinel client finds a healthy node.
+//!
+//! Every client port accepts every key, so any healthy drone can play the primary of any service. The other healthy drones are shown as
+//! its replicas, and as sentinels. The reply fields are those of `valkey-server --sentinel`.
+
+mod access;
+mod roles;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_machines::election::Published;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Member;
+use keyval_messages::pubsub::Publication;
+use keyval_types::MeshId;
+
+pub use access::admit_unauthenticated;
+pub(super) use access::is_open;
+pub use roles::{Roles, basis, pending_record};
+pub(super) use table::COMMANDS;
+pub use table::is_discovery;
+
+use super::cluster::{host_and_port, node_hex};
+use super::view::View;
+
+const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The names of `sentinel.names`.
+fn service_names(view: &View) -> impl Iterator<Item = &str> {
+    let names = view.me.settings.get("sentinel.names").map_or("", String::as_str);
+    names.split(',').filter(|name| !name.is_empty())
+}
+
+/// The message that announces a service's new primary. The addresses are `host:port`.
+pub fn switch_message(service: &[u8], old: &str, new: &str) -> Publication {
+    let [(old_host, old_port), (new_host, new_port)] = [old, new].map(|it| host_and_port(it).unwrap_or_default());
+    let addresses = format!(" {old_host} {old_port} {new_host} {new_port}");
+    let message = [service, addresses.as_bytes()].concat().into();
+    Publication { is_sharded: false, channel: SWITCH_CHANNEL.into(), message }
+}
+
+fn endpoint(member: &Member) -> (&str, u16) {
+    host_and_port(&member.node.addresses.client).unwrap_or_default()
+}
+
+type Fields = Vec<(&'static str, String)>;
+
+/// Builds the replies of a node that can name a primary.
+struct Report<'a> {
+    view: &'a View,
+    published: &'a Published,
+    roles: Roles<'a>,
+}
+
+impl<'a> Report<'a> {
+    fn of(view: &'a View) -> Option<Self> {
+        let published = view.published.as_deref()?;
+        Some(Self { view, published, roles: Roles::of(published, view.me.node)? })
+    }
+
+    fn address(&self) -> Reply {
+        let (host, port) = endpoint(self.roles.primary);
+        Reply::Array(vec![Reply::text(host), Reply::text(port.to_string())])
+    }
+
+    fn primary(&self, service: &[u8]) -> Reply {
+        let mut fields = self.server_fields(self.roles.primary, "master");
+        fields.extend([
+            ("config-epoch", "0".into()),
+            ("num-slaves", self.roles.replicas.len().to_string()),
+            ("num-other-sentinels", self.other_sentinels().count().to_string()),
+            ("quorum", (self.published.seats.voters.len() / 2 + 1).to_string()),
+            ("failover-timeout", (self.failure_timeout() * 4).as_millis().to_string()),
+            ("parallel-syncs", "1".into()),
+        ]);
+        entry(Bytes::copy_from_slice(service), fields)
+    }
+
+    fn replicas(&self) -> Vec<Reply> {
+        let (host, port) = endpoint(self.roles.primary);
+        let describe = |replica: &&Member| {
+            let mut fields = self.server_fields(replica, "slave");
+            fields.extend([
+                ("master-link-down-time", "0".into()),
+                ("master-link-status", "ok".into()),
+                ("master-host", host.into()),
+                ("master-port", port.to_string()),
+                ("slave-priority", "100".into()),
+                ("slave-repl-offset", "0".into()),
+                ("replica-announced", "1".into()),
+            ]);
+            entry(replica.node.addresses.client.clone().into(), fields)
+        };
+        self.roles.replicas.iter().map(describe).collect()
+    }
+
+    fn sentinels(&self) -> Vec<Reply> {
+        let describe = |sentinel: &Member| {
+            let mut fields = self.common_fields(sentinel, "sentinel");
+            fields.extend([
+                ("last-hello-message", "0".into()),
+                ("voted-leader", "?".into()),
+                ("voted-leader-epoch", "0".into()),
+            ]);
+            entry(self.run_id(sentinel).into(), fields)
+        };
+        self.other_sentinels().map(describe).collect()
+    }
+
+    fn quorum(&self) -> Reply {
+        let count = self.other_sentinels().count() + 1;
+        Reply::Simple(format!("OK {count} usable Sentinels. Quorum and failover authorization can be reached").into())
+    }
+
+    fn other_sentinels(&self) -> impl Iterator<Item = &Member> {
+        let all = std::iter::once(self.roles.primary).chain(self.roles.replicas.iter().copied());
+        all.filter(|member| member.node.id != self.view.me.node)
+    }
+
+    fn server_fields(&self, member: &Member, role: &str) -> Fields {
+        let mut fields = self.common_fields(member, role);
+        fields.extend([
+            ("info-refresh", "0".into()),
+            ("role-reported", role.into()),
+            ("role-reported-time", "0".into()),
+        ]);
+        fields
+    }
+
+    fn common_fields(&self, member: &Member, flags: &str) -> Fields {
+        let (host, port) = endpoint(member);
+        vec![
+            ("ip", host.into()),
+            ("port", port.to_string()),
+            ("runid", self.run_id(member)),
+            ("flags", flags.into()),
+            ("link-pending-commands", "0".into()),
+            ("link-refcount", "1".into()),
+            ("last-ping-sent", "0".into()),
+            ("last-ok-ping-reply", "0".into()),
+            ("last-ping-reply", "0".into()),
+            ("down-after-milliseconds", self.failure_timeout().as_millis().to_string()),
+        ]
+    }
+
+    fn run_id(&self, member: &Member) -> String {
+        node_hex(self.published.dictionary.mesh, member.node.id)
+    }
+
+    fn failure_timeout(&self) -> Duration {
+        self.published.dictionary.settings.timing.failure_timeout
+    }
+}
+
+fn entry(name: Bytes, fields: Fields) -> Reply {
+    let fields = fields.into_iter().map(|(field, value)| (Reply::text(field), Reply::text(value)));
+    Reply::Map(std::iter::once((Reply::text("name"), Reply::Bulk(name))).chain(fields).collect())
+}
+
+// A node that cannot name a primary replies as a Sentinel that does not know the service, which sends clients to their next sentinel.
+
+fn primary_address(view: &View) -> Reply {
+    Report::of(view).map_or(Reply::NullArray, |report| report.address())
+}
+
+fn primary(view: &View, service: &[u8]) -> Reply {
+    let unknown = || Reply::error("ERR No such master with that name: this node sees no healthy mesh; ask another");
+    Report::of(view).map_or_else(unknown, |report| report.primary(service))
+}
+
+fn primaries(view: &View) -> Reply {
+    list(view, |report| service_names(view).map(|name| report.primary(name.as_bytes())).collect())
+}
+
+fn list(view: &View, entries: impl FnOnce(&Report<'_>) -> Vec<Reply>) -> Reply {
+    Reply::Array(Report::of(view).map(|report| entries(&report)).unwrap_or_default())
+}
+
+fn check_quorum(view: &View) -> Reply {
+    let failed = || Reply::error("NOQUORUM this node reaches no majority of the voters, or no healthy drone");
+    Report::of(view).map_or_else(failed, |report| report.quorum())
+}
+
+fn own_id(view: &View) -> Reply {
+    Reply::text(node_hex(view.mesh().unwrap_or(MeshId(0)), view.me.node))
+}

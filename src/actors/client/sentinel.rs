@@ -1,0 +1,67 @@
+//! Follows the primary that Sentinel clients are given: publishes `+switch-master` when it changes, and records it in the dictionary.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_rt::time::{sleep, timeout};
+use bytes::Bytes;
+
+use super::script_orders::send_order;
+use crate::actors::state::node::Node;
+use crate::actors::state::sentinel::discovery_state;
+use crate::commands::sentinel::{Roles, pending_record, switch_message};
+use crate::messages::config::ConfigChange;
+use crate::messages::ownership::Order;
+
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Every node announces a change to its own subscribers, as every Sentinel does.
+pub(super) async fn announce_switches(node: Arc<Node>) {
+    let mut announced: Option<String> = None;
+    loop {
+        let changed = node.changed();
+        if let Some(new) = primary_address(&node)
+            && let Some(old) = announced.replace(new.clone()).filter(|old| *old != new)
+        {
+            publish_switch(&node, &old, &new);
+        }
+        changed.await;
+    }
+}
+
+fn primary_address(node: &Node) -> Option<String> {
+    let state = discovery_state(node)?;
+    Some(Roles::of(&state, node.me.id)?.primary.node.addresses.client.clone())
+}
+
+fn publish_switch(node: &Node, old: &str, new: &str) {
+    let configured = node.settings.sentinel.names.iter().cloned().map(Bytes::from);
+    let services: BTreeSet<Bytes> = configured.chain(node.sentinel.names()).collect();
+    for service in services {
+        node.pubsub.with(|broker, effects| broker.publish_locally(&switch_message(&service, old, new), effects));
+    }
+}
+
+pub(super) async fn record_primary(node: Arc<Node>) {
+    loop {
+        let changed = node.changed();
+        if let Some(change) = needed_change(&node) {
+            // The next round finds out whether it was committed.
+            let _ = timeout(RECORD_TIMEOUT, send_order(&node, Order::Config(vec![change]))).await;
+            sleep(RETRY_PAUSE).await; // not a guess: retry delay
+            continue;
+        }
+        tokio::select! {
+            biased;
+            () = changed => {}
+            () = node.sentinel.first_query.notified() => {}
+        }
+    }
+}
+
+fn needed_change(node: &Node) -> Option<ConfigChange> {
+    let state = discovery_state(node)?;
+    pending_record(&state, Roles::of(&state, node.me.id)?.primary, node.sentinel.was_asked())
+}

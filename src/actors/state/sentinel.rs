@@ -1,0 +1,54 @@
+//! What a node remembers of its Sentinel clients.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
+use crate::commands::sentinel::basis;
+use crate::machines::election::Published;
+
+const MAX_NAMES: usize = 64;
+const MAX_NAME_BYTES: usize = 256;
+
+#[derive(Debug, Default)]
+pub struct SentinelQueries {
+    /// The service names that clients have asked for, the most recent last. A client ignores a `+switch-master` for another name.
+    names: Mutex<VecDeque<Bytes>>,
+    was_asked: AtomicBool,
+    /// Notified at the first query.
+    pub first_query: Notify,
+}
+
+impl SentinelQueries {
+    pub fn record(&self, service: Option<&Bytes>) {
+        if !self.was_asked.swap(true, Ordering::Relaxed) {
+            self.first_query.notify_one();
+        }
+        let Some(service) = service.filter(|name| name.len() <= MAX_NAME_BYTES) else { return };
+        let mut names = lock(&self.names);
+        names.retain(|name| name != service);
+        if names.len() == MAX_NAMES {
+            names.pop_front();
+        }
+        // A copy, because an argument may share a large input buffer.
+        names.push_back(Bytes::copy_from_slice(service));
+    }
+
+    pub fn was_asked(&self) -> bool {
+        self.was_asked.load(Ordering::Relaxed)
+    }
+
+    pub fn names(&self) -> Vec<Bytes> {
+        lock(&self.names).iter().cloned().collect()
+    }
+}
+
+/// The state from which this node answers Sentinel clients.
+pub fn discovery_state(node: &Node) -> Option<Arc<Published>> {
+    Some(basis(node.adopted()?, node.observed()?, node.me.id))
+}

@@ -1,0 +1,71 @@
+//! Converts a Redis configuration. Each step takes the directives that it knows, and those that remain are listed with a reason.
+
+use std::path::PathBuf;
+
+use super::report::Report;
+use super::syntax::Directive;
+use super::{reader, reasons};
+
+/// Converts the files of one server: its redis.conf, and optionally the sentinel.conf that monitors it.
+///
+/// # Errors
+/// What is wrong, with the file and line.
+pub(crate) fn convert(paths: &[PathBuf]) -> Result<Report, String> {
+    let (mut conversion, mut sentinel) = (Conversion::default(), Vec::new());
+    for path in paths {
+        let directives = reader::read(path)?;
+        let is_sentinel = directives.iter().any(|directive| directive.name == "sentinel");
+        if is_sentinel { &mut sentinel } else { &mut conversion.remaining }.extend(directives);
+    }
+    conversion.storage()?;
+    conversion.listeners()?;
+    conversion.access()?;
+    conversion.limits()?;
+    conversion.replication()?;
+    conversion.logging()?;
+    conversion.statistics()?;
+    conversion.sentinel(sentinel)?;
+    let Conversion { remaining, mut report, .. } = conversion;
+    for directive in remaining {
+        let (verdict, reason) = reasons::of(&directive);
+        report.note(verdict, &directive, reason);
+    }
+    report.check()?;
+    Ok(report)
+}
+
+#[derive(Default)]
+pub(super) struct Conversion {
+    /// The directives that no step has taken yet.
+    pub remaining: Vec<Directive>,
+    /// Redis's `dir`, from which its relative paths start.
+    pub directory: PathBuf,
+    pub report: Report,
+}
+
+impl Conversion {
+    pub fn take_all(&mut self, name: &str) -> Vec<Directive> {
+        self.remaining.extract_if(.., |directive| directive.name == name).collect()
+    }
+
+    /// The last directive of this name, which overrides the earlier ones.
+    pub fn take(&mut self, name: &str) -> Option<Directive> {
+        self.take_all(name).pop()
+    }
+
+    /// Like [`Self::take`], unless the value is empty or 0, which turns the directive off.
+    pub fn take_enabled(&mut self, name: &str) -> Option<Directive> {
+        self.take(name).filter(|directive| !matches!(directive.text(), Ok("" | "0")))
+    }
+
+    /// Like [`Self::take`], unless the value is `no`.
+    pub fn take_yes(&mut self, name: &str) -> Result<Option<Directive>, String> {
+        let Some(directive) = self.take(name) else { return Ok(None) };
+        Ok(directive.is_yes()?.then_some(directive))
+    }
+
+    /// The path that a directive names.
+    pub fn path(&self, directive: &Directive) -> Result<String, String> {
+        Ok(self.directory.join(directive.text()?).display().to_string())
+    }
+}

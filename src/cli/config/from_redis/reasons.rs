@@ -1,0 +1,108 @@
+//! Why a directive of Redis or Valkey has no setting.
+
+use keyval_types::glob;
+
+use super::report::Verdict::{self, NoEquivalent, Review, Unnecessary};
+use super::syntax::Directive;
+
+/// A verdict, patterns of directive names, and the reason. The first match counts.
+const REASONS: &[(Verdict, &str, &str)] = &[
+    (Review, "include", "No file matches this pattern here, so nothing was included."),
+    (Review, "loadmodule", "keyval has no modules. docs/commands.md lists its commands."),
+    (
+        Review,
+        "replicaof",
+        "keyval cannot follow a Redis primary, so this node is independent and accepts writes. Nodes replicate each other \
+         once they form a mesh (mesh.join).",
+    ),
+    (Review, "unixsocket", "keyval has no Unix socket. Its clients must use the client port."),
+    (Review, "tls-key-file-pass", "keyval needs the key without a passphrase: `openssl pkey -in KEY -out NEW_KEY`"),
+    (Review, "tls-ca-cert-dir", "keyval reads CA certificates only from the one file tls.ca."),
+    (
+        Review,
+        "tls-protocols tls-ciphers tls-ciphersuites",
+        "keyval always accepts TLS 1.2 and 1.3 with modern ciphers.",
+    ),
+    (Review, "tls-auth-clients-user", "A client certificate does not log a user in. Clients must send AUTH."),
+    (NoEquivalent, "tls-client-*", "A node presents tls.cert to its peers too."),
+    (Unnecessary, "tls-replication tls-cluster", "TLS covers the peer port too."),
+    (Unnecessary, "tls-*", "keyval chooses its TLS parameters, and reloads changed certificates (docs/security.md)."),
+    (NoEquivalent, "unixsocket?* rdma-* mptcp socket-mark-id bind-source-addr", "keyval uses plain TCP sockets."),
+    (Unnecessary, "tcp-* max-new-*", "keyval sets its socket options itself."),
+    (NoEquivalent, "acl-pubsub-default", "A new user has no channels. Add `allchannels` to the users that need them."),
+    (NoEquivalent, "acllog-max-len", "ACL LOG keeps 128 entries."),
+    (
+        NoEquivalent,
+        "enable-*",
+        "keyval has no DEBUG or MODULE, and CONFIG SET changes no path. Use ACL rules for the rest.",
+    ),
+    (Unnecessary, "masterauth masteruser", "Nodes authenticate each other with mesh.secret (docs/security.md)."),
+    (Unnecessary, "dbfilename", "keyval writes no dump file. Load an existing one with `keyval ctl import FILE`."),
+    (
+        Unnecessary,
+        "append* aof-[lrtu]* auto-aof-* no-appendfsync-* rdb* stop-writes-on-bgsave-error sanitize-dump-payload",
+        "The archive takes the place of RDB and AOF files, and compacts itself (docs/persistence.md).",
+    ),
+    (
+        NoEquivalent,
+        "cluster-node-timeout",
+        "failure_timeout is similar, but its default of 500ms suits most networks: a failover takes twice that.",
+    ),
+    (NoEquivalent, "*-announce-*port cluster-announce-*", "Set cluster.announce or client.announce to host:port."),
+    (
+        Unnecessary,
+        "repl-* replica-* min-replicas-max-lag dual-channel-* propagation-error-behavior import-mode",
+        "The mesh replicates and fails over by itself. replication.factor sets the number of copies.",
+    ),
+    (Unnecessary, "cluster-* slot-migration-*", "The mesh places and moves slots by itself (docs/concepts.md)."),
+    (
+        Unnecessary,
+        "daemonize supervised pidfile set-proc-title proc-title-template always-show-logo",
+        "keyval stays in the foreground. Run it under a service manager (docs/install.md).",
+    ),
+    (
+        NoEquivalent,
+        "logfile syslog-* log-* hide-user-data-from-log crash-*",
+        "keyval logs to standard error: see [log].",
+    ),
+    (NoEquivalent, "shutdown-*", "A node always hands over and syncs its archive before it exits, within node.grace."),
+    (NoEquivalent, "*cpulist oom-score-adj*", "Set this in the service manager."),
+    (Unnecessary, "io-threads* prefetch-* events-per-io-thread lookahead", "keyval uses all cores: see node.workers."),
+    (
+        Unnecessary,
+        "*-max-listpack-* set-max-intset-entries list-compress-depth hll-sparse-max-bytes stream-node-*",
+        "keyval chooses its own encodings.",
+    ),
+    (
+        Unnecessary,
+        "hz dynamic-hz active* lazyfree-* jemalloc-* disable-thp hash-seed ignore-warnings",
+        "This tunes Redis's own memory management and background work.",
+    ),
+    (NoEquivalent, "array-* vset-* stream-idmp-* key-memory-*", "keyval does not have this feature of Redis 8."),
+    (NoEquivalent, "maxmemory-* lfu-*", "Eviction has no settings besides memory.policy (docs/sizing.md)."),
+    (NoEquivalent, "busy-reply-threshold lua-*", "Scripts have fixed limits (docs/scripts.md)."),
+    (
+        NoEquivalent,
+        "proto-max-bulk-len tracking-table-max-keys",
+        "This limit is fixed (docs/clients.md, docs/pubsub.md).",
+    ),
+    (
+        NoEquivalent,
+        "locale-collate extended-redis-compatibility",
+        "keyval compares bytes, and presents itself as Redis.",
+    ),
+];
+
+const UNKNOWN: &str = "This directive is unknown, and was ignored. Check its spelling.";
+
+pub(super) fn of(directive: &Directive) -> (Verdict, &'static str) {
+    if directive.name == "replicaof" && directive.list().is_ok_and(|it| it.join(" ").eq_ignore_ascii_case("no one")) {
+        return (Unnecessary, "Every node accepts writes.");
+    }
+    if directive.text() == Ok("") {
+        return (Unnecessary, "The value is empty.");
+    }
+    let matches = |pattern: &str| glob::matches(pattern.as_bytes(), directive.name.as_bytes());
+    let found = REASONS.iter().find(|(_, patterns, _)| patterns.split(' ').any(matches));
+    found.map_or((Review, UNKNOWN), |(verdict, _, reason)| (*verdict, *reason))
+}

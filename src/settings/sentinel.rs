@@ -1,0 +1,47 @@
+//! The `[sentinel]` section.
+
+use super::text::{Text, clean};
+
+/// `[sentinel]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct SentinelSettings {
+    pub names: Vec<String>,
+    pub open_discovery: bool,
+}
+
+impl Default for SentinelSettings {
+    fn default() -> Self {
+        Self { names: vec!["mymaster".into()], open_discovery: false }
+    }
+}
+
+/// Service names, separated by commas.
+pub(super) struct ServiceNames(Vec<String>);
+
+impl Text for ServiceNames {
+    fn read(text: &str) -> Result<Self, String> {
+        let names = clean(text).split(',').map(str::trim).filter(|name| !name.is_empty());
+        let names: Vec<String> = names.map(str::to_owned).collect();
+        match names.iter().any(|name| name.contains(char::is_whitespace)) {
+            true => Err("expected names without spaces, separated by commas".into()),
+            false => Ok(Self(names)),
+        }
+    }
+
+    fn show(&self) -> String {
+        self.0.join(",")
+    }
+}
+
+impl From<Vec<String>> for ServiceNames {
+    fn from(names: Vec<String>) -> Self {
+        Self(names)
+    }
+}
+
+impl From<ServiceNames> for Vec<String> {
+    fn from(names: ServiceNames) -> Self {
+        names.0
+    }
+}
