@@ -19,7 +19,12 @@ async function connect() {
   if (library === "ioredis") {
     return new Redis({ sentinels, name, password, protocol, failoverDetector: true }).on("error", log);
   }
-  const client = createSentinel({ name, sentinelRootNodes: sentinels, RESP: protocol, nodeClientOptions: { password } });
+  const client = createSentinel({
+    name,
+    sentinelRootNodes: sentinels,
+    RESP: protocol,
+    nodeClientOptions: { password },
+  });
   await client.on("error", log).connect();
   return client;
 }
