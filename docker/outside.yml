@@ -8,7 +8,7 @@ version: "3.8"
 x-node: &node
   image: keyval
   stop_grace_period: 30s
-  restart: on-failure
+  restart: unless-stopped
 
 services:
   node-1:
@@ -19,6 +19,7 @@ services:
     ports: ["6234:6234", "7234:7234"]
     environment:
       KEYVAL__NODE__NAME: node-1
+      KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained
       KEYVAL__MESH__JOIN: node-2:16234,node-3:16234
       KEYVAL__MESH__FOUND: "true"
       KEYVAL__CLIENT__ANNOUNCE: ${HOST:-127.0.0.1}:6234
@@ -29,6 +30,7 @@ services:
     ports: ["6235:6234", "7235:7234"]
     environment:
       KEYVAL__NODE__NAME: node-2
+      KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained
       KEYVAL__MESH__JOIN: node-1:16234,node-3:16234
       KEYVAL__CLIENT__ANNOUNCE: ${HOST:-127.0.0.1}:6235
       KEYVAL__CLUSTER__ANNOUNCE: ${HOST:-127.0.0.1}:7235
@@ -38,6 +40,7 @@ services:
     ports: ["6236:6234", "7236:7234"]
     environment:
       KEYVAL__NODE__NAME: node-3
+      KEYVAL__NODE__DRAINED_FILE: /var/lib/keyval/drained
       KEYVAL__MESH__JOIN: node-1:16234,node-2:16234
       KEYVAL__CLIENT__ANNOUNCE: ${HOST:-127.0.0.1}:6236
       KEYVAL__CLUSTER__ANNOUNCE: ${HOST:-127.0.0.1}:7236

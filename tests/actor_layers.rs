@@ -14,6 +14,7 @@ const LAYERS: &[&str] = &[
     "client",
     "console",
     "supervisor",
+    "drained",
     "rejoin",
     "process",
 ];

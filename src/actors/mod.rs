@@ -35,6 +35,7 @@ pub(crate) mod archive;
 mod client;
 mod console;
 pub(crate) mod control;
+mod drained;
 mod peer;
 mod process;
 mod rejoin;

@@ -9,13 +9,14 @@ use actix::System;
 
 use crate::actors::archive::directory;
 use crate::actors::control::recovery;
+use crate::actors::drained::{self, Wakeup};
 use crate::actors::rejoin;
 use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::state::node::Node;
 use crate::actors::state::server::client_capacity;
 use crate::actors::state::tls::Tls;
-use crate::actors::supervisor::{Listeners, Resources, Supervisor};
+use crate::actors::supervisor::{Listeners, Resources, Supervisor, own_drain};
 use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
 use crate::io::{allocator, privacy, sockets};
@@ -24,6 +25,9 @@ use crate::settings::Settings;
 /// Runs a node until it is stopped or fails.
 pub fn run(mut settings: Settings) -> ExitCode {
     privacy::create_files_privately();
+    if let Some(exit_code) = stay_away_if_drained(&settings) {
+        return exit_code;
+    }
     fit_clients_to_file_limit(&mut settings);
     let resources = match open(settings) {
         Ok(resources) => resources,
@@ -35,18 +39,31 @@ pub fn run(mut settings: Settings) -> ExitCode {
     abort_on_panic();
     allocator::take_small_pages();
     allocator::keep_giving_back().expect("a thread can be spawned at startup");
-    let data_dir = resources.settings.node.data_dir.clone();
     let system = System::new();
     let node = system.block_on(async { Supervisor::launch(resources) });
     match system.run_with_code().map(Exit::from_code) {
         Ok(Exit::Clean) => ExitCode::SUCCESS,
-        Ok(exit @ (Exit::Left | Exit::Dropped | Exit::Removed)) => discard_identity(&data_dir, exit),
+        Ok(exit @ (Exit::Left | Exit::Dropped | Exit::Removed)) => leave(&node, exit),
         Ok(Exit::Error) => ExitCode::FAILURE,
         Ok(Exit::Restart) => restart(),
         Ok(Exit::Rejoin) => restart_as_new_node(&node),
         Err(error) => {
             tracing::error!("exiting: {error}");
             ExitCode::FAILURE
+        }
+    }
+}
+
+/// Idles while `node.drained_file` exists. Returns `None` if the node may start.
+fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
+    let file = settings.node.drained_file.as_deref()?;
+    match drained::idle_while_marked(file, settings.console.listen) {
+        Ok(None) => None,
+        Ok(Some(Wakeup::Stopped)) => Some(ExitCode::SUCCESS),
+        Ok(Some(Wakeup::Unmarked)) => Some(restart()),
+        Err(error) => {
+            tracing::error!("cannot start: node.drained_file = {}: {error}", file.display());
+            Some(ExitCode::FAILURE)
         }
     }
 }
@@ -106,9 +123,31 @@ fn abort_on_panic() {
     }));
 }
 
+/// Cleans up after the node has left the roster. With `node.drained_file`, a node that an operator drained then restarts to idle.
+fn leave(node: &Node, exit: Exit) -> ExitCode {
+    let data_dir = &node.settings.node.data_dir;
+    let is_drained_by_operator = node.was_draining() && !own_drain::is_recorded(node);
+    let Some(file) = node.settings.node.drained_file.as_deref().filter(|_| is_drained_by_operator) else {
+        rejoin::finish(data_dir);
+        let exit_code = discard_identity(data_dir, exit);
+        own_drain::forget(node);
+        return exit_code;
+    };
+    // The mark comes first, so that a crash cannot leave a new node without it.
+    let marked = drained::mark(file).and_then(|()| rejoin::record_peers(data_dir, &known_peers(node)));
+    let exit_code = discard_identity(data_dir, exit);
+    match marked {
+        Ok(()) if node.is_stopping() => exit_code,
+        Ok(()) => restart(),
+        Err(error) => {
+            tracing::error!("cannot record the drain in {}: {error}; this node may join again", file.display());
+            ExitCode::FAILURE
+        }
+    }
+}
+
 /// Makes the next process in this data directory a new node. Data that was not handed over is kept for the operator.
 fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
-    rejoin::finish(data_dir);
     directory::retire(data_dir, exit == Exit::Left);
     match journal::forget(data_dir) {
         // The node was not asked to leave, so its service manager should restart it.
@@ -121,14 +160,18 @@ fn discard_identity(data_dir: &Path, exit: Exit) -> ExitCode {
     }
 }
 
-/// Keeps the files of a removed node for the operator, and restarts without them.
-fn restart_as_new_node(node: &Node) -> ExitCode {
-    let data_dir = &node.settings.node.data_dir;
+/// The peer addresses of the other members, and those in `mesh.join`.
+fn known_peers(node: &Node) -> Vec<String> {
     let published = node.published();
     let members = published.iter().flat_map(|published| published.dictionary.roster.values());
     let peers = members.filter(|member| member.node.id != node.me.id).map(|member| &member.node.addresses.peer);
-    let peers: Vec<String> = peers.chain(&node.settings.mesh.join).cloned().collect();
-    match rejoin::set_aside(data_dir, node.me.id, &peers) {
+    peers.chain(&node.settings.mesh.join).cloned().collect()
+}
+
+/// Keeps the files of a removed node for the operator, and restarts without them.
+fn restart_as_new_node(node: &Node) -> ExitCode {
+    let data_dir = &node.settings.node.data_dir;
+    match rejoin::set_aside(data_dir, node.me.id, &known_peers(node)) {
         Ok(aside) => {
             tracing::warn!(
                 "moved this node's old files to {}; delete them when they are no longer needed",

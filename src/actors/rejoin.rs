@@ -18,7 +18,7 @@ const MARKER_FILE: &str = "rejoin";
 
 /// Makes the next process in `data_dir` a new node that joins the mesh of `peers`. Returns the folder with the old files.
 pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<PathBuf> {
-    files::replace(&data_dir.join(MARKER_FILE), peers.join("\n").as_bytes(), files::USUAL)?;
+    record_peers(data_dir, peers)?;
     let aside = data_dir.join(format!("removed-{node}"));
     fs::create_dir_all(&aside)?;
     // The journal goes first. After a crash here, the new node finds another node's archive and moves it away.
@@ -30,6 +30,11 @@ pub fn set_aside(data_dir: &Path, node: NodeId, peers: &[String]) -> io::Result<
     File::open(&aside)?.sync_all()?;
     File::open(data_dir)?.sync_all()?;
     Ok(aside)
+}
+
+/// Makes the next new node in `data_dir` join the mesh of `peers` instead of founding one.
+pub fn record_peers(data_dir: &Path, peers: &[String]) -> io::Result<()> {
+    files::replace(&data_dir.join(MARKER_FILE), peers.join("\n").as_bytes(), files::USUAL)
 }
 
 /// Keeps a node that is rejoining from founding a mesh. Its former peers stand in for an empty `mesh.join`.

@@ -72,6 +72,7 @@ keys! {
     Node "node.on_term" node.on_term,
     Node "node.grace" node.grace,
     Node "node.rejoin_after_drop" node.rejoin_after_drop,
+    Node "node.drained_file" node.drained_file,
     Node "client.listen" client.listen,
     Node "client.announce" client.announce,
     Node "client.park" client.park,

@@ -86,6 +86,7 @@ pub struct NodeSettings {
     pub on_term: OnTerm,
     pub grace: Duration,
     pub rejoin_after_drop: bool,
+    pub drained_file: Option<PathBuf>,
 }
 
 /// `[client]`: the plain door, and what holds for clients of both doors.
@@ -624,6 +625,7 @@ impl Default for NodeSettings {
             on_term: OnTerm::Restart,
             grace: Duration::from_secs(8),
             rejoin_after_drop: false,
+            drained_file: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod failover_drill;
 #[cfg(test)]
 mod fault_handlers;
+pub mod own_drain;
 mod shutdown;
 mod startup;
 
@@ -148,6 +149,7 @@ impl Actor for Supervisor {
                 self.control.start(move |_| Joining::new(node, supervisor));
             }
         }
+        context.spawn(own_drain::cancel_interrupted(self.node.clone()).into_actor(self));
         context.spawn(shutdown::close_when_drained(self.node.clone()).into_actor(self));
         context.spawn(shutdown::handle_signals(self.node.clone()).into_actor(self));
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use tokio::sync::oneshot;
 
+use super::own_drain;
 use crate::actors::archive::monitor;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
@@ -175,6 +176,7 @@ pub async fn step_down(node: &Node) {
 
 /// Moves all ranges to other nodes while still serving clients. Returns whether this node has left the roster.
 async fn drain(node: &Node) -> bool {
+    own_drain::record(node);
     node.mark_leaving();
     let budget = handover_budget(node);
     let drained = async {
@@ -211,7 +213,7 @@ async fn drop_from_roster(node: &Node) -> bool {
 }
 
 /// Sends an order to the commander and waits for the result.
-async fn order(node: &Node, order: Order) -> Result<(), String> {
+pub(super) async fn order(node: &Node, order: Order) -> Result<(), String> {
     let (answer, result) = oneshot::channel();
     deliver(&node.actors().orders, OrderRequest { order, answer });
     result.await.map_err(|_| "this node is shutting down".to_owned())?.map(drop)

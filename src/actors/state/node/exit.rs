@@ -69,9 +69,10 @@ impl Node {
 
     pub(super) fn track_membership(&self, dictionary: &Dictionary) {
         if let Some(member) = dictionary.member(self.me.id) {
-            self.lifecycle.admitted.fetch_or(member.node.incarnation == self.me.incarnation, Ordering::SeqCst);
             self.lifecycle.draining.store(member.drains, Ordering::SeqCst);
             self.lifecycle.drained.store(member.drains && !dictionary.needs(member), Ordering::SeqCst);
+            // Last, so that a thread that sees the admission also sees the drain mark.
+            self.lifecycle.admitted.fetch_or(member.node.incarnation == self.me.incarnation, Ordering::SeqCst);
         }
     }
 
@@ -106,6 +107,16 @@ impl Node {
             Some(_) => {}
             None => *first = Some(now),
         }
+    }
+
+    /// Whether the roster has listed this incarnation.
+    pub fn is_admitted(&self) -> bool {
+        self.lifecycle.admitted.load(Ordering::SeqCst)
+    }
+
+    /// Whether this node was draining when it was last seen on the roster.
+    pub fn was_draining(&self) -> bool {
+        self.lifecycle.draining.load(Ordering::SeqCst)
     }
 
     pub fn is_removed(&self) -> bool {
