@@ -1,8 +1,9 @@
 # One image for every node of a mesh: docker build -f docker/Dockerfile -t keyval .
 FROM debian:bookworm-slim AS bare
-# Not root; its data directory is the one thing it writes.
-RUN useradd --system --uid 6234 --home-dir /var/lib/keyval --create-home keyval
-USER keyval
+# The user is numeric, so that Kubernetes can verify runAsNonRoot.
+RUN groupadd --system --gid 6234 keyval \
+ && useradd --system --uid 6234 --gid 6234 --home-dir /var/lib/keyval --create-home keyval
+USER 6234:6234
 WORKDIR /var/lib/keyval
 # A container's clients are other containers or come through a port that somebody published on purpose, so clients of other
 # hosts are served here without a password. Set KEYVAL__CLIENT__PASSWORD, or KEYVAL__CLIENT__PROTECTED=true, to change that.

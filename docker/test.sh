@@ -210,12 +210,6 @@ kill -TERM $writer
 wait $writer || { cat "$clients" >&2; exit 1; }
 grep -q '"doors": 3' "$clients"
 say "nodes with doors on the host: a cluster-aware client outside reaches all three"
-if python3 -c 'import yaml' 2>/dev/null; then
-    docker/kubernetes/check.py
-    say "docker/kubernetes/statefulset.yaml hangs together"
-else
-    say "docker/kubernetes/statefulset.yaml was not looked at: python3 has no yaml here"
-fi
 
 compose down -v --remove-orphans >/dev/null 2>&1
 say "down"

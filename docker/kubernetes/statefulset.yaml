@@ -1,50 +1,122 @@
-# A mesh in Kubernetes: kubectl apply -f docker/kubernetes/statefulset.yaml. docs/install.md explains scaling up and down.
+# A mesh in Kubernetes without Helm. Generated from the chart by render.sh; docs/kubernetes.md explains it.
 #
-# All pods share one image and configuration. Pod 0 founds the mesh if there is none. Each pod announces its stable DNS name and
-# has a volume for its Raft log and archive; docs/sizing.md says how large to make it.
-# A restarting pod stays on the roster (node.on_term = restart). No pod is ready until every range has all its replicas again,
-# which holds back the next step of a rolling update.
-apiVersion: v1
-kind: Service
+# Set `image` below, then:
+#   kubectl create secret generic keyval --from-literal=password="$(openssl rand -hex 16)" --from-literal=mesh-secret="$(openssl rand -hex 32)"
+#   kubectl apply -f statefulset.yaml
+# For a mesh that is already running, read "Upgrade from the 0.1.0 manifest" in docs/kubernetes.md first.
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
 metadata:
   name: keyval
-  labels: {app: keyval}
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
 spec:
-  clusterIP: None
-  # Pods must find each other before they are ready. A Service for clients needs this too: no pod is ready while one is missing.
-  publishNotReadyAddresses: true
-  selector: {app: keyval}
-  ports:
-    - {name: plain, port: 6234}
-    - {name: cluster, port: 7234}
-    - {name: peer, port: 16234}
-    - {name: console, port: 8234}
+  podSelector:
+    matchLabels:
+      app: keyval
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 6234}, {port: 7234}, {port: 8234}, {port: 16234}]
+      from:
+        - podSelector:
+            matchLabels:
+              app: keyval
+    - ports: [{port: 6234}, {port: 7234}]
+      from:
+        - namespaceSelector: {}
+    - ports: [{port: 8234}]
+      from:
+        - podSelector: {}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: keyval
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
 spec:
-  maxUnavailable: 1 # two replicas tolerate one missing pod
+  maxUnavailable: 1
   selector:
-    matchLabels: {app: keyval}
+    matchLabels:
+      app: keyval
+---
+# Gives each pod its DNS name. Pods must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: keyval
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
+    app.kubernetes.io/component: headless
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app: keyval
+  ports:
+    - {name: plain, port: 6234}
+    - {name: cluster, port: 7234}
+    - {name: console, port: 8234}
+    - {name: peer, port: 16234}
+---
+# Leads clients to the ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: keyval-client
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
+spec:
+  type: ClusterIP
+  selector:
+    app: keyval
+  ports:
+    - {name: plain, port: 6234}
+    - {name: cluster, port: 7234}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: keyval
-  labels: {app: keyval}
+  labels:
+    app: keyval
+    app.kubernetes.io/name: keyval
+    app.kubernetes.io/instance: "keyval"
 spec:
   serviceName: keyval
   replicas: 3
+  # After a full stop, no pod is ready until a majority runs.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {app: keyval}
+    matchLabels:
+      app: keyval
   template:
     metadata:
-      labels: {app: keyval}
+      labels:
+        app: keyval
+        app.kubernetes.io/instance: keyval
+        app.kubernetes.io/name: keyval
     spec:
       terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        fsGroup: 6234
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 6234
+        runAsNonRoot: true
+        runAsUser: 6234
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -52,10 +124,19 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {app: keyval}
+                  matchLabels:
+                    app: keyval
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app: keyval
       containers:
         - name: keyval
-          image: registry.example/keyval:0.1.0 # replace: docker build -f docker/Dockerfile -t IMAGE . && docker push IMAGE
+          image: "registry.example/keyval:0.2.0"
+          imagePullPolicy: IfNotPresent
           # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
           command: ["/bin/sh", "-c"]
           args:
@@ -63,32 +144,74 @@ spec:
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            - {name: KEYVAL__NODE__NAME, value: "$(POD)"}
-            - {name: KEYVAL__MESH__JOIN, value: "keyval:16234"}
-            - {name: KEYVAL__CLIENT__ANNOUNCE, value: "$(POD).keyval:6234"}
-            - {name: KEYVAL__CLUSTER__ANNOUNCE, value: "$(POD).keyval:7234"}
-            - {name: KEYVAL__PEER__ANNOUNCE, value: "$(POD).keyval:16234"}
-            - {name: KEYVAL__NODE__GRACE, value: 27s} # less than terminationGracePeriodSeconds
-            - {name: KEYVAL__NODE__REJOIN_AFTER_DROP, value: "true"} # a volume outlives a scale-down
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Variables, because a mounted file would give the probes a new password before the node has it.
+            - name: KEYVAL__CLIENT__PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: "keyval"
+                  key: "password"
+            - name: KEYVAL__MESH__SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: "keyval"
+                  key: "mesh-secret"
+                  optional: true
+            - {name: "KEYVAL__CLIENT__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:6234"}
+            - {name: "KEYVAL__CLIENT__MEMORY_LIMIT", value: "307MiB"}
+            - {name: "KEYVAL__CLUSTER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:7234"}
+            - {name: "KEYVAL__CONSOLE__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:8234"}
+            - {name: "KEYVAL__MEMORY__MAX", value: "1024MiB"}
+            - {name: "KEYVAL__MESH__JOIN", value: "keyval.$(NAMESPACE).svc.cluster.local:16234"}
+            - {name: "KEYVAL__NODE__DATA_DIR", value: "/var/lib/keyval/data"}
+            - {name: "KEYVAL__NODE__DRAINED_FILE", value: "/run/keyval/drained"}
+            - {name: "KEYVAL__NODE__GRACE", value: "27s"}
+            - {name: "KEYVAL__NODE__NAME", value: "$(POD)"}
+            - {name: "KEYVAL__NODE__REJOIN_AFTER_DROP", value: "true"}
+            - {name: "KEYVAL__NODE__WORKERS", value: "1"}
+            - {name: "KEYVAL__PEER__ANNOUNCE", value: "$(POD).keyval.$(NAMESPACE).svc.cluster.local:16234"}
           ports:
             - {name: plain, containerPort: 6234}
             - {name: cluster, containerPort: 7234}
             - {name: console, containerPort: 8234}
             - {name: peer, containerPort: 16234}
-          # Ready means that the next pod may restart, so a rolling update never stops the last replica of a range.
-          readinessProbe:
-            exec: {command: ["keyval", "ctl", "rolling", "--check"]}
+          # Holds back a rolling update until every range has its replicas again. A restart would not help, so it does not time out.
+          startupProbe:
+            exec: {command: ["keyval", "ctl", "ready"]}
             periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1000000
+          # After the start, only this pod's own health counts.
+          readinessProbe:
+            httpGet: {path: /health, port: console, scheme: HTTP}
+            periodSeconds: 3
             timeoutSeconds: 3
+          # A drained node keeps this port open while it idles.
           livenessProbe:
-            tcpSocket: {port: plain}
-            initialDelaySeconds: 30
+            tcpSocket: {port: console}
             periodSeconds: 10
+          resources:
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 1
+              memory: 2Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
           volumeMounts:
             - {name: data, mountPath: /var/lib/keyval}
-      securityContext:
-        runAsUser: 6234
-        fsGroup: 6234
+            - {name: run, mountPath: /run/keyval}
+            - {name: tmp, mountPath: /var/tmp}
+      volumes:
+        # Holds node.drained_file: a drain lasts through restarts of the container, and ends with the pod.
+        - {name: run, emptyDir: {}}
+        # Backups to S3 are staged here.
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

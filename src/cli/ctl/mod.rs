@@ -6,6 +6,7 @@
 mod archives;
 mod confirm;
 mod hotkeys;
+mod ready;
 mod recover;
 mod render;
 mod reports;
@@ -238,6 +239,9 @@ enum Verb {
     },
     /// Check that the node replies and knows the commander, for use in health checks. Exits with 1 otherwise.
     Health,
+    /// Check that a node that has just started is up and that no range lacks a replica, for use in startup probes. Unlike rolling
+    /// --check, it passes while another node is down or full. Exits with 1 otherwise.
+    Ready,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
@@ -316,6 +320,7 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
         Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
+        Verb::Ready => asked.tell(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
         Verb::Export { file, rdb: true, server, .. } => {

@@ -1,0 +1,20 @@
+{{/* Names and labels. A pod's name and its revision label add up to 11 characters to the 63 that Kubernetes allows. */}}
+{{- define "keyval.name" -}}
+{{- $name := contains "keyval" .Release.Name | ternary .Release.Name (printf "%s-keyval" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "keyval.secretName" -}}
+{{- .Values.auth.existingSecret | default (include "keyval.name" .) -}}
+{{- end -}}
+
+{{/* A StatefulSet's selector is immutable, so this must never change. */}}
+{{- define "keyval.selector" -}}
+app: {{ include "keyval.name" . }}
+{{- end -}}
+
+{{- define "keyval.labels" -}}
+{{ include "keyval.selector" . }}
+app.kubernetes.io/name: keyval
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}

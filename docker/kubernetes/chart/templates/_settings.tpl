@@ -1,0 +1,77 @@
+{{/* A Kubernetes quantity, such as 1.5Gi or 500m, as an integer, rounded down. */}}
+{{- define "keyval.quantity" -}}
+{{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- $text := toJson . | trimAll "\"" -}}
+{{- $number := regexFind "^[0-9.]+" $text -}}
+{{- mulf $number (get $units (trimPrefix $number $text)) | int64 -}}
+{{- end -}}
+
+{{/* Copies the map `from` into the map `into`, with dotted keys and text values. Kubernetes reads "$$" as "$". */}}
+{{- define "keyval.flatten" -}}
+{{- range $key, $value := .from -}}
+  {{- $name := print $.prefix $key -}}
+  {{- if kindIs "map" $value -}}
+    {{- include "keyval.flatten" (dict "from" $value "into" $.into "prefix" (print $name ".")) -}}
+  {{- else if kindIs "slice" $value -}}
+    {{- $_ := set $.into $name (join "," $value | replace "$" "$$") -}}
+  {{- else if kindIs "string" $value -}}
+    {{- $_ := set $.into $name (replace "$" "$$" $value) -}}
+  {{- else if not (kindIs "invalid" $value) -}}
+    {{- $_ := set $.into $name (toJson $value) -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* All settings of a node except its secrets, as JSON with dotted keys. */}}
+{{- define "keyval.settings" -}}
+{{- $service := printf "%s.$(NAMESPACE).svc.%s" (include "keyval.name" .) .Values.clusterDomain -}}
+{{- $settings := dict
+  "node.name" "$(POD)"
+  "node.data_dir" "/var/lib/keyval/data"
+  "node.drained_file" "/run/keyval/drained"
+  "node.rejoin_after_drop" "true"
+  "node.grace" (printf "%ds" (sub .Values.terminationGracePeriodSeconds 3))
+  "mesh.join" (printf "%s:16234" $service)
+  "client.announce" (printf "$(POD).%s:6234" $service)
+  "cluster.announce" (printf "$(POD).%s:7234" $service)
+  "console.announce" (printf "$(POD).%s:8234" $service)
+  "peer.announce" (printf "$(POD).%s:16234" $service)
+-}}
+
+{{- $resources := .Values.resources | default dict -}}
+{{- with dig "requests" "cpu" "" $resources -}}
+  {{- $_ := set $settings "node.workers" (include "keyval.quantity" . | max 1 | toString) -}}
+{{- end -}}
+{{- with dig "limits" "memory" "" $resources -}}
+  {{- $mebibytes := div (include "keyval.quantity" .) 1048576 -}}
+  {{- if lt $mebibytes 128 -}}
+    {{- fail (printf "resources.limits.memory is %v; a node needs at least 128Mi" .) -}}
+  {{- end -}}
+  {{- if gt (add $.Values.memory.dataPercent $.Values.memory.clientPercent) 95 -}}
+    {{- fail "memory.dataPercent and memory.clientPercent must add up to at most 95" -}}
+  {{- end -}}
+  {{- $_ := set $settings "memory.max" (printf "%dMiB" (div (mul $mebibytes $.Values.memory.dataPercent) 100)) -}}
+  {{- $_ := set $settings "client.memory_limit" (printf "%dMiB" (div (mul $mebibytes $.Values.memory.clientPercent) 100)) -}}
+{{- end -}}
+
+{{- if .Values.tls.existingSecret -}}
+  {{- $_ := set $settings "tls.cert" "/etc/keyval/tls/tls.crt" -}}
+  {{- $_ := set $settings "tls.key" "/etc/keyval/tls/tls.key" -}}
+  {{- with .Values.tls.caKey -}}
+    {{- $_ := set $settings "tls.ca" (print "/etc/keyval/tls/" .) -}}
+  {{- end -}}
+{{- end -}}
+
+{{- include "keyval.flatten" (dict "from" .Values.settings "into" $settings "prefix" "") -}}
+{{- range list "client.password" "client.password_file" "mesh.secret" "mesh.secret_file" -}}
+  {{- if hasKey $settings . -}}
+    {{- fail (printf "settings: %s comes from a Secret; use the auth values" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- range list "mesh.found" "client.listen" "cluster.listen" "console.listen" -}}
+  {{- if hasKey $settings . -}}
+    {{- fail (printf "settings: the chart depends on %s, so it cannot be set" .) -}}
+  {{- end -}}
+{{- end -}}
+{{- toJson $settings -}}
+{{- end -}}

@@ -1,0 +1,153 @@
+{{- $settings := include "keyval.settings" . | fromJson -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "keyval.name" . }}
+  labels:
+    {{- include "keyval.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ include "keyval.name" . }}
+  replicas: {{ .Values.replicas }}
+  # After a full stop, no pod is ready until a majority runs.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- include "keyval.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- merge (include "keyval.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      {{- range $key := list "nodeSelector" "tolerations" "priorityClassName" }}
+      {{- with get $.Values $key }}
+      {{- dict $key . | toYaml | nindent 6 }}
+      {{- end }}
+      {{- end }}
+      {{- if ne .Values.spread.hosts "none" }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.spread.hosts "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  {{- include "keyval.selector" . | nindent 18 }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    {{- include "keyval.selector" . | nindent 20 }}
+          {{- end }}
+      {{- end }}
+      {{- if ne .Values.spread.zones "none" }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+          labelSelector:
+            matchLabels:
+              {{- include "keyval.selector" . | nindent 14 }}
+      {{- end }}
+      containers:
+        - name: keyval
+          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          # Only pod 0 may found a mesh. Kubernetes expands "$(POD)"; the shell expands "$POD".
+          command: ["/bin/sh", "-c"]
+          args:
+            - case "$POD" in *-0) export KEYVAL__MESH__FOUND=true;; esac; exec keyval node
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Variables, because a mounted file would give the probes a new password before the node has it.
+            - name: KEYVAL__CLIENT__PASSWORD
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "keyval.secretName" . | quote }}
+                  key: {{ quote .Values.auth.passwordKey }}
+            - name: KEYVAL__MESH__SECRET
+              valueFrom:
+                secretKeyRef:
+                  name: {{ include "keyval.secretName" . | quote }}
+                  key: {{ quote .Values.auth.meshSecretKey }}
+                  optional: {{ not (empty .Values.auth.existingSecret) }}
+            {{- range $key, $value := $settings }}
+            - {name: {{ print "KEYVAL__" ($key | replace "." "__" | upper) | quote }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: plain, containerPort: 6234}
+            - {name: cluster, containerPort: 7234}
+            - {name: console, containerPort: 8234}
+            - {name: peer, containerPort: 16234}
+          # Holds back a rolling update until every range has its replicas again. A restart would not help, so it does not time out.
+          startupProbe:
+            exec: {command: ["keyval", "ctl", "ready"]}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 1000000
+          # After the start, only this pod's own health counts.
+          readinessProbe:
+            {{- if has (get $settings "acl.protect_monitoring" | lower) (list "" "false" "no" "off" "0") }}
+            httpGet: {path: /health, port: console, scheme: {{ get $settings "tls.cert" | empty | ternary "HTTP" "HTTPS" }}}
+            {{- else }}
+            exec: {command: ["keyval", "ctl", "health"]}
+            {{- end }}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          # A drained node keeps this port open while it idles.
+          livenessProbe:
+            tcpSocket: {port: console}
+            periodSeconds: 10
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          securityContext:
+            {{- toYaml .Values.securityContext | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/keyval}
+            - {name: run, mountPath: /run/keyval}
+            - {name: tmp, mountPath: /var/tmp}
+            {{- if .Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/keyval/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        # Holds node.drained_file: a drain lasts through restarts of the container, and ends with the pod.
+        - {name: run, emptyDir: {}}
+        # Backups to S3 are staged here.
+        - {name: tmp, emptyDir: {}}
+        {{- with .Values.tls.existingSecret }}
+        - name: tls
+          secret: {secretName: {{ quote . }}, defaultMode: 288} # 0440
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: ["ReadWriteOnce"]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.persistence.size }}}

@@ -1,0 +1,121 @@
+# The chart's values at their defaults. docs/kubernetes.md explains installation, scaling and upgrades.
+
+# The number of pods. Three tolerate the loss of one. Drain a pod before you scale it away.
+replicas: 3
+
+image:
+  # Build and push the image yourself: docker build -f docker/Dockerfile -t IMAGE . && docker push IMAGE
+  repository: registry.example/keyval
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # The names of Secrets with registry credentials.
+  pullSecrets: []
+
+# The name of the StatefulSet and of the other objects. Empty: the release's name, followed by "-keyval" unless it contains that.
+fullnameOverride: ""
+
+# Pods announce themselves as POD.NAME.NAMESPACE.svc.CLUSTERDOMAIN.
+clusterDomain: cluster.local
+
+auth:
+  # A Secret of your own. Empty: the chart creates one with random values, and keeps them across upgrades.
+  existingSecret: ""
+  # The password for the Secret that the chart creates. Empty: the current one, or a random one.
+  password: ""
+  # The Secret's key for client.password.
+  passwordKey: password
+  # The Secret's key for mesh.secret. If your own Secret lacks it, the password protects the peer port.
+  meshSecretKey: mesh-secret
+
+tls:
+  # A Secret with tls.crt and tls.key, such as cert-manager creates. Setting it turns TLS on for all ports.
+  existingSecret: ""
+  # The Secret's key for the CA certificates. Empty: none, and peers accept only the very same certificate.
+  caKey: ca.crt
+
+# A node runs one worker per whole CPU that it requests. There is no CPU limit, because throttling delays heartbeats.
+resources:
+  requests:
+    cpu: 1
+    memory: 2Gi
+  limits:
+    memory: 2Gi
+
+# Shares of resources.limits.memory. The rest is for replication, the archive and the allocator (docs/sizing.md).
+memory:
+  # memory.max: keys and values.
+  dataPercent: 50
+  # client.memory_limit: client buffers.
+  clientPercent: 15
+
+# Kubernetes does not let an upgrade change these.
+persistence:
+  # Five times the node's data plus 1.5 GiB.
+  size: 8Gi
+  # Empty: the cluster's default.
+  storageClass: ""
+
+# Any settings of config/default.toml, nested or with dotted keys. They override those that the chart derives. Example:
+#   settings:
+#     memory.policy: allkeys-lru
+#     replication: {factor: 3}
+settings: {}
+
+# More environment variables, in the form of a container's `env`. Use them for settings that come from a Secret.
+extraEnv: []
+
+# How long a pod may take to stop. node.grace is three seconds less.
+terminationGracePeriodSeconds: 30
+
+# The Service NAME-client, which leads to the ready pods.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# The mesh's pods always reach each other, and nothing else reaches the peer port. The lists have the form of a NetworkPolicy's `from`.
+networkPolicy:
+  enabled: true
+  # Who may reach the client and cluster ports. The default is every pod in the cluster.
+  clients:
+    - namespaceSelector: {}
+  # Who may reach the HTTP console and its metrics. The default is every pod in the namespace.
+  console:
+    - podSelector: {}
+
+podDisruptionBudget:
+  enabled: true
+  # Keep it below replication.factor.
+  maxUnavailable: 1
+
+# Whether pods must run on different hosts and in different zones: "required", "preferred" or "none".
+spread:
+  hosts: preferred
+  zones: preferred
+
+# Needs the Prometheus Operator. Add Prometheus to networkPolicy.console if it runs in another namespace.
+serviceMonitor:
+  enabled: false
+  interval: 30s
+  labels: {}
+
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+
+# These two meet the "restricted" Pod Security Standard.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 6234
+  runAsGroup: 6234
+  fsGroup: 6234
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
