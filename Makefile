@@ -24,9 +24,9 @@ CARGO_TEST = TMPDIR=$(TEST_TMPDIR) $(CARGO) test --locked
 SLOWER_UNIT_TESTS := actor_sim:: ::exhaustive:: ::random:: postgres:: power_goes_off
 
 UNLINTED_SCRIPTS := docker/advisories.sh docker/base-images.sh docker/engine.sh docker/test.sh fuzz/run.sh fuzz/watched.sh
-SCRIPTS = .ci/run $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz tests -name '*.sh'))
+SCRIPTS = .ci/run $(addprefix packaging/debian/,postinst prerm postrm) $(filter-out $(UNLINTED_SCRIPTS),$(shell find benches crates docker examples fuzz packaging tests -name '*.sh'))
 
-.PHONY: help run check test test-long verify fix build dist bench micro sim sim-night teeth up scale down test-docker fuzz
+.PHONY: help run check test test-long verify fix build package dist bench micro sim sim-night teeth up scale down test-docker fuzz
 
 help: ## List the targets
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -51,12 +51,13 @@ else
 	$(CARGO_TEST) $(TESTS)
 endif
 
-# Slow tests are the ignored ones in tests/cluster and tests/differential. Ignored tests elsewhere are manual measurements and tools, and do not run here.
-test-long: build ## Run the slow tests: real processes under load, real programs, the upgrade, a million commands against Valkey, 200 seeds, fuzzing and containers
+# Slow tests are the ignored ones in tests/cluster, tests/deployment and tests/differential. Ignored tests elsewhere are manual measurements and tools, and do not run here.
+test-long: build ## Run the slow tests: real processes under load, real programs, the upgrade, cargo install, a million commands against Valkey, 200 seeds, fuzzing and containers
 	tests/programs/install.sh
 	released=$$(tests/released-binary.sh) && KEYVAL_RELEASED_BINARY=$$released KEYVAL_BINARY=$(TARGET)/release/keyval \
 		$(CARGO_TEST) --test cluster -- --include-ignored
 	KEYVAL_BINARY=$(TARGET)/release/keyval $(CARGO_TEST) --test differential -- --ignored
+	$(CARGO_TEST) --test deployment -- --ignored
 	$(MAKE) --no-print-directory sim SEEDS=1..201
 	$(MAKE) --no-print-directory fuzz
 	KEYVAL_BUILT=1 $(MAKE) --no-print-directory test-docker
@@ -83,6 +84,9 @@ fix: ## Format, and apply the fixes that the linter suggests
 
 build: ## Build the release binary
 	$(CARGO) build --release --locked $(BUILD_FLAGS)
+
+package: $(if $(KEYVAL_BINARY),,build) ## Build a tarball and a .deb in target/package, from the release binary or KEYVAL_BINARY
+	KEYVAL_BINARY=$(or $(KEYVAL_BINARY),$(TARGET)/release/keyval) packaging/build.sh $(TARGET)/package
 
 # Trains on our own benchmarks. The client's profile is removed, and PATH is emptied so that no other server is measured. The warning about
 # functions without a matching profile is harmless, and is switched off.

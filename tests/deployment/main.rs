@@ -1,0 +1,9 @@
+//! Tests of the packages, the Helm chart and the Compose files. Local processes stand in for containers.
+
+mod chart;
+mod compose;
+mod container;
+mod helm;
+mod packages;
+mod pods;
+mod support;
