@@ -42,14 +42,16 @@ build_tarball() {
 
 # Prints the packages of the shared libraries that the binary needs. dpkg-shlibdeps insists on a debian/control.
 library_dependencies() {
+    local tree=$1
     mkdir -p "$work/shlibdeps/debian"
     touch "$work/shlibdeps/debian/control"
-    (cd "$work/shlibdeps" && dpkg-shlibdeps -O "$work/program/bin/keyval") | sed -n 's/^shlibs:Depends=//p'
+    (cd "$work/shlibdeps" && dpkg-shlibdeps -O "$tree/usr/bin/keyval") | sed -n 's/^shlibs:Depends=//p'
 }
 
 write_deb_metadata() {
     local tree=$1 control libraries
-    libraries=$(library_dependencies)
+    mkdir "$tree/DEBIAN"
+    libraries=$(library_dependencies "$tree")
     control=$(<"$root/packaging/debian/control")
     # Debian sorts a pre-release first only if it has a tilde.
     control=${control/@VERSION@/"${version/-/\~}"}
@@ -57,7 +59,6 @@ write_deb_metadata() {
     control=${control/@MAINTAINER@/"${KEYVAL_MAINTAINER:-keyval maintainers}"}
     control=${control/@SIZE@/"$(du -sk --apparent-size "$tree" | cut -f1)"}
     control=${control/@LIBRARIES@, /"${libraries:+$libraries, }"}
-    mkdir "$tree/DEBIAN"
     echo "$control" >"$tree/DEBIAN/control"
     echo /etc/keyval/keyval.toml >"$tree/DEBIAN/conffiles"
     install -m 755 "$root"/packaging/debian/{postinst,prerm,postrm} "$tree/DEBIAN"
