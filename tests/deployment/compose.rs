@@ -14,7 +14,7 @@ fn read(file: &str) -> Value {
     parse_yaml(&fs::read_to_string(in_checkout(file)).expect("a readable file")).remove(0)
 }
 
-fn container(number: usize) -> Container {
+fn container(number: usize, settings: &[(&str, &str)]) -> Container {
     let service = NAMES[number].split('-').next().expect("a name");
     let compose = read("docker/docker-compose.yml");
     let variables = compose["services"][service]["environment"].as_object().expect("a map");
@@ -24,12 +24,17 @@ fn container(number: usize) -> Container {
     environment.insert("KEYVAL__NODE__DATA_DIR".into(), "/var/lib/keyval/data".into());
     environment.insert("KEYVAL__NODE__NAME".into(), NAMES[number].into());
     environment.insert("KEYVAL__NODE__GRACE".into(), "6s".into());
+    environment.extend(settings.iter().map(|(name, value)| ((*name).into(), (*value).into())));
     let resolver = |host: &str| (0..NAMES.len()).filter(|number| NAMES[*number].starts_with(host)).collect();
     Container::new(number, vec!["keyval".into(), "node".into()], environment, &resolver)
 }
 
 fn up() -> [Container; 3] {
-    let mut containers = [0, 1, 2].map(container);
+    up_with(&[])
+}
+
+fn up_with(settings: &[(&str, &str)]) -> [Container; 3] {
+    let mut containers = [0, 1, 2].map(|number| container(number, settings));
     containers.iter_mut().for_each(Container::start);
     containers[2].wait_for_roster(&NAMES);
     containers[2].write_keys();
@@ -78,24 +83,27 @@ fn the_mesh_comes_back_from_a_reboot_with_all_nodes_and_keys() {
     containers[2].assert_has_keys();
 }
 
-/// Without the founder, the drones' ranges have nowhere to go, so the reboot interrupts their drains.
 #[test]
-fn drains_that_a_reboot_interrupted_are_cancelled() {
+fn a_drain_that_a_reboot_interrupted_is_cancelled() {
     let _turn = take_turn();
-    let mut containers = up();
-    containers[2].kill();
-    until("the drones miss the founder", || {
-        let status = containers[0].exec(&["keyval", "ctl", "status"]);
-        status.is_err_and(|out| out.contains("node-suspect")) && containers[0].exec(&["keyval", "ctl", "ready"]).is_ok()
-    });
-    containers[..2].iter_mut().for_each(|drone| drone.process().terminate());
-    until("both drones are draining", || {
-        containers[0].exec(&["keyval", "ctl", "nodes"]).is_ok_and(|nodes| nodes.matches("draining").count() == 2)
-    });
-    containers.iter_mut().for_each(Container::start);
-    containers[2].wait_for_roster(&NAMES);
-    assert!(containers[..2].iter().all(|drone| drone.log().contains("cancelled the drain")));
-    containers[2].assert_has_keys();
+    // At this budget, moving the data takes minutes.
+    let [mut drone, mut other, mut founder] = up_with(&[("KEYVAL__PLACEMENT__BUDGET", "16KiB")]);
+    let mut client = founder.client();
+    for key in (0..64).map(|number| format!("large:{number}")) {
+        until("the value is written", || client.call(&["SET", &key, &"x".repeat(500_000)]).is_ok());
+    }
+    client.call(&["SAVE"]).unwrap();
+    let nodes = |at: &Container| at.exec(&["keyval", "ctl", "nodes"]).unwrap_or_default();
+    drone.process().terminate();
+    until("the drone is draining", || nodes(&drone).contains("draining"));
+    [&mut founder, &mut other, &mut drone].into_iter().for_each(Container::kill);
+
+    // Until the founder is back, its ranges need the drone's archive.
+    [&mut other, &mut drone].into_iter().for_each(Container::start);
+    until("the drain is cancelled", || drone.log().contains("cancelled the drain"));
+    founder.start();
+    until("all nodes are up", || nodes(&founder).matches(" up ").count() == 3);
+    founder.assert_has_keys();
 }
 
 #[test]
@@ -126,7 +134,7 @@ fn a_drone_that_left_on_a_stop_signal_joins_again() {
 
 #[test]
 fn an_unusable_drained_file_stops_the_start() {
-    let mut container = container(0);
+    let mut container = container(0, &[]);
     fs::create_dir_all(container.path(DRAINED_FILE)).unwrap();
     container.start();
     assert_eq!(container.process().wait().code(), Some(1));

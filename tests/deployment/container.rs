@@ -134,7 +134,7 @@ impl Container {
         assert!(!self.accepts_connections(6234) && !self.accepts_connections(16234));
     }
 
-    fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         let password = self.environment.get("KEYVAL__CLIENT__PASSWORD").map(String::as_str);
         Client::connect(&self.address(6234), password, Duration::from_secs(30)).expect("a connection")
     }

@@ -68,9 +68,10 @@ fn assert_has_content(file: &Path) {
 
 fn check_tarball(tarball: &Path, folder: &Path) {
     run(Command::new("tar").arg("-xpf").arg(tarball).arg("--strip-components=1").current_dir(folder));
-    for file in ["zsh/site-functions/_keyval", "doc/keyval/LICENSE", "doc/keyval/CHANGELOG.md"] {
+    for file in ["zsh/site-functions/_keyval", "doc/keyval/LICENSE"] {
         assert_has_content(&folder.join("share").join(file));
     }
+    assert_has_content(&folder.join("share/doc/keyval").join("CHANGELOG.md"));
     assert_installation(folder, folder, "/usr/local/bin/keyval");
 }
 
