@@ -310,6 +310,11 @@ impl Store {
         self.around.keeping.changes()
     }
 
+    /// The number of changes that the archive has synced since this store started.
+    pub fn archived_changes(&self) -> u64 {
+        self.around.keeping.archived_changes()
+    }
+
     /// Keys that went by themselves.
     pub fn gone(&self) -> Gone {
         self.around.memory.gone

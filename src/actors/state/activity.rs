@@ -93,11 +93,6 @@ pub fn command_stats(node: &Node) -> BTreeMap<&'static str, CommandStats> {
     CommandId::all().filter_map(sum).collect()
 }
 
-/// The error replies by their code. The number of codes is bounded.
-pub fn errors(node: &Node) -> BTreeMap<String, u64> {
-    node.clients.errors()
-}
-
 /// The newest entries of the slow log, newest first.
 pub fn slow_commands(node: &Node, count: usize) -> Vec<SlowCommand> {
     let describe = |(id, entry): (u64, &LogEntry)| SlowCommand {

@@ -27,6 +27,12 @@ pub struct WorkerStats {
     pub unarchived: AtomicU64,
     /// The number of those changes.
     pub unarchived_changes: AtomicU64,
+    /// The age of the oldest of them.
+    pub archive_lag_ms: AtomicU64,
+    /// Writes of the ranges that this node heads which not all replicas have confirmed.
+    pub unreplicated_writes: AtomicU64,
+    /// The age of the oldest of them.
+    pub replication_lag_ms: AtomicU64,
     /// Keys sent to new replicas in full syncs.
     pub entries_streamed: AtomicU64,
     /// Bytes of keys and values sent in full syncs.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::actors::store::worker::Worker;
 use crate::keyspace::Keyspace;
-use crate::machines::store::{Gone, Transfers};
+use crate::machines::store::{Gone, Store, Transfers};
 use crate::types::{Database, Instant, RangeId};
 
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -84,5 +84,17 @@ impl Worker {
         let Gone { expired, evicted } = machine.gone();
         stats.expired.store(expired, Ordering::Relaxed);
         stats.evicted.store(evicted, Ordering::Relaxed);
+        self.sample_lags(&machine, machine.ranges().filter(heads));
+    }
+
+    fn sample_lags(&self, machine: &Store, headed: impl Iterator<Item = RangeId>) {
+        let (now, stats, mut lags) = (self.node.now().instant, &self.node.stats[self.number], self.lags.borrow_mut());
+        let counts = |range| machine.progress(range).map(|at| (range, at.applied.sequence.0, at.clean.0));
+        let (writes, replication) = lags.sample_replication(now, headed.filter_map(counts));
+        let archived = machine.archived_changes();
+        let archive = lags.archive.sample(now, archived + machine.unarchived_changes(), archived);
+        stats.unreplicated_writes.store(writes, Ordering::Relaxed);
+        stats.replication_lag_ms.store(replication.as_millis() as u64, Ordering::Relaxed);
+        stats.archive_lag_ms.store(archive.as_millis() as u64, Ordering::Relaxed);
     }
 }

@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod batches;
 pub mod bundle;
 mod counters;
+mod lag;
 pub mod large_keys;
 pub mod meter;
 mod script_jobs;

@@ -25,6 +25,7 @@ use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
+use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
@@ -64,6 +65,7 @@ pub struct Worker {
     buffers: [Cell<BytesMut>; 2],
     pub(super) counted: Cell<Counted>,
     pub(super) command_ids: CommandIds,
+    pub(super) lags: RefCell<Lags>,
     /// The version of the large transfers that the machine knows.
     transfers_version: Cell<u64>,
 }
@@ -129,6 +131,7 @@ impl Worker {
             buffers: Default::default(),
             counted: Cell::default(),
             command_ids: CommandIds::default(),
+            lags: RefCell::default(),
             transfers_version: Cell::new(0),
         });
         WORKERS.with_borrow_mut(|workers| {

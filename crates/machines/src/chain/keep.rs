@@ -136,6 +136,11 @@ impl Keeping {
         self.changes - self.archived_changes
     }
 
+    /// How many key changes the archive has synced.
+    pub fn archived_changes(&self) -> u64 {
+        self.archived_changes
+    }
+
     /// How many bytes have not been handed over.
     pub fn gathered(&self) -> usize {
         self.gathered

@@ -1,0 +1,38 @@
+//! Metrics about the process and its connections.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use super::output::Output;
+use crate::actors::state::node::Node;
+use crate::actors::state::security::tls_status;
+use crate::commands::view::{Facts, KEYVAL_VERSION};
+
+pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
+    out.info("node_info", "The node's name and version.", &[("name", &node.me.name), ("version", KEYVAL_VERSION)])?;
+    out.gauge("uptime_seconds", "Time since the process started.", facts.uptime_s)?;
+    out.gauge("memory_resident_bytes", "Resident set size.", facts.rss_bytes)?;
+    out.counter("cpu_seconds", "User and system CPU time.", facts.cpu_user_s + facts.cpu_system_s)?;
+    clients(out, facts)?;
+    tls(out, node)
+}
+
+fn clients(out: &mut Output<'_>, facts: &Facts) -> fmt::Result {
+    out.gauge("clients", "Connected clients.", facts.clients)?;
+    out.gauge("clients_blocked", "Clients in a blocking command.", facts.blocked_clients)?;
+    out.gauge("clients_subscribed", "Clients with a subscription.", facts.pubsub.subscribers)?;
+    out.gauge("client_buffer_bytes", "Memory used by client buffers.", facts.client_bytes)?;
+    out.counter("clients_evicted", "Clients disconnected by client.memory_limit.", facts.clients_evicted)?;
+    out.counter("connections", "Client connections accepted.", facts.connections)?;
+    out.counter("connections_refused", "Client connections refused.", facts.connections_refused)?;
+    out.counter("client_bytes_in", "Bytes received from clients.", facts.bytes_in)?;
+    out.counter("client_bytes_out", "Bytes sent to clients.", facts.bytes_out)
+}
+
+fn tls(out: &mut Output<'_>, node: &Node) -> fmt::Result {
+    let Some(tls) = &node.tls else { return Ok(()) };
+    let (expiry, failures) = (tls_status(tls).expires_at, tls.failed_handshakes.load(Ordering::Relaxed));
+    out.gauge("tls_certificate_expiry_timestamp_seconds", "When the certificate in use expires.", expiry)?;
+    out.flag("tls_reload_failed", "1 if the TLS files on disk cannot be used.", tls.reload_error.get().is_some())?;
+    out.counter("tls_handshake_failures", "Inbound TLS handshakes that failed.", failures)
+}

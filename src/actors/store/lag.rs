@@ -1,0 +1,98 @@
+//! Estimates how long the oldest write has waited for replication or for the archive.
+//!
+//! Writes carry no time. So the worker samples how many were made and how many are confirmed, and the lag is the age of
+//! the oldest sample that is not confirmed yet. It is too low by at most the time between two samples.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::types::{Instant, RangeId};
+
+/// With this many samples waiting, the newest absorbs later ones. That can only overstate the lag.
+const MAX_SAMPLES: usize = 64;
+
+/// The lag of one sequence of writes.
+#[derive(Debug, Default)]
+pub(super) struct Lag {
+    /// How many writes had been made, and when. Ascending, and all unconfirmed.
+    samples: VecDeque<(u64, Instant)>,
+}
+
+impl Lag {
+    /// Adds a sample, and returns the lag.
+    pub fn sample(&mut self, now: Instant, written: u64, confirmed: u64) -> Duration {
+        // A range that is recovered from an older copy counts from a lower number.
+        self.samples.retain(|(count, _)| (confirmed + 1..=written).contains(count));
+        let is_full = self.samples.len() == MAX_SAMPLES;
+        match self.samples.back_mut() {
+            Some((count, _)) if is_full || *count == written => *count = written,
+            _ if written > confirmed => self.samples.push_back((written, now)),
+            _ => {}
+        }
+        self.samples.front().map_or(Duration::ZERO, |(_, at)| now.since(*at))
+    }
+}
+
+/// A worker's lags.
+#[derive(Debug, Default)]
+pub(super) struct Lags {
+    pub archive: Lag,
+    /// Only the ranges that had unconfirmed writes at the last sample.
+    replication: BTreeMap<RangeId, Lag>,
+}
+
+impl Lags {
+    /// Samples the ranges that the worker heads, each with its written and confirmed counts. Returns the number of
+    /// unconfirmed writes and the longest lag.
+    pub fn sample_replication(
+        &mut self,
+        now: Instant,
+        ranges: impl Iterator<Item = (RangeId, u64, u64)>,
+    ) -> (u64, Duration) {
+        let mut earlier = std::mem::take(&mut self.replication);
+        let (mut writes, mut longest) = (0, Duration::ZERO);
+        for (range, written, confirmed) in ranges.filter(|(_, written, confirmed)| written > confirmed) {
+            let mut lag = earlier.remove(&range).unwrap_or_default();
+            longest = longest.max(lag.sample(now, written, confirmed));
+            writes += written - confirmed;
+            self.replication.insert(range, lag);
+        }
+        (writes, longest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant(0) + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn the_lag_is_the_age_of_the_oldest_unconfirmed_sample() {
+        let mut lag = Lag::default();
+        let samples = [(10, 10), (20, 10), (30, 15), (40, 20), (40, 40)];
+        let lags: Vec<u64> = (0..)
+            .zip(samples)
+            .map(|(second, (written, confirmed))| lag.sample(at(second), written, confirmed).as_secs())
+            .collect();
+        assert_eq!(lags, [0, 0, 1, 1, 0]);
+    }
+
+    #[test]
+    fn a_long_stall_is_measured_in_bounded_memory() {
+        let mut lag = Lag::default();
+        let last = (0..1000).map(|second| lag.sample(at(second), second + 1, 0)).last();
+        assert_eq!((last, lag.samples.len()), (Some(Duration::from_secs(999)), MAX_SAMPLES));
+    }
+
+    #[test]
+    fn the_slowest_range_sets_the_replication_lag() {
+        let mut lags = Lags::default();
+        lags.sample_replication(at(0), [(RangeId(0), 5, 4), (RangeId(1), 7, 6)].into_iter());
+        let stalled = lags.sample_replication(at(3), [(RangeId(0), 9, 4), (RangeId(1), 9, 8)].into_iter());
+        assert_eq!(stalled, (6, Duration::from_secs(3)));
+        assert_eq!(lags.sample_replication(at(4), [(RangeId(1), 9, 9)].into_iter()), (0, Duration::ZERO));
+    }
+}
