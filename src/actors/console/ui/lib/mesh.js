@@ -58,7 +58,10 @@ async function loadEvents() {
 /** Local events have no number yet, but the views identify and order events by it. */
 function withNumbers(reply) {
   let last = 0;
-  const numbered = (event) => ({ ...event, number: (last = event.local ? last + 1 : event.number) });
+  const numbered = (event) => {
+    last = event.local ? last + 1 : event.number;
+    return { ...event, number: last };
+  };
   return { ...reply, events: reply.events.map(numbered) };
 }
 
