@@ -5,7 +5,7 @@ import { sample } from "./rates.js";
 import { Resource } from "./resource.js";
 
 const POLL_MS = 1000;
-const STATUS_TIMEOUT_MS = 5000;
+const STATUS_TIMEOUT_MS = 4000;
 const MAX_EVENTS = 5000;
 const NODE_COLORS = 8;
 export const HISTORY_MS = 5 * 60_000;
@@ -20,7 +20,8 @@ export const events = new Resource();
 const nodeNumbers = new Map();
 
 export function startPolling() {
-  poll(mesh, loadMesh);
+  // One failure may only mean that the browser was busy or asleep.
+  poll(mesh, () => loadMesh().catch(loadMesh));
   poll(activity, loadActivity);
   poll(events, loadEvents);
 }

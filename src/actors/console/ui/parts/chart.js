@@ -7,8 +7,8 @@ import { redraw } from "../lib/page.js";
 import { card, swatch } from "./widgets.js";
 
 const MIN_SPAN_MS = 30_000;
-/** Points that are further apart are not connected. */
-const MAX_GAP_MS = 8000;
+/** Points that are further apart are not connected. A tab in the background may poll only once a minute. */
+const MAX_GAP_MS = 90_000;
 
 /** The pointer's position, from 0 at the left edge to 1 at the right. */
 let pointer = null;

@@ -10,7 +10,7 @@ import { card, empty, loaded, meter, notice, segmented, table } from "../parts/w
 import { keyName, lengthOf, typeTag } from "./key-labels.js";
 
 const SHOWN_KEYS = 10;
-const SHOWN_COMMANDS = 50;
+const SHOWN_COMMANDS = 30;
 const POLLS_PER_REFRESH = 3;
 const ORDERS = { at_ms: "Newest", duration_us: "Slowest" };
 
@@ -108,7 +108,7 @@ function slowCommands(reports, order) {
     { title: "Duration", class: "number", cell: (it) => h("b", {}, format.microseconds(it.duration_us)) },
     { title: "Time", cell: (it) => h("time", { title: format.date(it.at_ms) }, format.time(it.at_ms)) },
     { title: "Node", cell: (it) => h("bdi", {}, it.node.name) },
-    { title: "Client", cell: (it) => h("bdi", { title: it.client }, it.client_name || it.client) },
+    { title: "Client", class: "long", cell: (it) => h("bdi", { title: it.client }, it.client_name || it.client) },
   ];
   return table(columns, commands.slice(0, SHOWN_COMMANDS), (it) => `${it.node.id} ${it.id}`);
 }
