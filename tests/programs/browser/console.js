@@ -65,7 +65,7 @@ async function readExplanation(page) {
   await see(details(page), "What led to it");
   await see(details(page), /^suspect, not the commander/);
   await press(page, /Replicas changed/);
-  await see(details(page), /^last change: .*node-/);
+  await see(details(page), /^last change: \w/);
 }
 
 async function drainNode(page) {

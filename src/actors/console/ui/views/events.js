@@ -97,7 +97,9 @@ function eventDetails(event, all) {
   const related = new Set(explanation?.events.map((it) => it.number));
   const isCause = (it) =>
     related.has(it.number) || (event.node && it.node?.id === event.node.id) || (!range && MATCHERS.failures(it));
-  const causes = all.filter((it) => it.number <= event.number && (it === event || isCause(it)));
+  // Moves of ranges explain only other moves.
+  const earlier = all.filter((it) => it.number < event.number && (range || it.kind !== "ChainsChanged"));
+  const causes = [...earlier.filter(isCause), event];
   const effects = all.filter((it) => it.number > event.number).slice(0, 4);
   return details(
     classify(event)[1],
