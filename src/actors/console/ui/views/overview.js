@@ -96,7 +96,8 @@ function identity(node, mark) {
 
 function memoryUse(report) {
   const [used, limit] = [report?.memory_used_bytes, report?.memory_max_bytes];
-  return limit > 0 ? [`${format.bytes(used)} of ${format.bytes(limit)}`, meter(used / limit)] : format.bytes(used);
+  const size = (bytes) => format.bytes(bytes).replace(" ", "\u00a0");
+  return limit > 0 ? [`${size(used)} of ${size(limit)}`, meter(used / limit)] : size(used);
 }
 
 function actions(node) {
