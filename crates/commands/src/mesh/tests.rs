@@ -12,7 +12,7 @@ use keyval_messages::heartbeat::Full;
 use keyval_messages::ownership::{
     Addresses, Cause, Chain, GiveUp, Holder, HolderState, Member, MeshSettings, Role, Standing,
 };
-use keyval_messages::status::{EventStatus, Explanation, Location, Map, Nodes};
+use keyval_messages::status::{EventStatus, Explanation, Location, Map, Nodes, Watched};
 use keyval_types::{Epoch, Generation, Incarnation, Instant, MeshId, RangeId, Slot, Term, Version};
 
 const RANGES: u16 = 16;

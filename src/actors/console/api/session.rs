@@ -26,7 +26,7 @@ pub type Command = Vec<Bytes>;
 /// Builds a [`Command`] from strings and byte strings.
 macro_rules! command {
     ($($argument:expr),+) => {
-        vec![$(::bytes::Bytes::copy_from_slice(AsRef::<[u8]>::as_ref(&$argument))),+]
+        Vec::from([$(::bytes::Bytes::copy_from_slice(AsRef::<[u8]>::as_ref(&$argument))),+])
     };
 }
 pub(super) use command;

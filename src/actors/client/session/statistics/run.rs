@@ -9,11 +9,13 @@ use crate::commands::statistics::{CommandId, Excerpt, Outcome};
 use crate::machines::store::GROUP;
 use crate::types::Instant;
 
+type Arguments<'a> = &'a [&'a [u8]];
+
 /// The direct commands since the last clock reading.
 pub struct Run<'a> {
     since: Instant,
     /// The cheap commands that have succeeded, and are not counted yet.
-    calls: SmallVec<[(CommandId, &'a [&'a [u8]]); GROUP]>,
+    calls: SmallVec<[(CommandId, Arguments<'a>); GROUP]>,
     /// The number of other commands that share the time.
     others: u64,
 }
