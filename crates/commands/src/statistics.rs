@@ -19,7 +19,7 @@ pub use histogram::{BUCKETS, Histogram};
 pub use keyval_messages::statistics::{Config, LogLimits, Percentiles};
 pub use latency::{LatencyEvent, LatencyEvents};
 pub use monitor::monitor_line;
-pub use outcome::{Outcome, error_code, reply_bytes, request_bytes};
+pub use outcome::{Outcome, ReplyKind, error_code, reply_bytes, request_bytes};
 pub(super) use table::COMMANDS;
 
 /// The statistics of one command or subcommand.

@@ -1,6 +1,6 @@
 //! The command logs, the latency events and `MEMORY DOCTOR`.
 
-use super::{PATIENCE, keys_headed_by, pipeline, settled_mesh};
+use super::{PATIENCE, info, keys_headed_by, number, pipeline, settled_mesh};
 use crate::client::{Client, Reply};
 use crate::mesh::until;
 use crate::pinned::{ask, connect, expect, plan, start};
@@ -73,4 +73,39 @@ fn memory_doctor_reports_a_node_near_its_limit() {
     assert!(!ask(&mut client, "MEMORY DOCTOR").contains("Near the limit"));
     expect(&mut client, &[("CONFIG SET maxmemory 2000000", "OK")]);
     until("the limit is reported", PATIENCE, || ask(&mut client, "MEMORY DOCTOR").contains("writes fail with OOM"));
+}
+
+#[test]
+fn a_command_that_waited_or_ran_is_timed_and_logged_whatever_its_error() {
+    let mesh = start(plan(1, 1).with("KEYVAL__CLIENT__PARK", "1s"));
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    // A new head waits out a lease, which takes longer than a command may wait here.
+    until("the key is served", PATIENCE, || ask(&mut client, "SET k v") == "OK");
+    expect(
+        &mut client,
+        &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("CONFIG RESETSTAT", "OK"), ("SLOWLOG RESET", "OK")],
+    );
+    for code in ["BUSY", "NOPERM", "OOM"] {
+        assert_eq!(ask(&mut client, &format!("EVAL return{{err='{code}\\32x'}} 1 k")), format!("-{code} x"));
+    }
+    mesh.ctl(0, &["pause"]);
+    until("a write times out", PATIENCE, || ask(&mut client, "SET k v").starts_with("-TRYAGAIN"));
+    let stats = info(&mesh.nodes[0].client, "commandstats");
+    let errors = |line| ["failed_calls", "rejected_calls"].map(|field| number(&stats, line, field));
+    assert_eq!([errors("cmdstat_eval"), errors("cmdstat_set")], [[3, 0], [1, 0]]);
+    assert!(number(&stats, "cmdstat_set", "usec") > 500_000, "{stats:?}");
+    let log = logged(&mut client, "slow");
+    let entries = ["EVAL", "SET"].map(|name| log.iter().filter(|it| *it == name).count() as u64);
+    assert_eq!(entries, [3, number(&stats, "cmdstat_set", "calls")]);
+}
+
+#[test]
+fn the_passwords_of_sentinel_commands_are_not_logged() {
+    let mesh = start(plan(1, 1));
+    let mut client = connect(&mesh.nodes[0].client, 0);
+    expect(&mut client, &[("CONFIG SET slowlog-log-slower-than 0", "OK")]);
+    ask(&mut client, "SENTINEL SET mymaster quorum 2 auth-pass hunter2");
+    ask(&mut client, "SENTINEL CONFIG SET sentinel-pass hunter2");
+    let log = ask(&mut client, "SLOWLOG GET -1");
+    assert!(log.matches("-pass (redacted)").count() == 2 && !log.contains("hunter2"), "{log}");
 }

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use keyval_messages::client::Reply;
 
-/// The codes of the errors with which a command is refused before it runs.
-const REFUSALS: [&str; 8] = ["MOVED", "CROSSSLOT", "TRYAGAIN", "CLUSTERDOWN", "OOM", "BUSY", "NOAUTH", "NOPERM"];
+use super::CommandId;
+
+/// A command that is refused after this long has waited, as for a failover. Its time must not be lost.
+const MIN_WAIT_NS: u64 = 250_000_000;
 
 const MAX_CODE_BYTES: usize = 32;
 
@@ -13,22 +15,51 @@ const MAX_CODE_BYTES: usize = 32;
 pub enum Outcome {
     /// It ran.
     Succeeded,
-    /// It ran, and replied with an error.
+    /// It ran or waited, and replied with an error.
     Failed,
-    /// It did not run.
+    /// It was refused at once, so it is neither timed nor logged.
     Rejected,
 }
 
-impl Outcome {
-    /// The outcome of a command that its session has admitted.
+/// What a reply alone tells about the outcome of its command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyKind {
+    /// Anything but an error.
+    Success,
+    /// The command's keys are not served here, or not together.
+    Misrouted,
+    /// An error that refuses a command before it runs, but that a running script can return too.
+    Refusal,
+    /// Any other error. That includes `TRYAGAIN` and `CLUSTERDOWN`, which usually end a wait.
+    Failure,
+}
+
+impl ReplyKind {
+    /// Classifies a reply by its error code.
     #[inline]
     pub fn of(reply: &Reply) -> Self {
-        match reply {
-            Reply::Error(text) if REFUSALS.contains(&error_code(text)) => Self::Rejected,
-            Reply::Error(_) => Self::Failed,
-            _ => Self::Succeeded,
+        let Reply::Error(text) = reply else { return Self::Success };
+        match error_code(text) {
+            "MOVED" | "CROSSSLOT" => Self::Misrouted,
+            "OOM" | "NOAUTH" | "NOPERM" => Self::Refusal,
+            _ => Self::Failure,
         }
     }
+
+    /// The outcome of a command that its session has admitted.
+    #[inline]
+    pub fn outcome(self, command: CommandId, latency_ns: u64) -> Outcome {
+        match self {
+            Self::Success => Outcome::Succeeded,
+            Self::Misrouted if latency_ns < MIN_WAIT_NS => Outcome::Rejected,
+            Self::Refusal if latency_ns < MIN_WAIT_NS && !runs_script(command) => Outcome::Rejected,
+            _ => Outcome::Failed,
+        }
+    }
+}
+
+fn runs_script(command: CommandId) -> bool {
+    matches!(command.name(), "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro")
 }
 
 /// The first word of an error. It is `ERR` if that word cannot be the name of an `INFO` field, as may happen with a script's errors.

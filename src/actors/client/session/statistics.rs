@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::Session;
 use crate::actors::store::meter::Metered;
 use crate::commands::lookup;
-use crate::commands::statistics::{LatencyEvent, LogEntry, Outcome, reply_bytes};
+use crate::commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind, reply_bytes};
 use crate::messages::client::Reply;
 use crate::types::Instant;
 pub(super) use in_flight::InFlight;
@@ -27,7 +27,7 @@ pub(super) use run::Run;
 /// What the statistics need to know of a reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Summary {
-    outcome: Outcome,
+    kind: ReplyKind,
     pub bytes: usize,
 }
 
@@ -35,12 +35,12 @@ impl Summary {
     /// A reply that was encoded in place, which an error never is.
     #[inline]
     pub fn encoded(bytes: usize) -> Self {
-        Self { outcome: Outcome::Succeeded, bytes }
+        Self { kind: ReplyKind::Success, bytes }
     }
 
     #[inline]
     pub fn of(reply: &Reply) -> Self {
-        Self { outcome: Outcome::of(reply), bytes: reply_bytes(reply) }
+        Self { kind: ReplyKind::of(reply), bytes: reply_bytes(reply) }
     }
 }
 
@@ -65,11 +65,12 @@ impl Session {
     #[inline(always)]
     fn record(&self, measurement: Measurement, arguments: impl FnOnce() -> Vec<Bytes>) {
         let Measurement { command, request_bytes, reply, latency_ns, blame_ns } = measurement;
-        self.worker.activity().count(command.id, reply.outcome, 1, latency_ns);
+        let outcome = reply.kind.outcome(command.id, latency_ns);
+        self.worker.activity().count(command.id, outcome, 1, latency_ns);
         let logs = &self.node.activity.logs;
         let is_notable =
             blame_ns.is_some_and(|nanos| logs.is_slow(nanos)) || logs.is_large(request_bytes.max(reply.bytes));
-        if is_notable && reply.outcome != Outcome::Rejected {
+        if is_notable && outcome != Outcome::Rejected {
             self.log_command(measurement, arguments());
         }
     }

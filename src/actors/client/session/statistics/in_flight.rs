@@ -15,7 +15,7 @@ use crate::actors::client::session::batch::Known;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
 use crate::commands::connection::awaits_earlier_commands;
-use crate::commands::statistics::{Excerpt, Outcome, request_bytes};
+use crate::commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
 use crate::commands::{Spec, Work};
 use crate::messages::client::Reply;
 use crate::types::Instant;
@@ -182,7 +182,8 @@ impl Session {
 
     fn record_current(&self, current: Current, reply: Option<&Reply>, excerpts: &[u8]) {
         let Current { command, is_queued, is_refused, lines, .. } = current;
-        let outcome = reply.map_or(Outcome::Succeeded, Outcome::of);
+        let nanos = command.own_ns + command.started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
+        let outcome = reply.map_or(ReplyKind::Success, ReplyKind::of).outcome(command.metered.id, nanos);
         if is_refused || outcome == Outcome::Rejected || is_queued && outcome == Outcome::Failed {
             return self.worker.activity().count(command.metered.id, Outcome::Rejected, 1, 0);
         }
@@ -192,7 +193,6 @@ impl Session {
         // The commands of a transaction that was aborted have not run.
         let is_aborted = command.queued.is_some() && !matches!(reply, Some(Reply::Array(_)));
         self.show_to_monitors(&lines[if is_aborted { lines.len().saturating_sub(1) } else { 0 }..]);
-        let nanos = command.own_ns + command.started.map_or(0, |it| nanos_between(it, self.node.environment.instant()));
         self.record_command(&command, reply.map_or(Known::Encoded(0), Known::Value), (nanos, nanos), excerpts);
     }
 

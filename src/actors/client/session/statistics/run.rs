@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::meter::Metered;
-use crate::commands::statistics::{CommandId, Excerpt, Outcome};
+use crate::commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
 use crate::machines::store::GROUP;
 use crate::types::Instant;
 
@@ -47,7 +47,7 @@ impl Session {
         run: &mut Run<'a>,
     ) {
         let is_plain =
-            reply.outcome == Outcome::Succeeded && !self.node.activity.logs.is_large(request_bytes.max(reply.bytes));
+            reply.kind == ReplyKind::Success && !self.node.activity.logs.is_large(request_bytes.max(reply.bytes));
         if command.is_cheap && is_plain {
             return run.calls.push((command.id, call.args.0));
         }
