@@ -92,6 +92,7 @@ keys! {
     Node "cluster.announce" cluster.announce,
     Node "console.listen" console.listen,
     Node "console.announce" console.announce,
+    Node "console.api" console_api,
     Node "peer.listen" peer.listen,
     Node "peer.announce" peer.announce,
     Node "tls.cert" tls.cert,

@@ -55,6 +55,8 @@ pub struct Settings {
     pub sentinel: SentinelSettings,
     pub cluster: DoorSettings,
     pub console: DoorSettings,
+    /// `console.api`.
+    pub console_api: bool,
     pub peer: DoorSettings,
     pub tls: TlsSettings,
     pub mesh: MeshDoor,
@@ -594,6 +596,7 @@ impl Default for Settings {
             sentinel: SentinelSettings::default(),
             cluster: door(7234),
             console: door(8234),
+            console_api: true,
             // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
             peer: DoorSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
             tls: TlsSettings::default(),

@@ -13,13 +13,17 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'; trusted-types 'none'";
 
-pub fn configure(config: &mut ServiceConfig) {
+pub fn configure(config: &mut ServiceConfig, has_api: bool) {
     config.service(readable("/health", health::respond)).service(readable("/metrics", respond_with_metrics));
+    if !has_api {
+        config.default_service(web::to(|| not_found("console.api is false, so there are only /health and /metrics")));
+        return;
+    }
     config.service(web::scope("/api").configure(api::configure));
     for asset in assets::ALL {
         config.service(readable(asset.path, || async { asset.response() }));
     }
-    config.default_service(web::to(not_found));
+    config.default_service(web::to(|| not_found("try /, /health or /metrics")));
 }
 
 pub fn security_headers() -> DefaultHeaders {
@@ -44,6 +48,6 @@ async fn respond_with_metrics(backend: Data<Backend>) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4").body(metrics::render(&backend.node))
 }
 
-async fn not_found() -> HttpResponse {
-    HttpResponse::NotFound().content_type("text/plain").body("not found; try /, /health or /metrics\n")
+async fn not_found(hint: &str) -> HttpResponse {
+    HttpResponse::NotFound().content_type("text/plain").body(format!("not found; {hint}\n"))
 }

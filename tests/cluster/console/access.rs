@@ -80,3 +80,13 @@ fn a_user_has_its_own_permissions_and_only_an_admin_changes_anything() {
     let remaining = client.ask(&["KEYS", "*"]).expect("a reply");
     assert_eq!(remaining, Reply::Array(vec![Reply::Bulk("secret".into())]));
 }
+
+#[test]
+fn without_the_api_only_health_and_metrics_are_served() {
+    let mesh = start(plan(1).with("KEYVAL__CONSOLE__API", "false"));
+    let http = Http::of(&mesh, 0);
+    assert_eq!(["/health", "/metrics"].map(|path| http.get(path).status), [200; 2]);
+    for response in [http.get("/"), http.get("/api/keys"), http.post("/api/key/delete", &json!({ "key": "k" }))] {
+        response.assert_error(404, "console.api");
+    }
+}

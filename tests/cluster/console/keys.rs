@@ -91,3 +91,13 @@ fn a_binary_key_can_be_listed_expired_and_deleted() {
     assert_eq!(http.post("/api/key/delete", &json!({ "hex": "ff000d0a" })).json()["changed"], true);
     http.get("/api/key?hex=ff000d0a").assert_error(404, "does not exist");
 }
+
+#[test]
+fn a_change_with_an_unknown_field_is_refused() {
+    let mesh = start(plan(1));
+    run(&mesh, &["SET k v"]);
+    let http = Http::of(&mesh, 0);
+    http.post("/api/key/delete", &json!({ "key": "k", "database": 3 })).assert_error(400, "unknown field");
+    http.post("/api/key/ttl", &json!({ "key": "k", "database": 3, "ttl_ms": 1 })).assert_error(400, "unknown field");
+    assert!(http.get("/api/key?key=k").json()["ttl_ms"].is_null());
+}

@@ -1,6 +1,7 @@
 //! The sender of an API request. It may do what its user could do on the client port, from the same address.
 
 use std::future::{Ready, ready};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use actix_web::dev::Payload;
@@ -51,6 +52,12 @@ impl Caller {
         }
         if gateway::is_protected_from(node, connection.from) {
             return Err(errors::protected().into());
+        }
+        if credentials.is_none() && !is_open_to_clients(connection.local.ip(), node.settings.client.listen.ip()) {
+            return Err(ApiError::denied(
+                "without a password, the console works only on loopback and at the address in client.listen; use one of \
+                 these, or set client.password",
+            ));
         }
         if credentials.is_none() && !site::is_own_host(request.headers(), &node.me.addresses.console) {
             return Err(ApiError::denied(
@@ -120,5 +127,36 @@ impl Caller {
         setup.extend((database != Database::ZERO).then(|| command!["SELECT", database.to_string()]));
         session.pipeline(&setup).await?;
         Ok(session)
+    }
+}
+
+/// Whether a local address is loopback, or one at which the client port listens too.
+fn is_open_to_clients(local: IpAddr, client_listen: IpAddr) -> bool {
+    let (local, listen) = (local.to_canonical(), client_listen.to_canonical());
+    let is_wildcard = listen == Ipv6Addr::UNSPECIFIED || listen == Ipv4Addr::UNSPECIFIED && local.is_ipv4();
+    local.is_loopback() || local == listen || is_wildcard
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_open_if_it_is_loopback_or_the_client_port_listens_at_it() {
+        for (local, listen, is_open) in [
+            ("::ffff:127.0.0.1", "192.0.2.1", true),
+            ("::ffff:192.0.2.1", "192.0.2.1", true),
+            ("::ffff:192.0.2.1", "0.0.0.0", true),
+            ("192.0.2.1", "::", true),
+            ("192.0.2.1", "127.0.0.1", false),
+            ("192.0.2.2", "192.0.2.1", false),
+            ("2001:db8::1", "0.0.0.0", false),
+        ] {
+            assert_eq!(
+                is_open_to_clients(local.parse().unwrap(), listen.parse().unwrap()),
+                is_open,
+                "{local} {listen}"
+            );
+        }
     }
 }

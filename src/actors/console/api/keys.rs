@@ -48,10 +48,23 @@ pub struct Search {
     cursor: u64,
 }
 
+/// The bodies of changes repeat [`KeyParameters`], because serde cannot deny unknown fields beside flattened ones.
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Deletion {
+    #[serde(default)]
+    db: i64,
+    key: Option<String>,
+    hex: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct TtlChange {
-    #[serde(flatten)]
-    key: KeyParameters,
+    #[serde(default)]
+    db: i64,
+    key: Option<String>,
+    hex: Option<String>,
     /// Null removes the expiry. The field is required, so that leaving it out cannot do that by mistake.
     #[serde(deserialize_with = "Option::deserialize")]
     ttl_ms: Option<u64>,
@@ -150,17 +163,19 @@ pub async fn describe(caller: Caller, key: Query<KeyParameters>) -> ApiResult<Js
     Ok(Json(Description { summary, length, groups }))
 }
 
-pub async fn delete(caller: Caller, key: Json<KeyParameters>) -> ApiResult<Json<Value>> {
+pub async fn delete(caller: Caller, deletion: Json<Deletion>) -> ApiResult<Json<Value>> {
     caller.require_admin()?;
-    let OpenKey { mut session, name, .. } = key.open(&caller).await?;
+    let Deletion { db, key, hex } = deletion.into_inner();
+    let OpenKey { mut session, name, .. } = KeyParameters { db, key, hex }.open(&caller).await?;
     let deleted = session.call(command!["DEL", name]).await?;
     Ok(Json(json!({ "changed": deleted == Reply::Integer(1) })))
 }
 
 pub async fn set_ttl(caller: Caller, change: Json<TtlChange>) -> ApiResult<Json<Value>> {
     caller.require_admin()?;
-    let OpenKey { mut session, name, .. } = change.key.open(&caller).await?;
-    let command = match change.ttl_ms {
+    let TtlChange { db, key, hex, ttl_ms } = change.into_inner();
+    let OpenKey { mut session, name, .. } = KeyParameters { db, key, hex }.open(&caller).await?;
+    let command = match ttl_ms {
         Some(0) => return Err(ApiError::invalid("ttl_ms must be positive, or null to remove the expiry")),
         Some(ttl_ms) => command!["PEXPIRE", name, ttl_ms.to_string()],
         None => command!["PERSIST", name],
