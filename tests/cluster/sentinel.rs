@@ -142,7 +142,9 @@ fn open_discovery_opens_nothing_else() {
     let old = agreed_primary(&mesh, &[0, 1, 2]);
     let node = mesh.others(old)[0];
     let mut client = connect(&mesh, node);
-    assert!(ask(&mut client, "HELLO 2 SETNAME app").starts_with("[server keyval "));
+    let hello = ask(&mut client, "HELLO 2 SETNAME app");
+    assert!(hello.starts_with("[server keyval ") && hello.ends_with(" modules []]"), "{hello}");
+    assert!(ask(&mut connect(&mesh, node), "HELLO 2 AUTH admin admin").contains(" commander "));
     expect(&mut client, &[("PING", "PONG"), ("CLIENT SETINFO LIB-NAME lib", "OK")]);
     assert!(ask(&mut client, "SENTINEL MASTERS").contains("] [name sessions "));
     let closed = "GET k,SET k v,INFO,MULTI,SELECT 1,CLIENT LIST,MESH STATUS,SENTINEL FAILOVER orders,PUBLISH +switch-master x,\

@@ -375,7 +375,7 @@ fn hello_needs_auth() -> Reply {
     )
 }
 
-/// What clients of Redis expect, then what is ours. In every state of the node: what is not known is null or zero.
+/// The fields that Redis clients expect, and after a login keyval's own. A value that the node does not know yet is null or zero.
 fn welcome(state: &ConnectionState, view: &View) -> Reply {
     let published = view.published.as_deref();
     let text = |text: &str| Reply::text(text);
@@ -383,7 +383,7 @@ fn welcome(state: &ConnectionState, view: &View) -> Reply {
     let drones = published.map_or(0, |published| {
         published.dictionary.roster.values().filter(|member| member.node.role == Role::Drone).count()
     });
-    let fields = [
+    let standard = [
         ("server", text("keyval")),
         ("version", text(REDIS_VERSION)),
         ("proto", Reply::Integer(state.protocol.number())),
@@ -391,6 +391,8 @@ fn welcome(state: &ConnectionState, view: &View) -> Reply {
         ("mode", text(if view.door == Door::Plain { "standalone" } else { "cluster" })),
         ("role", text("master")),
         ("modules", Reply::Array(Vec::new())),
+    ];
+    let own = [
         ("mesh", view.mesh().map_or(Reply::Null, |mesh| Reply::text(mesh.to_string()))),
         ("term", count(published.map_or(0, |published| published.term.0))),
         ("commander", view.commander().map_or(Reply::Null, Reply::text)),
@@ -398,7 +400,8 @@ fn welcome(state: &ConnectionState, view: &View) -> Reply {
         ("drones", count(drones as u64)),
         ("state", text(view.state())),
     ];
-    Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
+    let fields = standard.into_iter().chain(own.into_iter().filter(|_| state.authenticated));
+    Reply::Map(fields.map(|(name, value)| (Reply::text(name), value)).collect())
 }
 
 fn set_name(state: &mut ConnectionState, name: &Bytes) -> Result<Reply, Reply> {
