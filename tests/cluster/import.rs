@@ -111,3 +111,11 @@ fn config_set_ignores_case_and_refuses_a_capital_m() {
     let accepted = ctl(&mesh, &["config", "set", "replication.on_total_loss", "Wait"]);
     assert!(accepted.status.success(), "{accepted:?}");
 }
+
+#[test]
+fn empty_input_is_imported_with_a_warning() {
+    let mesh = Mesh::of(small_mesh());
+    let output = ctl(&mesh, &["import", "-"]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.contains("warning: standard input is empty"), "{output:?}");
+}

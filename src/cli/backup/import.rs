@@ -86,6 +86,10 @@ pub fn import(
     if file.is_rdb(&opened.start) {
         return import_rdb(&mut door, opened, &file.name(), file.rdb, json, output);
     }
+    if opened.start.is_empty() {
+        // The export of an empty mesh is empty too, so this is not an error.
+        complain(format_args!("warning: {} is empty; check the command that produced it", file.name()));
+    }
     if *file.rdb != RdbOptions::default() {
         return Err(Failure::Input(format!("{}: --db and --skip-unsupported apply only to RDB files", file.name())));
     }

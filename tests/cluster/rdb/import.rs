@@ -21,7 +21,10 @@ fn a_dump_of_every_type_is_imported(program: Program, options: &[&str]) {
     run(&mut connect(&mesh.nodes[0].client), "SET list replaced\nSET large-SADD replaced");
     let report = import_file(&mesh, &server.save(), &[]).succeeded();
     let types = json!({ "string": 19, "list": 5, "set": 10, "zset": 6, "hash": 4, "stream": 5 });
-    assert_eq!(report.json, json!({ "keys": 49, "types": types, "libraries": 1, "expired": 0, "unsupported": 0 }));
+    assert_eq!(
+        report.json,
+        json!({ "keys": 49, "types": types, "libraries": 1, "expired": 0, "unsupported": 0, "evicted": 0 })
+    );
     assert_same(&contents(&mesh.nodes[1].client, &DATABASES), &contents(&server.address, &DATABASES), "the mesh");
 }
 

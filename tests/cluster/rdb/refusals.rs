@@ -91,3 +91,16 @@ fn databases_are_mapped_but_never_merged_and_expired_keys_are_counted() {
     assert_eq!([0, 1, 2, 3].map(|database| count_keys(&mesh, database)), [2, 1, 1, 0]);
     import_stdin(&mesh, &write_file(&mesh, b"{}"), &["--db", "0:1"]).failed_with("only to RDB files");
 }
+
+#[test]
+fn an_import_reports_the_keys_that_the_mesh_evicted_meanwhile() {
+    let Some(path) = Program::Redis7.find() else { return };
+    let plan = crate::collections::plan(2).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "8MiB");
+    let mesh = crate::collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 3);
+    let server = Server::start(&path, None, &[]).unwrap();
+    (0..400).for_each(|key| _ = run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
+    let report = import_file(&mesh, &server.save(), &[]).succeeded();
+    let evicted = report.json["evicted"].as_i64().expect("a count");
+    assert!(evicted > 0 && evicted <= 400 - count_keys(&mesh, 0), "{report:?}");
+    assert!(report.stderr.contains(&format!("warning: the mesh evicted {evicted} keys")), "{report:?}");
+}

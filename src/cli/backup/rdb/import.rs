@@ -11,6 +11,7 @@ use keyval_rdb_file::{HEADER_BYTES, ReadError, Reader, has_magic};
 use serde::Serialize;
 
 use super::databases::{DatabaseMap, DatabaseMapping};
+use super::evictions::Evictions;
 use super::load::{Counts, LoadError, LoadOptions, Loader, Observer};
 use crate::cli::backup::door::Door;
 use crate::cli::backup::import::Opened;
@@ -100,12 +101,15 @@ fn load(
     door: &mut Door,
     counts: &mut Counts,
 ) -> Result<(), Fault> {
+    let evictions = Evictions::watch(door);
     let mut progress = Progress::new("importing", size);
-    let has_trailing_bytes = read(input.into_reader(), |reader| {
+    let result = read(input.into_reader(), |reader| {
         let result;
         (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut Writer::new(door));
         result
-    })?;
+    });
+    counts.evicted = progress.line.0.suspend(|| evictions.report());
+    let has_trailing_bytes = result?;
     if has_trailing_bytes {
         progress.notice("ignored the bytes after the end of the RDB data");
     }
@@ -136,7 +140,7 @@ fn read<R: Read>(mut input: R, pass: impl FnOnce(&mut Reader<&mut R>) -> Result<
     }
 }
 
-fn summary(Counts { keys, types, libraries, expired, unsupported }: &Counts) -> String {
+fn summary(Counts { keys, types, libraries, expired, unsupported, .. }: &Counts) -> String {
     let types: Vec<_> = types.iter().map(|(name, count)| format!("{count} {name}")).collect();
     let types = if types.is_empty() { String::new() } else { format!(" ({})", types.join(", ")) };
     let skipped = if *unsupported > 0 { format!("; skipped {unsupported} unsupported keys") } else { String::new() };

@@ -65,6 +65,8 @@ pub struct Counts {
     pub expired: u64,
     /// Keys of unsupported types.
     pub unsupported: u64,
+    /// Keys that the mesh evicted meanwhile, whether or not they came from the file.
+    pub evicted: u64,
 }
 
 /// Why a load stopped.

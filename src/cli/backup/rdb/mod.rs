@@ -4,6 +4,7 @@
 
 mod convert;
 mod databases;
+mod evictions;
 mod export;
 mod import;
 mod load;
