@@ -73,3 +73,44 @@ fn a_redis_conf_on_standard_input_becomes_settings_that_a_node_accepts() {
     let settings = stdout_of(&["node", "--check", "--config", toml.to_str().unwrap()]);
     assert!(settings.contains("memory.max = \"2GiB\"") && settings.contains("client.listen = \"[::]:6400\""));
 }
+
+/// The settings and the warnings for files with these texts. `DIR` stands for their directory, which also has `users.acl`.
+fn convert(texts: &[&str], users: &str) -> (String, String) {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().to_str().unwrap();
+    fs::write(format!("{root}/users.acl"), users).unwrap();
+    let paths: Vec<_> = (0..texts.len()).map(|index| format!("{root}/{index}.conf")).collect();
+    paths.iter().zip(texts).for_each(|(path, text)| fs::write(path, text.replace("DIR", root)).unwrap());
+    let output = keyval(&[vec!["config", "from-redis"], paths.iter().map(String::as_str).collect()].concat());
+    assert!(output.status.success(), "{output:?}");
+    (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn discovery_is_opened_with_a_warning_and_only_for_a_sentinel_on_all_interfaces() {
+    for (bind, is_open) in [("", true), ("bind * -::*", true), ("bind 0.0.0.0", true), ("bind 127.0.0.1 -::1", false)] {
+        let (toml, warnings) = convert(&["requirepass p", &format!("{bind}\nsentinel monitor a 127.0.0.1 6379 2")], "");
+        assert_eq!(
+            [toml.contains("open_discovery = true"), warnings.contains("open_discovery is on")],
+            [is_open; 2],
+            "{bind}"
+        );
+    }
+}
+
+#[test]
+fn converted_users_keep_the_channels_that_acl_pubsub_default_gave_them() {
+    let users = "user a on nopass\nuser b reset on\nuser c resetchannels &news\nuser d on (~k +get)\n";
+    for source in [users, "aclfile DIR/users.acl"] {
+        let (toml, _) = convert(&[&format!("acl-pubsub-default allchannels\n{source}")], users);
+        let lines = toml.lines().filter(|line| line.starts_with("#acl "));
+        assert_eq!(Vec::from_iter(lines.map(|line| line.matches("&*").count())), [1, 1, 0, 2], "{toml}");
+    }
+    assert!(!convert(&[users], "").0.contains("&*"));
+}
+
+#[test]
+fn only_the_json_log_format_is_converted() {
+    assert!(convert(&["log-format JSON"], "").0.contains("format = \"json\""));
+    assert!(!convert(&["log-format logfmt"], "").0.contains("format = "));
+}

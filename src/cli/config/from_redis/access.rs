@@ -38,15 +38,16 @@ impl Conversion {
     fn users(&mut self) -> Result<(), String> {
         let (lines, acl_file) = (self.take_all("user"), self.take_enabled("aclfile"));
         let (renames, denials) = self.renamed_commands()?;
+        let all_channels = self.users_start_with_all_channels()?;
         let users = match (&acl_file, lines.first()) {
             (Some(_), Some(line)) => return Err(line.error("cannot be combined with aclfile, in Redis either")),
-            (Some(acl_file), None) if renames.is_empty() => return self.keep_acl_file(acl_file),
-            (Some(acl_file), None) => self.read_acl_file(acl_file)?,
-            (None, _) => parse_users(&lines)?,
+            (Some(acl_file), None) if renames.is_empty() && !all_channels => return self.keep_acl_file(acl_file),
+            (Some(acl_file), None) => self.read_acl_file(acl_file, all_channels)?,
+            (None, _) => parse_users(&lines, all_channels)?,
         };
         if renames.is_empty() && self.adds_nothing(&users) {
             let reason = "The default user has all permissions, and client.password as its password.";
-            lines.iter().for_each(|line| self.report.note(Verdict::Unnecessary, line, reason));
+            lines.iter().chain(&acl_file).for_each(|line| self.report.note(Verdict::Unnecessary, line, reason));
             return Ok(());
         }
         let causes: Vec<&Directive> = lines.iter().chain(&acl_file).chain(&renames).collect();
@@ -57,6 +58,12 @@ impl Conversion {
         );
         causes.iter().for_each(|cause| self.report.review(cause, &reason));
         Ok(())
+    }
+
+    /// Leaves the directive to be listed, because it does not carry over to later users.
+    fn users_start_with_all_channels(&self) -> Result<bool, String> {
+        let Some(default) = self.remaining.iter().rfind(|it| it.name == "acl-pubsub-default") else { return Ok(false) };
+        Ok(default.choice(&["allchannels", "resetchannels"])? == "allchannels")
     }
 
     /// The `rename-command` lines that concern keyval, and the ACL rules that deny their commands.
@@ -81,17 +88,19 @@ impl Conversion {
     }
 
     fn keep_acl_file(&mut self, acl_file: &Directive) -> Result<(), String> {
-        if let Err(why) = self.read_acl_file(acl_file) {
+        if let Err(why) = self.read_acl_file(acl_file, false) {
             self.report.review(acl_file, format!("The node will not start until it can load this file. {why}"));
         }
         self.report.convert(acl_file, "acl.file", self.path(acl_file)?)
     }
 
-    fn read_acl_file(&self, acl_file: &Directive) -> Result<Users, String> {
+    fn read_acl_file(&self, acl_file: &Directive, all_channels: bool) -> Result<Users, String> {
         let (path, mut text) = (self.path(acl_file)?, Vec::new());
         let read = File::open(&path).and_then(|it| it.take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut text));
         match read {
-            Ok(bytes) if bytes <= file::MAX_FILE_BYTES => file::parse(&path, &text, &find_name),
+            Ok(bytes) if bytes <= file::MAX_FILE_BYTES => {
+                file::parse(&path, &if all_channels { file_with_all_channels(&text) } else { text }, &find_name)
+            }
             Ok(_) => Err(acl_file.error(format!("{path} is larger than {} MiB", file::MAX_FILE_BYTES >> 20))),
             Err(error) => Err(acl_file.error(format!("{path}: {error}"))),
         }
@@ -128,11 +137,12 @@ impl Conversion {
 }
 
 /// Passwords are replaced with their hashes.
-fn parse_users(lines: &[Directive]) -> Result<Users, String> {
+fn parse_users(lines: &[Directive], all_channels: bool) -> Result<Users, String> {
     let mut users = Users::new();
     for line in lines {
         let (name, rules) = line.arguments.split_first().ok_or_else(|| line.error("expected a name and rules"))?;
         check_name(name).map_err(|why| line.error(why))?;
+        let rules = if all_channels { with_all_channels(rules) } else { rules.to_vec() };
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         let user = User::default().with_rules(&rules, &find_name).map_err(|error| line.error(file::describe(error)))?;
         if users.insert(name.clone().into(), user).is_some() {
@@ -140,6 +150,26 @@ fn parse_users(lines: &[Directive]) -> Result<Users, String> {
         }
     }
     Ok(users)
+}
+
+/// Spells out `acl-pubsub-default allchannels`, which applies to a new user, after `reset`, and to each selector.
+fn with_all_channels(rules: &[impl AsRef<[u8]>]) -> Vec<Vec<u8>> {
+    let spell_out = |rule: &[u8]| match rule {
+        [b'(', rest @ ..] => vec![[b"(allchannels ", rest].concat()],
+        _ if rule.eq_ignore_ascii_case(b"reset") => vec![rule.to_vec(), b"allchannels".to_vec()],
+        _ => vec![rule.to_vec()],
+    };
+    std::iter::once(b"allchannels".to_vec()).chain(rules.iter().flat_map(|rule| spell_out(rule.as_ref()))).collect()
+}
+
+/// Applies [`with_all_channels`] to each user of an ACL file.
+fn file_with_all_channels(text: &[u8]) -> Vec<u8> {
+    let convert = |line: &[u8]| {
+        let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+        let [b"user", name, rules @ ..] = &words[..] else { return line.to_vec() };
+        [b"user", *name, &with_all_channels(rules).join(&b' ')].join(&b' ')
+    };
+    text.split(|byte| *byte == b'\n').map(convert).collect::<Vec<_>>().join(&b'\n')
 }
 
 /// Adds rules to each selector of a user's line and to its root, because any one of them could allow a command.

@@ -140,7 +140,7 @@ impl Conversion {
 }
 
 /// A leading `-` marks an address that Redis skips if the host lacks it.
-fn parse_bind_address(text: &str) -> Option<IpAddr> {
+pub(super) fn parse_bind_address(text: &str) -> Option<IpAddr> {
     match text.strip_prefix('-').unwrap_or(text) {
         "*" => Some(ANY_IPV4),
         "::*" => Some(ANY),

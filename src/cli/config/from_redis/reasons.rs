@@ -29,7 +29,11 @@ const REASONS: &[(Verdict, &str, &str)] = &[
     (Unnecessary, "tls-*", "keyval chooses its TLS parameters, and reloads changed certificates (docs/security.md)."),
     (NoEquivalent, "unixsocket?* rdma-* mptcp socket-mark-id bind-source-addr", "keyval uses plain TCP sockets."),
     (Unnecessary, "tcp-* max-new-*", "keyval sets its socket options itself."),
-    (NoEquivalent, "acl-pubsub-default", "A new user has no channels. Add `allchannels` to the users that need them."),
+    (
+        NoEquivalent,
+        "acl-pubsub-default",
+        "Converted users keep their channels, but a user that you add later has none without `allchannels`.",
+    ),
     (NoEquivalent, "acllog-max-len", "ACL LOG keeps 128 entries."),
     (
         NoEquivalent,

@@ -143,6 +143,12 @@ impl Conversion {
             };
             self.report.convert(&level, "log.level", name)?;
         }
+        match self.take("log-format") {
+            Some(format) if format.text()?.eq_ignore_ascii_case("json") => {
+                self.report.convert(&format, "log.format", "json")?
+            }
+            other => self.remaining.extend(other),
+        }
         Ok(())
     }
 }
