@@ -46,6 +46,8 @@ fn a_frozen_replica_shows_as_replication_lag() {
     let holders = mesh.holders(0, "a");
     let lag = |series| Scrape::of_node(&mesh, holders[0]).get(series);
     let mut client = connect(&mesh.nodes[holders[0]].client, 0);
+    // A new head may still be waiting out a lease, and would then not apply the write.
+    until("the key is served", PATIENCE, || ask(&mut client, "SET a 0") == "OK");
     mesh.pause(holders[1]);
     client.send(&["SET", "a", "1"]).expect("a connection");
     until("the write has waited", PATIENCE, || lag("keyval_replication_lag_seconds") >= 0.5);
