@@ -192,7 +192,7 @@ fn setting_row(name: &str, default: &str, description: &str) -> String {
 
 fn ctl_reference() -> String {
     let mut page = String::new();
-    for command in ["ctl", "restore", "dump"] {
+    for command in ["ctl", "restore", "migrate", "dump"] {
         add_command(&mut page, &[command]);
     }
     page

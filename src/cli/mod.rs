@@ -12,6 +12,7 @@ mod dump;
 mod local;
 mod log;
 mod manual;
+mod migrate;
 mod node;
 pub mod sim;
 
@@ -45,6 +46,8 @@ enum Command {
     Ctl(ctl::Arguments),
     /// Restore a backup (keyval ctl backup), or a lost mesh's PostgreSQL archive, into a mesh of any size.
     Restore(backup::Arguments),
+    /// Copy a running Redis or Valkey server or cluster into a mesh, and follow its writes until the cut-over.
+    Migrate(migrate::Arguments),
     /// Show the vote, Raft log, roster and archive in a stopped node's data directory, or export its keys.
     Dump(dump::Arguments),
     /// Convert a Redis configuration to a settings file.
@@ -68,6 +71,7 @@ pub fn run() -> ExitCode {
         Command::Local(arguments) => local::run(&arguments),
         Command::Ctl(arguments) => ctl::run(&arguments),
         Command::Restore(arguments) => backup::run(&arguments),
+        Command::Migrate(arguments) => migrate::run(&arguments),
         Command::Dump(arguments) => dump::run(&arguments),
         Command::Config(arguments) => exit_code(config::run(&arguments)),
         Command::Sim(arguments) => sim::run(arguments),

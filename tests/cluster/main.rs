@@ -37,6 +37,7 @@ mod losses;
 mod manners;
 mod memory;
 mod mesh;
+mod migrate;
 mod monitoring;
 mod objects;
 mod orders;

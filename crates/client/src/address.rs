@@ -47,16 +47,24 @@ impl Endpoint {
     /// # Errors
     /// What is wrong with the text. The message does not repeat it, because it may hold a password.
     pub fn parse(text: &str, password: Option<&str>) -> Result<Self, String> {
+        Self::parse_with_port(text, password, CLIENT_PORT).map_err(|why| format!("--at: {why}"))
+    }
+
+    /// Like [`Self::parse`], for a server with another default port.
+    ///
+    /// # Errors
+    /// As [`Self::parse`], without the name of the flag.
+    pub fn parse_with_port(text: &str, password: Option<&str>, default_port: u16) -> Result<Self, &'static str> {
         let (host, from_url) = match text.trim().split_once("://") {
-            Some((scheme, rest)) => split_url(scheme, rest).map_err(|why| format!("--at: {why}"))?,
+            Some((scheme, rest)) => split_url(scheme, rest)?,
             None => (text.trim(), None),
         };
         let host = match host.strip_prefix(':').unwrap_or(host).parse::<u16>() {
             Ok(port) => format!("127.0.0.1:{port}"),
             Err(_) => host.to_owned(),
         };
-        let address = with_default_port(&host, CLIENT_PORT)
-            .ok_or("--at: expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT]")?;
+        let address = with_default_port(&host, default_port)
+            .ok_or("expected HOST, HOST:PORT or redis://[:PASSWORD@]HOST[:PORT]")?;
         let tls = text
             .split_once("://")
             .map(|(scheme, _)| TLS_SCHEMES.contains(&scheme.trim().to_ascii_lowercase().as_str()));
@@ -73,7 +81,7 @@ fn split_url<'a>(scheme: &str, rest: &'a str) -> Result<(&'a str, Option<String>
     let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
     let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
     if !matches!(database, "" | "0") {
-        return Err("keyval has only database 0, and its URLs take no options");
+        return Err("the URL may name only database 0, and takes no options");
     }
     // As in redis-cli, credentials without a colon are the password.
     let (_, password) = credentials.split_once(':').unwrap_or(("", credentials));

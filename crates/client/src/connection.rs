@@ -13,6 +13,8 @@ use keyval_tls::Connector;
 
 use crate::transport::Transport;
 
+const MAX_LINE_BYTES: usize = 64 << 10;
+
 /// Why a command did not return the expected reply.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -72,12 +74,26 @@ impl Client {
         password: Option<&str>,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
+        Self::connect_as(tls, at, crate::user::user(), password, timeout)
+    }
+
+    /// Like [`Self::connect_with`], as this user instead of the process's.
+    ///
+    /// # Errors
+    /// As [`Self::connect_with`].
+    pub fn connect_as(
+        tls: Option<&Connector>,
+        at: &str,
+        user: Option<String>,
+        password: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
         let failed = |error| ClientError::Io { at: at.to_owned(), error };
         let stream = dial(at, timeout).map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
         let stream = Transport::new(stream, at, tls, timeout).map_err(failed)?;
         let mut client = Self { at: at.to_owned(), stream, input: BytesMut::new(), timeout };
-        if let Some(login) = crate::user::login_command(password) {
+        if let Some(login) = crate::user::login_command(user, password) {
             client.call(&login.iter().map(String::as_str).collect::<Vec<_>>())?;
         }
         Ok(client)
@@ -148,6 +164,36 @@ impl Client {
         }
     }
 
+    /// Waits for the next line, such as the header of a reply that is then read in parts. The line break is removed.
+    ///
+    /// # Errors
+    /// When the connection breaks or times out, or the line is longer than 64 KiB.
+    pub fn receive_line(&mut self) -> Result<String, ClientError> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            match self.input.iter().position(|byte| *byte == b'\n') {
+                Some(end) => return Ok(String::from_utf8_lossy(&self.input.split_to(end + 1)).trim_end().to_owned()),
+                None if self.input.len() > MAX_LINE_BYTES => return Err(self.stranger(&"a line is too long")),
+                None => self.read_before(deadline)?,
+            }
+        }
+    }
+
+    /// Takes up to `limit` bytes as they arrive, without decoding them. Returns none if nothing arrives within `wait`.
+    ///
+    /// # Errors
+    /// When the connection breaks.
+    pub fn receive_bytes(&mut self, limit: usize, wait: Duration) -> Result<BytesMut, ClientError> {
+        use io::ErrorKind::{TimedOut, WouldBlock};
+        if self.input.is_empty() {
+            match self.read_before(Instant::now() + wait) {
+                Err(ClientError::Io { error, .. }) if matches!(error.kind(), TimedOut | WouldBlock) => {}
+                result => result?,
+            }
+        }
+        Ok(self.input.split_to(limit.min(self.input.len())))
+    }
+
     fn read_before(&mut self, deadline: Instant) -> Result<(), ClientError> {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -161,6 +207,8 @@ impl Client {
                 self.input.put_slice(&piece[..length]);
                 Ok(())
             }
+            // A signal handler ran. A read with a timeout is not restarted by the system.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(()),
             Err(error) => Err(self.failed(error)),
         }
     }

@@ -1,4 +1,4 @@
-//! The blocking client behind `keyval ctl`, `restore`, `local`, `chaos` and `bench`.
+//! The blocking client behind `keyval ctl`, `restore`, `migrate`, `local`, `chaos` and `bench`.
 //!
 //! [`Client`] is one connection to one node. [`SlotMap`] makes a set of such connections cluster-aware.
 
@@ -13,6 +13,6 @@ mod user;
 pub use address::{Endpoint, password_variable, with_default_port};
 pub use connection::{Client, ClientError, command};
 pub use secret::{password_from_environment, password_or_file, read_secret};
-pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses};
+pub use slot_map::{ConnectOptions, SlotMap, cluster_addresses, with_brackets};
 pub use tls::TlsArguments;
-pub use user::{USER_VARIABLE, log_in_as};
+pub use user::{USER_VARIABLE, log_in_as, user_in_url};

@@ -127,7 +127,7 @@ fn ask_for_heads(door: &str, manners: &ConnectOptions) -> Result<Heads, ClientEr
 }
 
 /// An address from `MOVED` or `CLUSTER SLOTS` as the roster spells it, with an IPv6 host in brackets.
-fn with_brackets(address: &str) -> Arc<str> {
+pub fn with_brackets(address: &str) -> Arc<str> {
     match address.rsplit_once(':') {
         Some((host, port)) if host.contains(':') && !host.starts_with('[') => format!("[{host}]:{port}").into(),
         _ => address.into(),

@@ -17,15 +17,20 @@ pub fn log_in_as(user: Option<&str>, at: &str) {
     }
 }
 
+/// The user of this process.
+pub(crate) fn user() -> Option<String> {
+    USER.get().cloned().or_else(|| env::var(USER_VARIABLE).ok())
+}
+
 /// The `AUTH` command for a new connection, if it needs one.
-pub(crate) fn login_command(password: Option<&str>) -> Option<Vec<String>> {
-    let user = USER.get().cloned().or_else(|| env::var(USER_VARIABLE).ok());
+pub(crate) fn login_command(user: Option<String>, password: Option<&str>) -> Option<Vec<String>> {
     let (user, password) = (user.filter(|user| !user.is_empty() && user != "default"), password.unwrap_or_default());
     (user.is_some() || !password.is_empty())
         .then(|| ["AUTH".into()].into_iter().chain(user).chain([password.into()]).collect())
 }
 
-fn user_in_url(url: &str) -> Option<String> {
+/// The user that a `redis://USER:PASSWORD@HOST` URL names.
+pub fn user_in_url(url: &str) -> Option<String> {
     let (credentials, _) = url.split_once("://")?.1.rsplit_once('@')?;
     let (user, _) = credentials.split_once(':').filter(|(user, _)| !user.is_empty())?;
     Some(percent_decode_str(user).decode_utf8_lossy().into_owned())

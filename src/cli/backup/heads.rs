@@ -1,6 +1,7 @@
 //! Connections to the heads of a mesh's ranges, for writing many keys without a forwarding hop.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use super::Failure;
 use super::door::{Door, is_passing};
@@ -29,7 +30,12 @@ pub struct Heads<'a> {
     database: Database,
     /// The cluster addresses of the heads of pinned databases, as far as they were looked up.
     pinned: BTreeMap<Database, String>,
+    /// The connections that have selected `database`, by address.
     clients: BTreeMap<String, Client>,
+    /// Those of the other databases.
+    idle_clients: BTreeMap<Database, BTreeMap<String, Client>>,
+    /// When a command last had an unknown outcome.
+    pub last_uncertain: Option<Instant>,
 }
 
 impl<'a> Heads<'a> {
@@ -43,7 +49,8 @@ impl<'a> Heads<'a> {
             Err(_) => SlotMap::plain(at, options),
         };
         slots.refresh(0, None);
-        Self { door, slots, is_direct, database: Database::ZERO, pinned: BTreeMap::new(), clients: BTreeMap::new() }
+        let (pinned, clients, idle_clients) = Default::default();
+        Self { door, slots, is_direct, database: Database::ZERO, pinned, clients, idle_clients, last_uncertain: None }
     }
 
     pub fn door(&mut self) -> &mut Door {
@@ -56,8 +63,9 @@ impl<'a> Heads<'a> {
 
     /// Sets the database of the following commands.
     pub fn select(&mut self, database: Database) {
+        self.idle_clients.insert(self.database, std::mem::take(&mut self.clients));
+        self.clients = self.idle_clients.remove(&database).unwrap_or_default();
         self.database = database;
-        self.clients.clear();
     }
 
     /// Pipelines encoded commands, each to the head of its slot. All nodes get their commands before any reply is read.
@@ -84,6 +92,10 @@ impl<'a> Heads<'a> {
         let outcomes: Vec<Outcome> = addresses.iter().zip(commands).map(outcome).collect();
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_))) {
             self.door.goes_on();
+        }
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Uncertain(_))) {
+            self.last_uncertain = Some(Instant::now());
+            self.idle_clients.clear();
         }
         outcomes
     }

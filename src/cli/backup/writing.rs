@@ -106,6 +106,11 @@ impl<'a> Writer<'a> {
         super::libraries::load(self.heads.door(), &[source])
     }
 
+    /// The connections, for commands other than the replacement of a key.
+    pub fn heads(&mut self) -> &mut Heads<'a> {
+        &mut self.heads
+    }
+
     /// Whether no key is waiting to be sent.
     pub fn is_flushed(&self) -> bool {
         self.queue.is_empty()
@@ -162,6 +167,7 @@ impl<'a> Writer<'a> {
 }
 
 /// A key with its value in the format of `DUMP`.
+#[derive(Clone)]
 pub struct Payload {
     pub name: Bytes,
     pub type_name: &'static str,

@@ -1,11 +1,11 @@
 //! Import and export of RDB files, compared with the real servers that write and load them.
 
-mod contents;
-mod data;
+pub mod contents;
+pub mod data;
 mod export;
 mod import;
 mod refusals;
-mod server;
+pub mod server;
 
 use std::fs::File;
 use std::path::Path;
@@ -17,13 +17,13 @@ use serde_json::Value;
 
 use crate::mesh::{Mesh, binary};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-fn connect(address: &str) -> Client {
+pub fn connect(address: &str) -> Client {
     Client::connect(address, None, TIMEOUT).expect("the server is running")
 }
 
-fn start_mesh(nodes: usize, copies: u8) -> Mesh {
+pub fn start_mesh(nodes: usize, copies: u8) -> Mesh {
     crate::collections::start(crate::collections::plan(copies).with("KEYVAL__FAILURE_TIMEOUT", "2s"), nodes)
 }
 

@@ -1,7 +1,7 @@
 //! Peer authentication, TLS and secrets.
 
 mod bad_files;
-mod certificates;
+pub mod certificates;
 mod connections;
 mod libraries;
 mod migration;

@@ -66,6 +66,11 @@ impl DatabaseMap {
         self.add(source, same).map(|()| same)
     }
 
+    /// The databases that are mapped or were asked for, each with its target.
+    pub fn pairs(&self) -> impl Iterator<Item = (u64, Database)> {
+        self.targets.iter().map(|(from, to)| (*from, *to))
+    }
+
     fn add(&mut self, from: u64, to: Database) -> Result<(), DatabaseError> {
         if let Some((&first, _)) = self.targets.iter().find(|(_, target)| **target == to) {
             return Err(DatabaseError::Merged { first, second: from, to });

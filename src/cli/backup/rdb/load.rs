@@ -22,8 +22,8 @@ use crate::io::clock::wall_ms;
 use crate::types::{Database, Slot};
 
 /// A larger collection is written in several commands, so that it does not hold up other clients.
-const MAX_PAYLOAD_BYTES: usize = 2 << 20;
-const MAX_PAYLOAD_ELEMENTS: usize = 16_384;
+pub const MAX_PAYLOAD_BYTES: usize = 2 << 20;
+pub const MAX_PAYLOAD_ELEMENTS: usize = 16_384;
 
 /// Progress is reported after this much input.
 const PROGRESS_BYTES: u64 = 64 << 10;
@@ -52,6 +52,8 @@ pub trait Observer {
     fn notice(&mut self, message: &str);
     /// An aux field of the input.
     fn aux(&mut self, name: &[u8], value: &[u8]);
+    /// A key of the input, even if it is left out, with each part of its value that is read.
+    fn key(&mut self, _key: &Key, _part: Option<&Value>) {}
 }
 
 /// What a load has done.
@@ -169,6 +171,11 @@ impl<'a> Loader<'a> {
     fn select(&mut self, reader: &mut Reader<impl Read>) -> Result<Option<Selected>, LoadError> {
         while let Some(record) = reader.next_record()? {
             self.report_progress(reader.offset());
+            match &record {
+                Record::Key(key, value) => self.observer.key(key, Some(value)),
+                Record::Unsupported(key, _) => self.observer.key(key, None),
+                _ => {}
+            }
             return Ok(Some(match record {
                 Record::Aux(name, value) => {
                     self.observer.aux(&name, &value);
@@ -213,7 +220,7 @@ impl<'a> Loader<'a> {
         reader: &mut Reader<impl Read>,
         writer: &mut Writer<'_>,
     ) -> Result<(), LoadError> {
-        let Key { name, expires_ms, .. } = key;
+        let (name, expires_ms) = (key.name.clone(), key.expires_ms);
         if let Value::String(string) = value {
             return Ok(writer.put(value::Key { name, value: value::Value::String(Blob(string)), expires_ms })?);
         }
@@ -229,18 +236,20 @@ impl<'a> Loader<'a> {
             self.counts.expired += 1;
             return Ok(());
         }
-        self.write_large(Spool::new(name, type_name, expires_ms)?, value, reader, writer)
+        self.write_large(&key, value, reader, writer)
     }
 
     fn write_large(
         &mut self,
-        mut spool: Spool,
+        key: &Key,
         first_part: Value,
         reader: &mut Reader<impl Read>,
         writer: &mut Writer<'_>,
     ) -> Result<(), LoadError> {
+        let mut spool = Spool::new(key.name.clone(), first_part.type_name(), key.expires_ms)?;
         spool.append(from_rdb(first_part, !reader.has_more_parts()))?;
         while let Some(mut part) = reader.next_part()? {
+            self.observer.key(key, Some(&part));
             remove_expired_fields(&mut part);
             spool.append(from_rdb(part, !reader.has_more_parts()))?;
             self.report_progress(reader.offset());
@@ -267,7 +276,7 @@ fn remove_expired_fields(value: &mut Value) {
     }
 }
 
-fn count_elements(value: &Value) -> usize {
+pub fn count_elements(value: &Value) -> usize {
     match value {
         Value::String(_) => 1,
         Value::List(elements) | Value::Set(elements) => elements.len(),

@@ -2,12 +2,12 @@
 //!
 //! `load` writes the records of any RDB input to a mesh, and knows nothing of the command line. `import` and `export` are the commands.
 
-mod convert;
-mod databases;
+pub mod convert;
+pub mod databases;
 mod evictions;
 mod export;
 mod import;
-mod load;
+pub mod load;
 
 pub use self::export::{Server, export_rdb};
 pub use self::import::{RdbOptions, Stopped, import_rdb};

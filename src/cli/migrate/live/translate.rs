@@ -1,0 +1,261 @@
+//! Decides what each command of a replication stream means for the mesh.
+//!
+//! The source sends only commands that took effect, mostly in a deterministic form with absolute times. So conditions such as `NX`
+//! can be dropped, and a command on several independent keys can be split.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use keyval_client::command;
+use keyval_commands::Spec;
+
+use super::deadlines::{Change, NEVER};
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    Ignore,
+    Select(u64),
+    Write(Vec<Write>),
+    /// The source has to name the keys.
+    Unknown,
+    /// Keys are deleted without being named. None stands for all databases, or all slots.
+    Flush {
+        database: Option<u64>,
+        slots: Option<Vec<RangeInclusive<u64>>>,
+    },
+    Libraries,
+    SwapDatabases,
+}
+
+#[derive(Debug, PartialEq)]
+pub struct Write {
+    /// The encoded command for the mesh, or None if the written keys must be copied again.
+    pub command: Option<Vec<u8>>,
+    /// Each with its database, in the order of the arguments.
+    pub keys: Vec<(u64, Bytes)>,
+    /// The keys that are only read, by their index.
+    pub read_only: Vec<usize>,
+    pub change: Change,
+}
+
+impl Write {
+    pub fn recopy(keys: Vec<(u64, Bytes)>) -> Self {
+        Self { command: None, keys, read_only: Vec::new(), change: Change::None }
+    }
+
+    fn on(database: u64, arguments: &[&[u8]], key: &Bytes, change: Change) -> Self {
+        Self { command: Some(command(arguments)), change, ..Self::recopy(vec![(database, key.clone())]) }
+    }
+
+    pub fn written(&self) -> impl Iterator<Item = &(u64, Bytes)> {
+        self.keys.iter().enumerate().filter(|(index, _)| !self.read_only.contains(index)).map(|(_, key)| key)
+    }
+}
+
+pub fn translate(database: u64, arguments: &[Bytes]) -> Action {
+    let name = arguments[0].to_ascii_lowercase();
+    let recopy = |keys: &[(u64, &Bytes)]| {
+        Action::Write(vec![Write::recopy(keys.iter().map(|(database, key)| (*database, (*key).clone())).collect())])
+    };
+    let action = match (&name[..], &arguments[1..]) {
+        (b"ping" | b"replconf" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" | b"pfcount", _) => {
+            Some(Action::Ignore)
+        }
+        // The state of idempotent producers does not carry over.
+        (b"xcfgset" | b"xidmprecord", _) => Some(Action::Ignore),
+        (b"select", [index]) => number(index).map(Action::Select),
+        (b"function", _) => Some(Action::Libraries),
+        (b"swapdb", _) => Some(Action::SwapDatabases),
+        (b"flushdb", _) => Some(Action::Flush { database: Some(database), slots: None }),
+        (b"flushall", _) => Some(Action::Flush { database: None, slots: None }),
+        (b"cluster", [verb, slot, ..]) if is(verb, "flushslot") => flush_slots(&[slot.clone(), slot.clone()]),
+        (b"cluster", _) => Some(Action::Ignore),
+        (b"trimslots", [_, _, ranges @ ..]) => flush_slots(ranges),
+        (b"move", [key, to]) => number(to).map(|to| recopy(&[(database, key), (to, key)])),
+        (b"copy", [_, key, options @ ..]) if option(options, "db").is_some() => {
+            option(options, "db").and_then(|to| number(to)).map(|to| recopy(&[(to, key)]))
+        }
+        (b"restore-asking" | b"xdelex" | b"xackdel" | b"xnack", [key, ..]) => Some(recopy(&[(database, key)])),
+        (name, rest) => split(database, name, rest).or_else(|| known(database, name, arguments)).map(Action::Write),
+    };
+    action.unwrap_or(Action::Unknown)
+}
+
+/// The commands that become one command for each key.
+fn split(database: u64, name: &[u8], rest: &[Bytes]) -> Option<Vec<Write>> {
+    let set_all = |pairs: &[Bytes], options: &[Bytes]| {
+        pairs.chunks_exact(2).map(|pair| set(database, &pair[0], &pair[1], options)).collect()
+    };
+    Some(match (name, rest) {
+        (b"del" | b"unlink", keys) => {
+            keys.iter().map(|key| Write::on(database, &[b"DEL", key], key, Change::Replace(NEVER))).collect()
+        }
+        (b"set", [key, value, options @ ..]) => vec![set(database, key, value, options)],
+        (b"mset" | b"msetnx" | b"setnx" | b"getset", pairs) => set_all(pairs, &[]),
+        (b"msetex", [count, rest @ ..]) => {
+            let (pairs, options) = rest.split_at_checked(usize::try_from(number(count)?).ok()?.checked_mul(2)?)?;
+            set_all(pairs, options)
+        }
+        (b"smove", [from, to, member]) => vec![
+            Write::on(database, &[b"SREM", from, member], from, Change::None),
+            Write::on(database, &[b"SADD", to, member], to, Change::None),
+        ],
+        _ => return None,
+    })
+}
+
+/// Keeps only the expiry of the options.
+fn set(database: u64, key: &Bytes, value: &[u8], options: &[Bytes]) -> Write {
+    let mut options = options.iter();
+    while let Some(option) = options.next() {
+        match &option.to_ascii_lowercase()[..] {
+            b"nx" | b"xx" | b"get" => {}
+            b"ifeq" | b"ifne" | b"ifdeq" | b"ifdne" => drop(options.next()),
+            b"keepttl" => return Write::on(database, &[b"SET", key, value, option], key, Change::None),
+            name => {
+                let time = options.next().filter(|_| name == b"pxat");
+                return match time.and_then(|time| Some((time, number(time)?))) {
+                    Some((time, ms)) => {
+                        Write::on(database, &[b"SET", key, value, option, time], key, Change::Replace(ms))
+                    }
+                    None => Write::recopy(vec![(database, key.clone())]),
+                };
+            }
+        }
+    }
+    Write::on(database, &[b"SET", key, value], key, Change::Replace(NEVER))
+}
+
+/// A write that keyval has. A script is not one, because it may touch any key.
+fn known(database: u64, name: &[u8], arguments: &[Bytes]) -> Option<Vec<Write>> {
+    let spec = keyval_commands::resolve(arguments).ok().filter(|spec| spec.writes() && spec.group != "scripting")?;
+    let keys: Vec<_> = keyval_commands::keys(spec, arguments).map(|key| (database, key.clone())).collect();
+    let read_only = (0..keys.len()).filter(|index| is_read_only(spec, *index)).collect();
+    let change = expiry_change(name, arguments);
+    let command = change.map(|_| match name {
+        b"xadd" | b"xtrim" => command(&without_redis_options(arguments)),
+        _ => command(arguments),
+    });
+    (!keys.is_empty()).then(|| vec![Write { command, keys, read_only, change: change.unwrap_or(Change::None) }])
+}
+
+fn is_read_only(spec: &Spec, index: usize) -> bool {
+    (if index == 0 || spec.other_key_flags.is_empty() { spec.key_flags } else { spec.other_key_flags }).contains(&"RO")
+}
+
+/// None for a command that must not be replayed.
+fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
+    match name {
+        b"pexpireat" => number(&arguments[2]).map(Change::Key),
+        b"persist" => Some(Change::Key(NEVER)),
+        b"hpexpireat" => number(&arguments[2]).map(Change::Fields),
+        b"hsetex" => {
+            let options = &arguments[2..arguments.iter().skip(2).position(|argument| is(argument, "fields"))? + 2];
+            match option(options, "pxat") {
+                Some(time) => number(time).map(Change::Fields),
+                None => ["ex", "px", "exat"].iter().all(|unit| option(options, unit).is_none()).then_some(Change::None),
+            }
+        }
+        b"hset" | b"hmset" | b"hdel" => Some(Change::BlindFields),
+        b"rename" | b"renamenx" | b"copy" => Some(Change::Inherit),
+        // Their times are relative or inside a payload.
+        b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"restore" => None,
+        b"hexpire" | b"hpexpire" | b"hexpireat" | b"hgetex" => None,
+        // Their results depend on unnamed keys, or on the server.
+        b"sort" | b"geosearchstore" | b"georadius" | b"georadiusbymember" | b"spop" => None,
+        _ => Some(Change::None),
+    }
+}
+
+/// Removes the options of `XADD` and `XTRIM` that keyval lacks and that do not change the result.
+fn without_redis_options(arguments: &[Bytes]) -> Vec<&Bytes> {
+    let (mut kept, mut rest): (Vec<&Bytes>, _) = (arguments[..2].iter().collect(), &arguments[2..]);
+    while let Some(option) = rest.first() {
+        let (length, is_kept) = match &option.to_ascii_lowercase()[..] {
+            b"keepref" => (1, false),
+            b"idmpauto" | b"limit" => (2, false),
+            b"idmp" => (3, false),
+            b"nomkstream" => (1, true),
+            b"maxlen" | b"minid" if rest.get(1).is_some_and(|sign| sign == "=") => (3, true),
+            b"maxlen" | b"minid" => (2, true),
+            _ => (rest.len(), true),
+        };
+        let (option, others) = rest.split_at(length.min(rest.len()));
+        kept.extend(option.iter().filter(|_| is_kept));
+        rest = others;
+    }
+    kept
+}
+
+fn flush_slots(bounds: &[Bytes]) -> Option<Action> {
+    let slots = bounds.chunks_exact(2).map(|pair| Some(number(&pair[0])?..=number(&pair[1])?));
+    Some(Action::Flush { database: None, slots: Some(slots.collect::<Option<_>>()?) })
+}
+
+fn is(argument: &[u8], name: &str) -> bool {
+    argument.eq_ignore_ascii_case(name.as_bytes())
+}
+
+/// The value of the last option of this name.
+fn option<'a>(options: &'a [Bytes], name: &str) -> Option<&'a Bytes> {
+    options.windows(2).rfind(|pair| is(&pair[0], name)).map(|pair| &pair[1])
+}
+
+fn number(argument: &[u8]) -> Option<u64> {
+    str::from_utf8(argument).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// The commands for the mesh, or the keys to copy again, separated by semicolons.
+    fn effect(line: &str) -> String {
+        let arguments: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
+        let describe = |write: &Write| match &write.command {
+            Some(command) => str::from_utf8(command).unwrap().lines().skip(2).step_by(2).collect::<Vec<_>>().join(" "),
+            None => write.written().map(|(database, key)| format!("<{database} {}>", key.escape_ascii())).collect(),
+        };
+        match translate(0, &arguments) {
+            Action::Write(writes) => writes.iter().map(describe).collect::<Vec<_>>().join("; "),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn commands_are_split_simplified_or_replaced_by_copies() {
+        for (line, expected) in [
+            ("set a 1 ifne keepttl nx", "SET a 1"),
+            ("set a 1 PX 5", "<0 a>"),
+            ("msetex 2 a 1 b 2 nx PXAT 7", "SET a 1 PXAT 7; SET b 2 PXAT 7"),
+            ("unlink a b", "DEL a; DEL b"),
+            ("xadd x keepref idmp p 1 maxlen = 5 limit 9 1-1 idmp v", "xadd x maxlen = 5 1-1 idmp v"),
+            ("sort a by w* store b", "<0 b>"),
+            ("copy a b replace db 3", "<3 b>"),
+            ("move a 2", "<0 a><2 a>"),
+            ("hsetex h ex 5 fields 1 a 1", "<0 h>"),
+            ("trimslots ranges 1 5 9", "Flush { database: None, slots: Some([5..=9]) }"),
+            ("eval script 1 a", "Unknown"),
+            ("json.set a $ 1", "Unknown"),
+        ] {
+            assert_eq!(effect(line), expected, "{line}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2000, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+
+        #[test]
+        fn every_write_names_a_key_whatever_its_arguments(
+            spec in prop::sample::select(keyval_commands::TABLE),
+            rest in prop::collection::vec(prop::sample::select(&["k", "1", "2", "-1", "pxat", "fields", "maxlen", "db"][..]), 0..7),
+        ) {
+            let arguments: Vec<Bytes> = [spec.name].into_iter().chain(rest).map(Bytes::from).collect();
+            if let Action::Write(writes) = translate(0, &arguments) {
+                prop_assert!(writes.iter().all(|write| !write.keys.is_empty()));
+            }
+        }
+    }
+}

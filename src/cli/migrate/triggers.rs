@@ -1,0 +1,86 @@
+//! What the user can do to a running migration: ask for the cut-over, or interrupt it.
+
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, process, thread};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::{Error, Result, report_failure};
+
+/// Who asked for the cut-over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    /// A signal or a flag. A script learns of a failure from the exit code.
+    Script,
+    /// The Enter key. A person can try again.
+    Terminal,
+}
+
+#[derive(Clone, Default)]
+pub struct Triggers {
+    by_script: Arc<AtomicBool>,
+    by_terminal: Arc<AtomicBool>,
+}
+
+impl Triggers {
+    /// From now on SIGUSR1 requests the cut-over, and SIGINT and SIGTERM end the process with a failure.
+    pub fn install(json: bool) -> Result<Self> {
+        let triggers = Self::default();
+        triggers.clone().listen(json).map_err(|error| Error::Input(format!("cannot handle signals: {error}")))?;
+        Ok(triggers)
+    }
+
+    fn listen(self, json: bool) -> io::Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let install = |kind| runtime.block_on(async { signal(kind) });
+        let mut cut_over = install(SignalKind::user_defined1())?;
+        let (mut interrupt, mut terminate) = (install(SignalKind::interrupt())?, install(SignalKind::terminate())?);
+        let listen = async move {
+            loop {
+                tokio::select! {
+                    _ = cut_over.recv() => self.request_cut_over(),
+                    _ = interrupt.recv() => break,
+                    _ = terminate.recv() => break,
+                }
+            }
+        };
+        thread::spawn(move || {
+            runtime.block_on(listen);
+            report_failure(&Error::Interrupted, json);
+            process::exit(1);
+        });
+        Ok(())
+    }
+
+    /// Makes Enter request the cut-over, if the process is in the foreground of a terminal. Returns whether it is.
+    pub fn watch_terminal(&self) -> bool {
+        let is_ours = io::stdin().is_terminal() && !is_background_job();
+        if is_ours {
+            let requested = Arc::clone(&self.by_terminal);
+            let lines = || io::stdin().lines().map_while(io::Result::ok);
+            thread::spawn(move || lines().for_each(|_| requested.store(true, Ordering::Relaxed)));
+        }
+        is_ours
+    }
+
+    pub fn request_cut_over(&self) {
+        self.by_script.store(true, Ordering::Relaxed);
+    }
+
+    /// A script's request stays, so that it outlasts a restart of the copy.
+    pub fn cut_over_request(&self) -> Option<Requester> {
+        match self.by_script.load(Ordering::Relaxed) {
+            true => Some(Requester::Script),
+            false => self.by_terminal.swap(false, Ordering::Relaxed).then_some(Requester::Terminal),
+        }
+    }
+}
+
+/// Reading the terminal would stop such a job. After the name, `stat` has the process group third and the terminal's group sixth.
+fn is_background_job() -> bool {
+    let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    fields.get(2) != fields.get(5)
+}

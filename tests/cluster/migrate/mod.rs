@@ -1,0 +1,21 @@
+//! `keyval migrate`, from real Redis and Valkey servers.
+
+mod faults;
+mod inspection;
+mod live;
+mod refusals;
+mod sources;
+mod tool;
+mod workload;
+
+use self::tool::Tool;
+use crate::mesh::Mesh;
+use crate::rdb::contents::{assert_same, contents};
+
+/// Compares a mesh with a server, without the tool and with it.
+#[track_caller]
+fn assert_migrated(server: &str, mesh: &Mesh, node: usize, databases: &[u8]) {
+    let at = &mesh.nodes[node].client;
+    assert_same(&contents(at, databases), &contents(server, databases), "the mesh");
+    Tool::start(server, at, &["--verify"]).succeeds();
+}

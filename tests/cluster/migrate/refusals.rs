@@ -1,0 +1,88 @@
+//! Sources that are protected or restricted, and what stops a migration.
+
+use super::sources::{self, free_port};
+use super::workload::Workload;
+use super::{Tool, assert_migrated};
+use crate::rdb::data::{DATABASES, run, write_every_type};
+use crate::rdb::server::Program;
+use crate::rdb::{connect, start_mesh};
+use crate::security::certificates::Authority;
+
+#[test]
+fn a_source_without_replication_is_scanned_and_the_copy_is_called_not_live() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &["--rename-command", "PSYNC", ""]));
+    write_every_type(&mut server.client());
+    let tool = Tool::start(&server.address, &mesh.nodes[0].client, &[]).succeeds();
+    assert!(tool.stderr().contains("not live"), "{}", tool.stderr());
+    assert_eq!(tool.last()["live"], false);
+    assert_migrated(&server.address, &mesh, 0, &DATABASES);
+}
+
+#[test]
+fn a_user_that_cannot_write_migrates_over_tls_and_its_password_is_never_printed() {
+    let Some(path) = Program::Redis7.find() else { return };
+    let (authority, port) = (Authority::new("source"), free_port());
+    let (node, client) = (authority.node("server"), authority.client("tool"));
+    let files = ["--tls-cert-file", &node.cert, "--tls-key-file", &node.key, "--tls-ca-cert-file", &authority.file];
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[&["--tls-port", &port], &files[..]].concat()));
+    let rules = "+@read +@connection +@transaction +info +psync +replconf +function|dump +cluster|slots +cluster|nodes";
+    run(&mut server.client(), &format!("ACL SETUSER mover on >s3cret ~* {rules}\nRPUSH a 1"));
+    let (from, at) = (format!("rediss://127.0.0.1:{port}"), &mesh.nodes[0].client);
+    let tls = ["--from-cacert", &authority.file, "--from-cert", &client.cert, "--from-key", &client.key];
+
+    Tool::start(&from, at, &[]).fails_with("--from-cacert");
+    let refused = Tool::start(&from.replace("//", "//mover:wr0ng@"), at, &tls).fails_with("WRONGPASS");
+    assert!(!refused.stderr().contains("wr0ng"));
+    let file = authority.write("password", "s3cret\r\n");
+    let tool = Tool::follow(&from, at, &[&tls[..], &["--from-user", "mover", "--from-password-file", &file]].concat());
+    run(&mut server.client(), "RPUSH a 2\nRENAME a b");
+    assert!(!tool.cut_over().stderr().contains("s3cret"));
+    assert_migrated(&server.address, &mesh, 0, &[0]);
+}
+
+#[test]
+fn a_key_of_an_unsupported_type_stops_the_migration_with_its_name() {
+    let Some(path) = Program::Redis8.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let at = &mesh.nodes[0].client;
+    let tool = Tool::follow(&server.address, at, &[]);
+    run(&mut server.client(), "VADD vectors VALUES 2 1 2 a");
+    tool.fails_with("the key `vectors` of database 0: the value holds data of a module");
+    Tool::start(&server.address, at, &[]).fails_with("the key `vectors` of database 0 has the module type");
+    let tool = Tool::follow(&server.address, at, &["--match", "app:*"]);
+    run(&mut server.client(), "VADD vectors VALUES 2 3 4 b");
+    tool.cut_over();
+}
+
+#[test]
+fn a_write_that_the_mesh_refuses_stops_the_migration_with_the_key_and_the_reason() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let at = &mesh.nodes[0].client;
+    run(&mut connect(at), "ACL SETUSER mover on >secret +@all ~app:*");
+    let tool = Tool::follow(&server.address, at, &["--user", "mover", "--password", "secret"]);
+    run(&mut server.client(), "INCR app:a\nINCR forbidden");
+    tool.fails_with("the key `forbidden` of database 0: NOPERM");
+}
+
+#[test]
+fn a_cut_over_fails_while_the_source_is_written() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let workload = Workload::start(&server.address, false, &["INCR @counter"]);
+    let flags = ["--cut-over", "--cut-over-timeout", "1s"];
+    Tool::start(&server.address, &mesh.nodes[0].client, &flags).fails_with("still being written");
+    workload.stop();
+}
+
+#[test]
+fn mixed_up_addresses_are_refused_before_anything_is_deleted() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let at = &mesh.nodes[0].client;
+    Tool::start(at, at, &["--replace"]).fails_with("is a keyval node");
+    Tool::start(&server.address, &server.address, &["--replace"]).fails_with("is not a keyval node");
+    Tool::start(&format!("redis://{}/3", server.address), at, &[])
+        .fails_with("--from: the URL may name only database 0");
+}
