@@ -26,15 +26,6 @@ write_dump() {
   stop_all
 }
 
-start_mesh() {
-  local node
-  start_keyval "$port" mesh.found=true replication.factor=2 "archive.mode=${ARCHIVE:-behind}"
-  for node in 1 2; do
-    start_keyval $((port + node)) "mesh.join=127.0.0.1:$((port + 30))" "archive.mode=${ARCHIVE:-behind}"
-  done
-  wait_until mesh_is_settled
-}
-
 # time_import KEYS: prints the seconds that the import takes, and checks its result.
 time_import() {
   local start=$EPOCHREALTIME

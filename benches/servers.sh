@@ -55,4 +55,14 @@ mesh_is_settled() {
     "$keyval" ctl --at "127.0.0.1:$port" rolling --check
 }
 
+# Starts three nodes that keep two copies, with the archive mode in ARCHIVE.
+start_mesh() {
+  local node
+  start_keyval "$port" mesh.found=true replication.factor=2 "archive.mode=${ARCHIVE:-behind}"
+  for node in 1 2; do
+    start_keyval $((port + node)) "mesh.join=127.0.0.1:$((port + 30))" "archive.mode=${ARCHIVE:-behind}"
+  done
+  wait_until mesh_is_settled
+}
+
 median() { sort -g | awk '{ all[NR] = $1 } END { printf "%.2f", all[int((NR + 1) / 2)] }'; }

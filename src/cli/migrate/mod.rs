@@ -35,7 +35,7 @@ use super::output::{complain, say};
 
 /// Arguments of `keyval migrate`.
 #[derive(Debug, Args)]
-#[command(after_help = "To cut over, stop the source's writers, then press Enter or send SIGUSR1.")]
+#[command(after_help = "To cut over, stop the source's writers, then type `cutover` or send SIGUSR1.")]
 pub(super) struct Arguments {
     #[command(flatten)]
     source: SourceArguments,

@@ -14,7 +14,7 @@ use super::{Error, Result, report_failure};
 pub enum Requester {
     /// A signal or a flag. A script learns of a failure from the exit code.
     Script,
-    /// The Enter key. A person can try again.
+    /// A line on the terminal. A person can try again.
     Terminal,
 }
 
@@ -54,13 +54,17 @@ impl Triggers {
         Ok(())
     }
 
-    /// Makes Enter request the cut-over, if the process is in the foreground of a terminal. Returns whether it is.
+    /// Makes the line `cutover` request the cut-over, if the process is in the foreground of a terminal. Returns whether it is.
     pub fn watch_terminal(&self) -> bool {
         let is_ours = io::stdin().is_terminal() && !is_background_job();
         if is_ours {
             let requested = Arc::clone(&self.by_terminal);
-            let lines = || io::stdin().lines().map_while(io::Result::ok);
-            thread::spawn(move || lines().for_each(|_| requested.store(true, Ordering::Relaxed)));
+            thread::spawn(move || {
+                for line in io::stdin().lines().map_while(io::Result::ok) {
+                    // A stray Enter must not end the migration of a source that happens to be quiet.
+                    requested.fetch_or(line.trim().eq_ignore_ascii_case("cutover"), Ordering::Relaxed);
+                }
+            });
         }
         is_ours
     }

@@ -99,14 +99,18 @@ impl Attempts<'_> {
         let is_first = !std::mem::replace(&mut self.has_loaded, true);
         follower.load(snapshots)?;
         if is_first {
-            let key = if self.triggers.watch_terminal() { "press Enter or " } else { "" };
+            let key = if self.triggers.watch_terminal() { "type `cutover` or " } else { "" };
             let pid = process::id();
             follower
                 .progress
                 .notice(format_args!("to cut over, stop the source's writers, then {key}run: kill -USR1 {pid}"));
         }
         self.following_since = Some(Instant::now());
-        self.follow(&mut follower)
+        let result = self.follow(&mut follower);
+        if let Err(Error::Restart(_)) = result {
+            follower.settle();
+        }
+        result
     }
 
     fn follow(&self, follower: &mut Follower<'_>) -> Result<()> {
@@ -117,7 +121,7 @@ impl Attempts<'_> {
             follower.progress.enter(Phase::CuttingOver);
             match follower.cut_over(self.cut_over_timeout) {
                 Err(error @ Error::CutOver(_)) if requester == Requester::Terminal => {
-                    follower.progress.notice(format_args!("{error}; press Enter to try again"));
+                    follower.progress.notice(format_args!("{error}; type `cutover` to try again"));
                     follower.progress.enter(Phase::Following);
                 }
                 result => return result,

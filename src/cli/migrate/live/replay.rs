@@ -59,10 +59,7 @@ impl Follower<'_> {
                 self.send(std::mem::take(batch))?;
                 return self.flush(shard, database, slots.as_deref());
             }
-            Action::SwapDatabases => {
-                self.settle();
-                return Err(Error::Restart("the source has run SWAPDB".into()));
-            }
+            Action::SwapDatabases => return Err(Error::Restart("the source has run SWAPDB".into())),
         };
         self.writes += u64::from(writes.iter().any(|write| self.is_from_a_client(write, &arguments[0])));
         writes.into_iter().try_for_each(|write| self.plan(shard, write, batch))
