@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 use std::path::Path;
 
+use keyval::messages::client::Reply;
+
 use crate::mesh::until;
 use crate::rdb::TIMEOUT;
 use crate::rdb::contents::{Contents, contents};
@@ -67,6 +69,7 @@ impl Cluster {
 
     /// Moves a slot key by key, as `redis-cli --cluster reshard` does.
     pub fn move_slot(&self, slot: u16, from: usize, to: usize) {
+        until_reply_has(&self.nodes[to], &["CLUSTER", "INFO"], "cluster_state:ok");
         let (slot, source, target) = (slot.to_string(), &mut self.nodes[from].client(), &mut self.nodes[to].client());
         target.call(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &self.id(from)]).expect("it imports");
         source.call(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &self.id(to)]).expect("it migrates");
@@ -84,8 +87,7 @@ impl Cluster {
     }
 }
 
-fn first_key(reply: keyval::messages::client::Reply) -> Option<String> {
-    use keyval::messages::client::Reply::{Array, Bulk};
-    let Array(keys) = reply else { panic!("{reply:?}") };
-    if let Some(Bulk(key)) = keys.first() { Some(String::from_utf8_lossy(key).into_owned()) } else { None }
+fn first_key(reply: Reply) -> Option<String> {
+    let Reply::Array(keys) = reply else { panic!("{reply:?}") };
+    if let Some(Reply::Bulk(key)) = keys.first() { Some(String::from_utf8_lossy(key).into_owned()) } else { None }
 }

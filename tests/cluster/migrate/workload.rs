@@ -25,6 +25,8 @@ pub const COMMON: &str = "
     SET @saved # PX 200;APPEND @saved x;PERSIST @saved
     MSET @a # %b #
     DEL @a %b;MSETNX @a # %b #
+    MSETNX @a # %b #;SETNX @a 0;SET @a 0 NX;SET @absent 0 XX;SMOVE @set %moved absent
+    MSETEX 2 @m # %n # NX EX 100000;SET @a 0 IFEQ never
     SET @old #;RENAME @old %new
     INCR @counter;COPY @counter %copy REPLACE
     SETBIT @bits # 1;BITOP XOR %xor %xor @bits

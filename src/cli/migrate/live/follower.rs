@@ -20,8 +20,9 @@ use crate::io::clock::wall_ms;
 /// How often the source's primaries are looked up.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The shortest pause between two rounds of copying, in which a busy key collects its marks.
-const RECOPY_PAUSE: Duration = Duration::from_millis(100);
+/// The bounds of the pause between two rounds of copying, in which a busy key collects its marks.
+const MIN_RECOPY_PAUSE: Duration = Duration::from_millis(100);
+const MAX_RECOPY_PAUSE: Duration = Duration::from_secs(2);
 
 pub struct Follower<'a> {
     pub source: &'a mut Source,
@@ -75,8 +76,8 @@ impl<'a> Follower<'a> {
         let start = Instant::now();
         if start >= self.next_recopy {
             self.recopy()?;
-            // Copying gets at most a third of the time, of the source as well.
-            self.next_recopy = Instant::now() + RECOPY_PAUSE.max(2 * start.elapsed());
+            // Dumps block the source, so a slow round is followed by a long pause.
+            self.next_recopy = Instant::now() + (2 * start.elapsed()).clamp(MIN_RECOPY_PAUSE, MAX_RECOPY_PAUSE);
         }
         if start >= self.next_topology_check {
             self.check_topology()?;

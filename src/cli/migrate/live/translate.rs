@@ -158,6 +158,8 @@ fn expiry_change(name: &[u8], arguments: &[Bytes]) -> Option<Change> {
         }
         b"hset" | b"hmset" | b"hdel" => Some(Change::BlindFields),
         b"rename" | b"renamenx" | b"copy" => Some(Change::Inherit),
+        // Redis replicates a duplicate of an idempotent producer too, which added nothing and so still has the ID `*`.
+        b"xadd" if without_redis_options(arguments).len() < arguments.len() && arguments.contains(&"*".into()) => None,
         // Their times are relative or inside a payload.
         b"expire" | b"pexpire" | b"expireat" | b"setex" | b"psetex" | b"getex" | b"restore" => None,
         b"hexpire" | b"hpexpire" | b"hexpireat" | b"hgetex" => None,
@@ -232,6 +234,7 @@ mod tests {
             ("msetex 2 a 1 b 2 nx PXAT 7", "SET a 1 PXAT 7; SET b 2 PXAT 7"),
             ("unlink a b", "DEL a; DEL b"),
             ("xadd x keepref idmp p 1 maxlen = 5 limit 9 1-1 idmp v", "xadd x maxlen = 5 1-1 idmp v"),
+            ("xadd x idmp p 1 * a 1", "<0 x>"),
             ("sort a by w* store b", "<0 b>"),
             ("copy a b replace db 3", "<3 b>"),
             ("move a 2", "<0 a><2 a>"),
