@@ -20,7 +20,7 @@ use crate::cli::backup::scalars::Blob;
 use crate::cli::output::complain;
 use crate::io::clock::wall_ms;
 use crate::messages::client::Reply;
-use crate::messages::status::{Map, Nodes};
+use crate::messages::status::{Location, Map, Nodes};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the mesh may be unavailable.
@@ -75,9 +75,20 @@ impl Target {
         Ok(Door::new(&self.addresses[0], self.options.password.as_deref()))
     }
 
+    pub fn is_zero_pinned(&mut self) -> Result<bool> {
+        // A pinned database can be located only after its first use.
+        self.call(Database::ZERO, &["DBSIZE"])?;
+        let location: Location = self.retry(Database::ZERO, |client| client.json(&["MESH", "LOCATE", "key"]))?;
+        Ok(self.map()?.databases.iter().any(|pinned| pinned.range == location.range))
+    }
+
+    fn map(&mut self) -> Result<Map> {
+        self.retry(Database::ZERO, |client| client.json(&["MESH", "MAP"]))
+    }
+
     /// The databases that the migration covers, each with its target.
     pub fn scope(&mut self, in_source: &BTreeSet<u64>) -> Result<Vec<(u64, Database)>> {
-        let map: Map = self.retry(Database::ZERO, |client| client.json(&["MESH", "MAP"]))?;
+        let map = self.map()?;
         let pinned = map.databases.iter().filter_map(|pinned| Database::new(pinned.database as i64));
         self.selection.scope(in_source, &pinned.chain([Database::ZERO]).collect::<Vec<_>>())
     }

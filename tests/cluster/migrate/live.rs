@@ -46,6 +46,19 @@ fn valkey_is_migrated_under_writes_while_a_node_is_killed() {
     assert_migrated(&server.address, &mesh, 1, &DATABASES);
 }
 
+#[test]
+fn commands_on_several_slots_keep_their_order_in_a_pinned_database_0() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let plan = crate::collections::plan(1).with("KEYVAL__FAILURE_TIMEOUT", "2s");
+    let mesh = crate::collections::start(plan.with("KEYVAL__DATABASES__PIN_ZERO", "true"), 2);
+    let server = sources::start(&path, &[]);
+    let tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
+    let relay: String = (0..100).map(|key| format!("RPUSH k{key} {key}\nRENAME k{key} k{}\n", key + 1)).collect();
+    run(&mut server.client(), &format!("MULTI\n{relay}EXEC"));
+    assert_eq!(tool.cut_over().last()["recopied"], 0);
+    assert_migrated(&server.address, &mesh, 1, &[0]);
+}
+
 /// Runs `change` during the migration of a cluster. It returns how many of the nodes are primaries.
 fn migrate_cluster(program: Program, change: impl FnOnce(&mut Cluster, &Path) -> usize) -> Option<Tool> {
     let path = program.find()?;

@@ -52,8 +52,12 @@ impl Cluster {
     /// Adds a primary without slots, and waits until all nodes know each other.
     pub fn add(&mut self, program: &Path) -> &Server {
         let bus_port = if self.nodes.is_empty() { self.first_bus_port.clone() } else { free_port() };
-        self.nodes.push(start(program, &["--cluster-enabled", "yes", "--cluster-port", &bus_port]));
+        let options =
+            ["--cluster-enabled", "yes", "--cluster-allow-replica-migration", "no", "--cluster-port", &bus_port];
+        self.nodes.push(start(program, &options));
         let (first, new) = (&self.nodes[0], &self.nodes[self.nodes.len() - 1]);
+        // Equal epochs are resolved in the background, which can undo the move of a slot.
+        new.client().call(&["CLUSTER", "SET-CONFIG-EPOCH", &self.nodes.len().to_string()]).expect("a new node");
         if self.nodes.len() > 1 {
             new.client().call(&["CLUSTER", "MEET", "127.0.0.1", port(first), &self.first_bus_port]).expect("it meets");
         }

@@ -31,6 +31,8 @@ pub struct Follower<'a> {
     pub writer: Writer<'a>,
     pub shards: &'a mut [Shard],
     pub slots: Slots,
+    /// Whether the mesh's database 0 is pinned.
+    pub is_zero_pinned: bool,
     pub marks: Marks,
     pub deadlines: Deadlines,
     /// The keys of commands with an unknown outcome. A node that was frozen can apply one late, so the cut-over copies them again.
@@ -55,6 +57,7 @@ impl<'a> Follower<'a> {
             writer,
             shards,
             slots,
+            is_zero_pinned: false,
             marks: Marks::default(),
             deadlines: Deadlines::default(),
             suspects: BTreeSet::new(),

@@ -118,9 +118,9 @@ impl Follower<'_> {
 
     fn send(&mut self, batch: Batch) -> Result<()> {
         for (database, writes) in batch {
+            let is_sharded = database == Database::ZERO && !self.is_zero_pinned;
             // A pinned database has no slots, and all its commands must share one connection.
-            let slot =
-                |write: &Write| if database == Database::ZERO { Slot::of_key(&write.keys[0].1) } else { Slot(0) };
+            let slot = |write: &Write| if is_sharded { Slot::of_key(&write.keys[0].1) } else { Slot(0) };
             let commands: Vec<_> =
                 writes.iter().map(|(write, _)| (slot(write), write.command.as_deref().unwrap_or_default())).collect();
             self.writer.select(database)?;
