@@ -26,7 +26,7 @@ pub const COMMON: &str = "
     MSET @a # %b #
     DEL @a %b;MSETNX @a # %b #
     MSETNX @a # %b #;SETNX @a 0;SET @a 0 NX;SET @absent 0 XX;SMOVE @set %moved absent
-    MSETEX 2 @m # %n # NX EX 100000;SET @a 0 IFEQ never
+    SET @a 0 IFEQ never
     SET @old #;RENAME @old %new
     INCR @counter;COPY @counter %copy REPLACE
     SETBIT @bits # 1;BITOP XOR %xor %xor @bits
@@ -50,11 +50,12 @@ pub const COMMON: &str = "
     MULTI;INCR @counter;RPUSH %audit #;EXEC
     EVAL redis.call('RPUSH',KEYS[2],redis.call('INCR',KEYS[1])) 2 @counter %audit";
 
-/// For a server with several databases.
+/// For a single server. A cluster of Valkey 9.1 runs `MSETEX` on the wrong node.
 pub const STANDALONE: &str = "
     SELECT 2;INCR @counter;RPUSH @list #;LMOVE @list %other LEFT LEFT;SELECT 0
     SET @traveller#x #;MOVE @traveller#x 2
     INCR @counter;COPY @counter %copy DB 2 REPLACE
+    MSETEX 2 @m # %n # NX EX 100000
     PUBLISH news #";
 
 pub const REDIS_8: &str = "
