@@ -30,7 +30,9 @@ const UNCOMPARED: [&str; 3] = ["copy", "flushall", "select"];
 
 fn shared_commands() -> impl Iterator<Item = &'static Spec> {
     let all = TABLE.iter().flat_map(|spec| std::iter::once(*spec).chain(spec.subcommands));
-    all.filter(|spec| !spec.name.starts_with("mesh") && spec.name != "client|maint_notifications")
+    // Valkey has SENTINEL only in sentinel mode, and then no data commands.
+    let is_ours = |name: &str| name.starts_with("mesh") || name.starts_with("sentinel");
+    all.filter(move |spec| !is_ours(spec.name) && spec.name != "client|maint_notifications")
 }
 
 fn sample(spec: &Spec) -> Command {
