@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use indicatif::HumanBytes;
-use keyval_client::command;
+use keyval_client::{Client, command};
 use serde::Serialize;
 
 use super::selection::Selection;
@@ -39,6 +39,8 @@ struct Findings {
     shards: usize,
     /// Why the source would refuse a replica.
     replication_refused: Option<String>,
+    /// Whether the source did not reveal if the user may replicate.
+    replication_unknown: bool,
     /// By database.
     keys: BTreeMap<u64, u64>,
     types: BTreeMap<String, u64>,
@@ -94,6 +96,13 @@ impl Findings {
                 _ => {}
             }
         }
+        if self.replication_refused.is_none() {
+            match psync_permission(&mut source.access.connect(primary)?)? {
+                Permission::Granted => {}
+                Permission::Denied(why) => self.replication_refused = Some(why),
+                Permission::Unknown => self.replication_unknown = true,
+            }
+        }
         Ok(())
     }
 
@@ -142,6 +151,9 @@ impl Findings {
             format!("memory: about {once} for each replica, so {twice} in a mesh with two"),
             match &self.replication_refused {
                 Some(why) => format!("replication: forbidden, so the copy will not be live ({why})"),
+                None if self.replication_unknown => {
+                    "replication: unknown, because the user cannot run ACL DRYRUN".to_owned()
+                }
                 None => "replication: allowed".to_owned(),
             },
         ];
@@ -149,6 +161,36 @@ impl Findings {
         lines.extend(self.problems().is_empty().then(|| "everything carries over".to_owned()));
         lines.join("\n")
     }
+}
+
+enum Permission {
+    Granted,
+    Denied(String),
+    Unknown,
+}
+
+/// Whether the user's ACL rules allow `PSYNC`. A server checks them only for a command with the right number of arguments.
+fn psync_permission(client: &mut Client) -> Result<Permission> {
+    let mut ask = |arguments: &[&str]| client.ask(arguments).map_err(Error::source);
+    if let Reply::Bulk(user) = ask(&["ACL", "WHOAMI"])? {
+        match ask(&["ACL", "DRYRUN", &String::from_utf8_lossy(&user), "PSYNC", "?", "-1"])? {
+            Reply::Bulk(why) => return Ok(Permission::Denied(format!("NOPERM {}", String::from_utf8_lossy(&why)))),
+            Reply::Simple(_) => return Ok(Permission::Granted),
+            _ => {}
+        }
+    }
+    // PSYNC is sent only once the transaction is known to be open, so it cannot start a synchronization.
+    if !matches!(ask(&["MULTI"])?, Reply::Simple(_)) {
+        return Ok(Permission::Unknown);
+    }
+    let reply = ask(&["PSYNC", "?", "-1"])?;
+    ask(&["DISCARD"])?;
+    Ok(match reply {
+        Reply::Error(why) if why.starts_with("NOPERM") => Permission::Denied(why.into_owned()),
+        Reply::Simple(_) => Permission::Granted,
+        // Since Redis 7.0, PSYNC is refused in a transaction before the rules are checked.
+        _ => Permission::Unknown,
+    })
 }
 
 /// From the replies to `MEMORY USAGE` and the length command. The length stands in where the former is forbidden.

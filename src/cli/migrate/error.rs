@@ -37,6 +37,10 @@ pub enum Error {
     Spool(#[from] io::Error),
     #[error("the cut-over failed: {0}")]
     CutOver(String),
+    #[error(
+        "the copy is incomplete, because the mesh evicted {0} keys; give it more memory and run again with --replace"
+    )]
+    Evicted(u64),
     #[error("interrupted before the end; a migration that has written keys needs --replace to run again")]
     Interrupted,
 }

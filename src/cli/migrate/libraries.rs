@@ -16,25 +16,35 @@ use crate::messages::client::Reply;
 pub type Code = BTreeMap<Bytes, Bytes>;
 
 pub struct Libraries {
-    /// The libraries that the migration may delete.
+    /// The libraries that the migration may overwrite and delete.
     owned: BTreeSet<Bytes>,
+    /// Whether it may overwrite the others too.
+    replace: bool,
 }
 
 impl Libraries {
     /// Unless `replace`, refuses a mesh that has other code under a name that the source uses.
     pub fn new(source: &mut Source, target: &mut Target, replace: bool) -> Result<Self> {
         let (theirs, ours) = (of_source(source)?, of_mesh(target)?);
-        let conflict = ours.iter().find(|(name, code)| theirs.get(*name).is_some_and(|other| other != *code));
-        if let Some((name, _)) = conflict.filter(|_| !replace) {
+        let replaces_all = replace && target.selection.is_whole_mesh();
+        let mut libraries = Self { owned: ours.keys().filter(|_| replaces_all).cloned().collect(), replace };
+        libraries.claim(&theirs, &ours).map(|()| libraries)
+    }
+
+    /// Takes over the names that the source uses, unless that would overwrite a user's library.
+    fn claim(&mut self, theirs: &Code, ours: &Code) -> Result<()> {
+        let differs = |name: &Bytes| ours.get(name).is_some_and(|code| *code != theirs[name]);
+        if let Some(name) = theirs.keys().find(|name| !self.replace && !self.owned.contains(*name) && differs(name)) {
             let name = Blob(name.clone());
             return Err(Error::Input(format!("the mesh has another function library {name}; --replace overwrites it")));
         }
-        let replaces_all = replace && target.selection.is_whole_mesh();
-        Ok(Self { owned: ours.into_keys().filter(|_| replaces_all).chain(theirs.into_keys()).collect() })
+        self.owned.extend(theirs.keys().cloned());
+        Ok(())
     }
 
     pub fn copy(&mut self, source: &mut Source, target: &mut Target) -> Result<()> {
         let (theirs, ours) = (of_source(source)?, of_mesh(target)?);
+        self.claim(&theirs, &ours)?;
         for name in ours.keys().filter(|name| self.owned.contains(*name) && !theirs.contains_key(*name)) {
             target.write(Database::ZERO, &[&b"FUNCTION"[..], b"DELETE", name])?;
         }
@@ -43,7 +53,6 @@ impl Libraries {
             let name = Blob(name.clone());
             loaded.map_err(|why| Error::Input(format!("cannot migrate the function library {name}: {why}")))?;
         }
-        self.owned.extend(theirs.into_keys());
         Ok(())
     }
 }

@@ -31,6 +31,7 @@ use self::source::{Source, SourceArguments};
 use self::target::Target;
 use self::triggers::Triggers;
 use super::backup::rdb::databases::DatabaseMapping;
+use super::backup::rdb::evictions::Evictions;
 use super::output::{complain, say};
 
 /// Arguments of `keyval migrate`.
@@ -121,10 +122,15 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     }
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
+    let evictions = Evictions::watch(&mut target.door()?);
     let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
     let is_live = !arguments.scan && follow(&mut migration, &triggers, arguments)?;
     if !is_live {
         scan::copy(&mut migration)?;
+    }
+    let evicted = evictions.report();
+    if evicted > 0 {
+        return Err(Error::Evicted(evicted));
     }
     migration.progress.finish(is_live);
     Ok(true)

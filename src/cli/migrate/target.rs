@@ -133,6 +133,11 @@ impl Target {
             .try_fold(false, |found, (_, database)| Ok(found || self.any_key(database)?.is_some()))
     }
 
+    /// Fails unless the mesh serves every claimed database.
+    pub fn check_available(&mut self) -> Result<()> {
+        self.claimed().into_iter().try_for_each(|(_, database)| self.call(database, &["DBSIZE"]).map(drop))
+    }
+
     fn occupied(&self, from: u64, to: Database, key: &Bytes) -> Error {
         let (key, is_whole) = (Blob(key.clone()), self.selection.is_whole_mesh());
         let advice = match is_whole {

@@ -41,7 +41,10 @@ fn a_stream_that_cannot_resume_starts_again_without_the_keys_that_are_gone() {
     let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &["--enable-debug-command", "yes"]));
     run(&mut server.client(), "SET kept 1\nSET gone 1\nSELECT 3\nSET gone 1");
     let tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
-    run(&mut server.client(), "MULTI\nCLIENT KILL TYPE replica\nDEBUG CHANGE-REPL-ID\nFLUSHALL\nSET kept 2\nEXEC");
+    run(
+        &mut server.client(),
+        "MULTI\nCLIENT KILL TYPE replica\nDEBUG CHANGE-REPL-ID\nFLUSHALL\nMSET kept 2 new 1\nEXEC",
+    );
     assert!(tool.cut_over().has_restarted());
     assert_migrated(&server.address, &mesh, 0, &[0, 3]);
 }
@@ -66,6 +69,45 @@ fn a_source_that_comes_back_empty_does_not_empty_the_mesh() {
     run(&mut server.client(), "MULTI\nCLIENT KILL TYPE replica\nDEBUG CHANGE-REPL-ID\nFLUSHALL\nEXEC");
     tool.fails_with("come back empty");
     assert_eq!(connect(&mesh.nodes[0].client).text(&["GET", "a"]).unwrap(), "1");
+}
+
+#[test]
+fn a_source_that_comes_back_with_few_keys_does_not_replace_the_mesh() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &["--enable-debug-command", "yes"]));
+    run(&mut server.client(), "DEBUG POPULATE 1000");
+    let tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
+    run(&mut server.client(), "MULTI\nCLIENT KILL TYPE replica\nDEBUG CHANGE-REPL-ID\nFLUSHALL\nINCR hits\nEXEC");
+    tool.fails_with("has 1 keys instead of 1000");
+    assert_eq!(connect(&mesh.nodes[0].client).text(&["GET", "key:7"]).unwrap(), "value:7");
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn a_cut_over_fails_if_the_mesh_is_down() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let mut tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
+    run(&mut server.client(), "SET a 1");
+    tool.until("the write is applied", |line| line["commands"] == 1 && line["lag_bytes"] == 0);
+    mesh.kill(0);
+    tool.signal(Signal::USR1);
+    tool.fails_with("the mesh: ");
+}
+
+#[test]
+fn a_source_over_maxmemory_is_scanned_and_verified_and_copying_again_waits() {
+    let Some(path) = Program::Redis7.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let at = &mesh.nodes[0].client;
+    let tool = Tool::follow(&server.address, at, &[]);
+    run(&mut server.client(), "MULTI\nRPUSH a 2 1\nSORT a STORE b\nCONFIG SET maxmemory 1\nEXEC");
+    until_reply_has(&server, &["INFO", "errorstats"], "errorstat_OOM");
+    run(&mut server.client(), "CONFIG SET maxmemory 0");
+    tool.cut_over();
+    run(&mut server.client(), "CONFIG SET maxmemory 1");
+    Tool::start(&server.address, at, &["--verify"]).succeeds();
+    assert_eq!(Tool::start(&server.address, at, &["--scan", "--replace"]).succeeds().last()["keys"], 2);
 }
 
 #[test]

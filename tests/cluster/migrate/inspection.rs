@@ -69,3 +69,18 @@ fn check_reports_types_commands_and_memory_without_a_mesh() {
     assert!(report["unmapped_databases"][0].as_str().unwrap().contains("--db 20:TO"), "{report}");
     assert!(report["replication_refused"].as_str().unwrap().starts_with("NOPERM"), "{report}");
 }
+
+#[test]
+fn check_finds_that_the_user_may_not_replicate_and_starts_no_synchronization() {
+    for path in [Program::Redis7, Program::Valkey].into_iter().filter_map(|program| program.find()) {
+        let server = sources::start(&path, &[]);
+        for (rules, is_refused) in [("", false), ("-acl", false), ("-acl -multi", false), ("-psync -sync", true)] {
+            run(&mut server.client(), format!("ACL SETUSER mover on >secret ~* +@all {rules}").trim_end());
+            let from = format!("redis://mover:secret@{}", server.address);
+            let report = Tool::start(&from, &server.address, &["--check"]).succeeds().last();
+            assert_eq!(report["replication_refused"].is_string(), is_refused, "{rules}: {report}");
+            assert_eq!(report["replication_unknown"], rules.contains("-acl"), "{rules}: {report}");
+        }
+        assert!(server.client().text(&["INFO", "stats"]).unwrap().contains("sync_full:0"));
+    }
+}

@@ -184,6 +184,10 @@ fn expiry_on_the_source_does_not_hold_up_the_cut_over_and_wait_does_not_count_th
     let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
     let client = &mut server.client();
     (1..600).for_each(|number| run(client, &format!("SET k{number} v PX {}", number * 200)));
+    for number in 1..300 {
+        let expire = |key: &str| format!("HSETEX {key} PX {} FIELDS 1 f{number} v", number * 400);
+        run(client, &format!("{}\n{}", expire("shared"), expire(&format!("h{number}"))));
+    }
     let tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
     run(client, "SET a 1");
     assert_eq!(client.call(&["WAIT", "1", "1500"]).unwrap(), keyval::messages::client::Reply::Integer(0));

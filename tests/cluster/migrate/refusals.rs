@@ -1,11 +1,14 @@
 //! Sources that are protected or restricted, and what stops a migration.
 
+use rustix::process::Signal;
+
 use super::sources::{self, free_port};
 use super::workload::Workload;
 use super::{Tool, assert_migrated};
+use crate::mesh::until;
 use crate::rdb::data::{DATABASES, run, write_every_type};
 use crate::rdb::server::Program;
-use crate::rdb::{connect, start_mesh};
+use crate::rdb::{TIMEOUT, connect, start_mesh};
 use crate::security::certificates::Authority;
 
 #[test]
@@ -74,6 +77,57 @@ fn a_cut_over_fails_while_the_source_is_written() {
     let flags = ["--cut-over", "--cut-over-timeout", "1s"];
     Tool::start(&server.address, &mesh.nodes[0].client, &flags).fails_with("still being written");
     workload.stop();
+}
+
+#[test]
+fn a_cut_over_fails_while_a_client_deletes_from_a_hash_whose_other_fields_expire() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let client = &mut server.client();
+    (0..5000).for_each(|field| run(client, &format!("HSET h {field} v")));
+    let mut tool = Tool::follow(&server.address, &mesh.nodes[0].client, &["--cut-over-timeout", "1s"]);
+    run(client, "HPEXPIRE h 100 FIELDS 1 0");
+    tool.until("the expiry is set", |line| line["commands"] == 1);
+    tool.signal(Signal::USR1);
+    let mut fields = 1..;
+    until("the cut-over ends", TIMEOUT, || {
+        run(client, &format!("HDEL h {}", fields.next().unwrap()));
+        ["done", "failed"].iter().any(|phase| tool.last()["phase"] == *phase)
+    });
+    tool.fails_with("still being written");
+}
+
+#[test]
+fn a_library_that_the_source_loads_later_does_not_overwrite_one_of_the_mesh() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &[]));
+    let at = &mesh.nodes[0].client;
+    let library = |result| format!("#!lua name=lib\nredis.register_function('f', function() return '{result}' end)");
+    connect(at).call(&["FUNCTION", "LOAD", &library("mine")]).unwrap();
+    let tool = Tool::follow(&server.address, at, &[]);
+    server.client().call(&["FUNCTION", "LOAD", &library("theirs")]).unwrap();
+    tool.fails_with("another function library");
+    assert_eq!(connect(at).text(&["FCALL", "f", "0"]).unwrap(), "mine");
+}
+
+#[test]
+fn a_psync_that_fails_without_being_forbidden_does_not_fall_back_to_a_scan() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let options = ["--rename-command", "PSYNC", "", "--rename-command", "LSET", "PSYNC"];
+    let (mesh, server) = (start_mesh(1, 1), sources::start(&path, &options));
+    Tool::start(&server.address, &mesh.nodes[0].client, &[]).fails_with("PSYNC failed: ERR");
+}
+
+#[test]
+fn a_migration_fails_if_the_mesh_evicts_keys() {
+    let Some(path) = Program::Valkey.find() else { return };
+    let plan = crate::collections::plan(1).with("KEYVAL__FAILURE_TIMEOUT", "2s").with("KEYVAL__MEMORY__MAX", "8MiB");
+    let mesh = crate::collections::start(plan.with("KEYVAL__MEMORY__POLICY", "allkeys-lru"), 1);
+    let server = sources::start(&path, &[]);
+    (0..400).for_each(|key| run(&mut server.client(), &format!("SETRANGE key-{key} 60000 x")));
+    for mode in ["--cut-over", "--scan"] {
+        Tool::start(&server.address, &mesh.nodes[0].client, &[mode, "--replace"]).fails_with("the copy is incomplete");
+    }
 }
 
 #[test]

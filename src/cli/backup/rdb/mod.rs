@@ -4,7 +4,7 @@
 
 pub mod convert;
 pub mod databases;
-mod evictions;
+pub mod evictions;
 mod export;
 mod import;
 pub mod load;

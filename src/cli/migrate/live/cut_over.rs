@@ -39,7 +39,8 @@ impl Follower<'_> {
         if self.writes != writes {
             return Err(Error::CutOver("the source is still being written; stop all its writers".into()));
         }
-        self.repair()
+        self.repair()?;
+        self.target.check_available()
     }
 
     /// Copies every key that may be wrong.

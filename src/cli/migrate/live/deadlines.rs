@@ -9,6 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use keyval_engine::rdb::Value;
 use rustc_hash::FxHashMap;
 
+use super::field_expiry::FieldExpiry;
 use super::marks::Key;
 
 /// No deadline.
@@ -39,6 +40,7 @@ pub struct Deadlines {
     keys: FxHashMap<u64, u64>,
     fields: FxHashMap<u64, u64>,
     len_after_pruning: usize,
+    pub field_expiry: FieldExpiry,
 }
 
 impl Deadlines {
@@ -57,13 +59,19 @@ impl Deadlines {
         }
     }
 
-    pub fn earliest(&self, key: &Key) -> u64 {
+    /// The deadline of the key itself.
+    pub fn of_key(&self, key: &Key) -> u64 {
+        self.get(key).0
+    }
+
+    fn earliest(&self, key: &Key) -> u64 {
         let (of_key, of_fields) = self.get(key);
         of_key.min(of_fields)
     }
 
     /// Records a value, or with `is_first` false a further part of it.
     pub fn record(&mut self, key: &Key, expires_ms: Option<u64>, value: &Value, is_first: bool) {
+        self.field_expiry.record(key, value);
         let fields = if let Value::Hash(fields) = value { &fields[..] } else { &[] };
         let earlier = (!is_first).then(|| self.get(key).1);
         let of_fields = fields.iter().filter_map(|field| field.expires_ms).chain(earlier).min();

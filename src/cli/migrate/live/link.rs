@@ -71,7 +71,7 @@ impl Link {
             }
             _ => None,
         };
-        let position = position.ok_or_else(|| Error::NoReplication(format!("PSYNC: {reply}")))?;
+        let position = position.ok_or_else(|| psync_failure(&reply))?;
         let offset = position.offset;
         self.feed.state().record_applied(offset);
         self.feed.state().received = position;
@@ -93,7 +93,8 @@ impl Link {
         client.send(&command(&["PSYNC", replication_id, offset])).map_err(Error::source)?;
         let reply = next_line(&mut client)?;
         match reply.strip_prefix('-').map(Error::refusal) {
-            Some(Error::Source(why)) => Err(Error::NoReplication(why)),
+            Some(Error::Source(why)) if forbids_command(&why) => Err(Error::NoReplication(why)),
+            Some(Error::Source(why)) => Err(psync_failure(&why)),
             Some(temporary) => Err(temporary),
             None => Ok((client, reply)),
         }
@@ -214,6 +215,17 @@ impl Link {
         state.forget_unreceived();
         Ok(client)
     }
+}
+
+/// Whether an error reply says that the command is not offered, rather than that it has failed.
+fn forbids_command(why: &str) -> bool {
+    let phrases = ["noperm", "unknown command", "disabled", "unsupported", "not supported", "not allowed"];
+    let why = why.to_ascii_lowercase();
+    phrases.iter().any(|phrase| why.contains(phrase))
+}
+
+fn psync_failure(reply: &str) -> Error {
+    Error::Source(format!("PSYNC failed: {reply}; try again, or use --scan for a copy that is not live"))
 }
 
 /// Skips the empty lines with which the source keeps the connection alive while it prepares a snapshot.

@@ -6,8 +6,10 @@
 //! early (`deadlines`) and slots that move (`slots`). docs/decisions has the reasons.
 
 mod cut_over;
+mod data_loss;
 mod deadlines;
 mod feed;
+mod field_expiry;
 mod follower;
 mod link;
 mod marks;
@@ -41,22 +43,19 @@ const STABLE: Duration = Duration::from_secs(60);
 struct Attempts<'a> {
     triggers: &'a Triggers,
     cut_over_timeout: Duration,
-    /// Whether an attempt has written to the mesh.
-    has_loaded: bool,
-    /// Whether the mesh had selected keys when the last attempt ended.
-    had_keys: bool,
+    /// The replication ids of the data in the mesh. None until an attempt has written to it.
+    copied: Option<Vec<String>>,
     following_since: Option<Instant>,
 }
 
 /// Returns once the cut-over is complete.
 pub(super) fn run(migration: &mut Migration, triggers: &Triggers, cut_over_timeout: Duration) -> Result<()> {
-    let mut attempts =
-        Attempts { triggers, cut_over_timeout, has_loaded: false, had_keys: false, following_since: None };
+    let mut attempts = Attempts { triggers, cut_over_timeout, copied: None, following_since: None };
     let mut failures = 0;
     loop {
         let why = match attempts.attempt(migration) {
             Err(Error::Restart(why)) => why,
-            Err(Error::NoReplication(why)) if attempts.has_loaded => return Err(Error::Source(why)),
+            Err(Error::NoReplication(why)) if attempts.copied.is_some() => return Err(Error::Source(why)),
             result => return result,
         };
         let was_stable = attempts.following_since.take().is_some_and(|since| since.elapsed() > STABLE);
@@ -67,7 +66,6 @@ pub(super) fn run(migration: &mut Migration, triggers: &Triggers, cut_over_timeo
         migration.progress.notice(format_args!("{why}; starting the copy again"));
         thread::sleep(Duration::from_secs(failures.into()));
         migration.source.discover()?;
-        attempts.had_keys = migration.target.has_keys()?;
     }
 }
 
@@ -88,15 +86,14 @@ impl Attempts<'_> {
         });
         migration.progress.enter(Phase::Receiving);
         let snapshots = snapshot::receive(shards)?;
-        let databases = migration.source.databases()?;
-        if self.has_loaded && self.had_keys && databases.is_empty() {
-            let why = "it has come back empty, so the mesh is left as it was; run again with --replace to empty it too";
-            return Err(Error::Source(why.into()));
+        if let Some(copied) = &self.copied {
+            data_loss::check(migration, shards, copied)?;
         }
+        let is_first = self.copied.replace(data_loss::replication_ids(shards)).is_none();
+        let databases = migration.source.databases()?;
         migration.target.claim_all(&databases, false)?;
         let mut door = migration.target.door()?;
         let mut follower = Follower::new(migration, shards, slots, Writer::new(&mut door));
-        let is_first = !std::mem::replace(&mut self.has_loaded, true);
         follower.load(snapshots)?;
         if is_first {
             let key = if self.triggers.watch_terminal() { "type `cutover` or " } else { "" };
@@ -109,6 +106,8 @@ impl Attempts<'_> {
         let result = self.follow(&mut follower);
         if let Err(Error::Restart(_)) = result {
             follower.settle();
+            // A failover that was followed has changed an id.
+            self.copied = Some(data_loss::replication_ids(follower.shards));
         }
         result
     }

@@ -9,7 +9,6 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use keyval_types::{Database, Slot};
 
-use super::deadlines::{Change, NEVER};
 use super::follower::Follower;
 use super::marks::{Key, State};
 use super::translate::{Action, Write, translate};
@@ -61,16 +60,21 @@ impl Follower<'_> {
             }
             Action::SwapDatabases => return Err(Error::Restart("the source has run SWAPDB".into())),
         };
-        self.writes += u64::from(writes.iter().any(|write| self.is_from_a_client(write, &arguments[0])));
+        let from_clients = writes.iter().filter(|write| self.observe(write, arguments)).count();
+        self.writes += u64::from(from_clients > 0);
         writes.into_iter().try_for_each(|write| self.plan(shard, write, batch))
     }
 
-    /// Whether the write changes a selected key, and is not the deletion of something that has expired.
-    fn is_from_a_client(&self, write: &Write, name: &[u8]) -> bool {
-        let is_deletion = write.change == Change::Replace(NEVER) || write.change == Change::BlindFields;
-        let may_be_expiry = is_deletion && [&b"DEL"[..], b"UNLINK", b"HDEL"].contains(&name);
-        let is_expiry = |key: &Key| may_be_expiry && self.deadlines.earliest(key) <= self.target.latest_ms();
-        write.written().any(|key| self.is_selected(key) && !is_expiry(key))
+    /// Returns whether the write changes a selected key, and is not the deletion of something that has expired.
+    fn observe(&mut self, write: &Write, arguments: &[Bytes]) -> bool {
+        if !write.written().any(|key| self.is_selected(key)) {
+            return false;
+        }
+        let now_ms = self.target.latest_ms();
+        let have_fields_expired = self.deadlines.field_expiry.observe(write, arguments, now_ms);
+        let has_key_expired = matches!(&arguments[0][..], b"DEL" | b"UNLINK")
+            && write.written().all(|key| self.deadlines.of_key(key) <= now_ms);
+        !have_fields_expired && !has_key_expired
     }
 
     fn is_selected(&self, key: &Key) -> bool {

@@ -1,7 +1,7 @@
 //! Reads keys from the source with `DUMP`, following the redirections of a cluster.
 //!
-//! Each request is a transaction, so a value, its expiry and the replication offset are of one instant. The replies are read one
-//! at a time, so only one value is in memory.
+//! A request with a position is a transaction, so a value, its expiry and the replication offset are of one instant. Other requests
+//! are not, because Redis 7.0 refuses transactions while it is over `maxmemory`. Only one value is in memory at a time.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ impl Dump {
 /// Receives a key, and the position at which it was read if that was asked for and the server is a primary.
 type Visitor<'a> = &'a mut dyn FnMut(Dump, Option<&Position>) -> Result<()>;
 
-/// One transaction.
+/// One transaction, or without a position one key.
 struct Request {
     keys: Vec<Bytes>,
     /// Where a redirection points, and whether it was `ASK`.
@@ -109,10 +109,11 @@ impl Reading {
         client.send(&commands.concat().concat()).map_err(Error::source)?;
         let mut retries = Vec::new();
         for (Request { keys, .. }, commands) in requests.into_iter().zip(&commands) {
-            let Some(why) = receive_refusal(client, commands.len())? else {
-                self.receive_results(client, keys, visit)?;
-                continue;
+            let refusal = match self.with_position {
+                true => self.receive_transaction(client, &keys, commands.len(), visit)?,
+                false => self.receive_key(client, &keys[0], commands.len(), visit)?,
             };
+            let Some(why) = refusal else { continue };
             let redirection = match why.split(' ').collect::<Vec<_>>()[..] {
                 [code @ ("MOVED" | "ASK"), _, to] => Some((with_brackets(to).to_string(), code == "ASK")),
                 ["TRYAGAIN", ..] => None,
@@ -125,37 +126,70 @@ impl Reading {
 
     fn commands(self, request: &Request) -> Vec<Vec<u8>> {
         let expiry: &[u8] = if self.has_exact_expiry { b"PEXPIRETIME" } else { b"PTTL" };
-        let mut commands = Vec::new();
-        commands.extend(matches!(request.redirection, Some((_, true))).then(|| command(&["ASKING"])));
-        commands.push(command(&["MULTI"]));
-        commands.extend(self.with_position.then(|| command(&["INFO", "replication"])));
-        commands.extend(request.keys.iter().flat_map(|key| [command(&[b"DUMP", &key[..]]), command(&[expiry, key])]));
-        commands.push(command(&["EXEC"]));
-        commands
+        let asking = matches!(request.redirection, Some((_, true))).then(|| command(&["ASKING"]));
+        let reads = request.keys.iter().flat_map(|key| [command(&[b"DUMP", &key[..]]), command(&[expiry, key])]);
+        if !self.with_position {
+            // Outside a transaction, ASKING covers one command.
+            return reads.flat_map(|read| asking.clone().into_iter().chain([read])).collect();
+        }
+        let start = [command(&["MULTI"]), command(&["INFO", "replication"])];
+        asking.into_iter().chain(start).chain(reads).chain([command(&["EXEC"])]).collect()
     }
 
-    fn receive_results(self, client: &mut Client, keys: Vec<Bytes>, visit: Visitor<'_>) -> Result<()> {
+    /// Visits the key, or returns the first error among the replies.
+    fn receive_key(
+        self,
+        client: &mut Client,
+        key: &Bytes,
+        commands: usize,
+        visit: Visitor<'_>,
+    ) -> Result<Option<String>> {
+        let mut replies = (0..commands).map(|_| client.receive().map_err(Error::source)).collect::<Result<Vec<_>>>()?;
+        if let Some(Reply::Error(why)) = replies.iter().find(|reply| matches!(reply, Reply::Error(_))) {
+            return Ok(Some(why.to_string()));
+        }
+        // Each half of the replies ends with that of a read.
+        let (expiry, payload) = (replies.remove(commands - 1), replies.remove(commands / 2 - 1));
+        visit(self.dump(key, payload, &expiry), None).map(|()| None)
+    }
+
+    /// Visits the keys, or returns why the transaction was not run.
+    fn receive_transaction(
+        self,
+        client: &mut Client,
+        keys: &[Bytes],
+        commands: usize,
+        visit: Visitor<'_>,
+    ) -> Result<Option<String>> {
+        if let Some(why) = receive_refusal(client, commands)? {
+            return Ok(Some(why));
+        }
         let mut receive = |key: &Bytes| match client.receive().map_err(Error::source)? {
             Reply::Error(why) => Err(self.refusal(key, &why)),
             reply => Ok(reply),
         };
-        let position = match self.with_position.then(|| receive(&keys[0])).transpose()? {
-            Some(Reply::Bulk(info)) => Info::parse(&String::from_utf8_lossy(&info)).position(),
+        let position = match receive(&keys[0])? {
+            Reply::Bulk(info) => Info::parse(&String::from_utf8_lossy(&info)).position(),
             _ => None,
         };
         for key in keys {
-            let (payload, expiry) = (receive(&key)?, receive(&key)?);
-            let mut dump = Dump::new(key, payload, &expiry);
-            if !self.has_exact_expiry {
-                dump.expires_ms = dump.expires_ms.map(|ttl| wall_ms() + ttl);
-            }
-            visit(dump, position.as_ref())?;
+            let (payload, expiry) = (receive(key)?, receive(key)?);
+            visit(self.dump(key, payload, &expiry), position.as_ref())?;
         }
-        Ok(())
+        Ok(None)
+    }
+
+    fn dump(self, key: &Bytes, payload: Reply, expiry: &Reply) -> Dump {
+        let mut dump = Dump::new(key.clone(), payload, expiry);
+        if !self.has_exact_expiry {
+            dump.expires_ms = dump.expires_ms.map(|ttl| wall_ms() + ttl);
+        }
+        dump
     }
 
     fn refusal(self, key: &Bytes, why: &str) -> Error {
         match Error::refusal(why) {
+            Error::Source(why) if why.starts_with("OOM") => Error::Unavailable(why),
             Error::Source(why) => Error::key(self.database, key, format_args!("the source refuses to dump it: {why}")),
             temporary => temporary,
         }
