@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Compares the data types of keyval and Valkey on one node each, and prints Markdown tables. docs/performance.md has the method.
 #
-#   benches/data-types.sh [cpu] [memory] [stalls] [tls]
+#   benches/data-types.sh [cpu] [memory] [stalls] [tls] [baseline]
 #
 # KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH, and openssl for tls.
+# `baseline` compares GET and SET with another build of keyval, which KEYVAL_BASELINE names.
 set -euo pipefail
 
 rounds=${ROUNDS:-5}
@@ -52,9 +53,9 @@ cost() {
   echo $((($(cpu_ns "${pids[$server]}") - before) / requests))
 }
 
-# Prints the CPU table for the commands on the standard input.
+# Prints the CPU table for the commands on the standard input. PEER is the name of the second server.
 compare_costs() {
-  printf '| Command | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
+  printf '| Command | keyval, µs | %s, µs | Ratio |\n|---|--:|--:|--:|\n' "${PEER:-Valkey}"
   local command arguments
   while read -r command; do
     read -ra arguments <<<"${command//N/__rand_int__}"
@@ -153,6 +154,15 @@ stalls() {
   stop_all
 }
 
+baseline() {
+  start_keyval "$port" mesh.found=true replication.factor=1
+  keyval=${KEYVAL_BASELINE:?} start_keyval $((port + 1)) mesh.found=true replication.factor=1
+  wait_for "$port"
+  wait_for $((port + 1))
+  PEER=Baseline compare_costs <<<$'set key:N value\nget key:N'
+  stop_all
+}
+
 [ $# -gt 0 ] || set -- cpu memory stalls tls
 for part in "$@"; do
   case $part in
@@ -160,6 +170,7 @@ for part in "$@"; do
     memory) memory ;;
     stalls) stalls ;;
     tls) tls ;;
+    baseline) baseline ;;
     *) echo "unknown part: $part" >&2 && exit 2 ;;
   esac
   echo
