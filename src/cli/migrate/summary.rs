@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn both_encodings_of_a_hyperloglog_have_the_same_registers() {
         let sparse = [&b"HYLL\x01\0\0\0cachedXX"[..], &[0x00, 0x88, 0x7f, 0xfd]].concat();
-        let mut dense = [&b"HYLL\0\0\0\0otherXXX"[..], &[0; 12_288]].concat();
+        let mut dense = [&b"HYLL\0\0\0\0otherabc"[..], &[0; 12_288]].concat();
         dense[HYPERLOGLOG_HEADER_BYTES] = 3 << 6;
         assert_eq!(hyperloglog_registers(&sparse).unwrap()[..3], [0, 3, 0]);
         assert_eq!(hyperloglog_registers(&sparse), hyperloglog_registers(&dense));
