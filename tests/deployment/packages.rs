@@ -123,10 +123,12 @@ fn cargo_installs_a_working_binary_from_a_git_url() {
     // Without a target directory, Cargo would build in TMPDIR, which may be in memory.
     let target =
         env::var_os("CARGO_TARGET_DIR").map_or_else(|| in_checkout("target"), |path| Path::new(checkout).join(path));
+    // Cargo does not notice changes in a git source, so a build of another commit must not be reused.
+    let build = tempfile::tempdir_in(target).unwrap();
     let mut install = Command::new(env!("CARGO"));
     install.args(["install", "--locked", "--git", &format!("file://{checkout}"), "--rev", commit.trim(), "keyval"]);
     install.args(env::var("KEYVAL_INSTALL_FLAGS").unwrap_or_default().split_whitespace());
-    run(install.arg("--root").arg(root.path()).env("CARGO_TARGET_DIR", target.join("install")).current_dir(&root));
+    run(install.arg("--root").arg(root.path()).env("CARGO_TARGET_DIR", build.path()).current_dir(&root));
     assert_eq!(fs::read_dir(root.path().join("bin")).unwrap().count(), 1);
     assert_local_mesh_serves(&root.path().join("bin/keyval"));
 }
