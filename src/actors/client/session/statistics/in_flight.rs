@@ -1,6 +1,6 @@
 //! Follows a parsed command from its dispatch to its reply, and a direct write until it is replicated.
 //!
-//! A command that is dispatched again starts anew, so it is counted once. The time in which a command is blocked does not count.
+//! A command that is dispatched again restarts, so it is counted once. The time in which a command is blocked does not count.
 //!
 //! Of the commands that wait in the batch, each one that is not cheap is blamed for its whole wait. A cheap one is blamed only if all
 //! are cheap, and only for the time since the reply before it.
