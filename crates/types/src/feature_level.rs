@@ -37,9 +37,12 @@ impl FeatureLevel {
     /// Adds the replicated event history, clock comparison in heartbeats, and the reports of `MESH TOP` and its relatives.
     pub const OBSERVABILITY: Self = Self(7);
 
+    /// Lets nodes forward client commands to each other in batches.
+    pub const BATCHED_FORWARDING: Self = Self(8);
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
-    pub const HIGHEST: Self = Self::OBSERVABILITY;
+    pub const HIGHEST: Self = Self::BATCHED_FORWARDING;
 
     /// The peer protocol version of this level.
     pub const fn protocol_version(self) -> u16 {
