@@ -9,6 +9,8 @@ pub mod chain;
 pub mod changes;
 pub mod client;
 pub mod config;
+#[doc(hidden)]
+pub mod cross_range;
 pub mod election;
 pub mod events;
 pub mod follow;

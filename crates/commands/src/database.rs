@@ -4,7 +4,7 @@
 //! port, a command without keys still covers only what this node heads, because cluster clients send it to every node.
 
 use bytes::Bytes;
-use keyval_engine::commands::KeyMap;
+use keyval_engine::commands::{Args, Call, KeyMap, arg_list};
 use keyval_engine::resp::{self, ProtocolError};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{Reply, WordList};
@@ -25,17 +25,41 @@ pub struct Layout {
     pub sharded: usize,
     /// The number of ranges that exist, pinned ones included.
     pub total: usize,
+    /// The selected database.
+    pub database: Database,
+    /// Whether the mesh has cross-range transactions.
+    pub coordinates: bool,
 }
 
 impl Layout {
     /// The layout by a dictionary.
     pub fn of(dictionary: &Dictionary, database: Database) -> Self {
-        Self { map: dictionary.key_map(database), sharded: dictionary.sharded_ranges(), total: dictionary.chains.len() }
+        let (sharded, total) = (dictionary.sharded_ranges(), dictionary.chains.len());
+        let coordinates = dictionary.feature_level() >= FeatureLevel::CROSS_RANGE;
+        Self { map: dictionary.key_map(database), sharded, total, database, coordinates }
     }
 
     /// The layout that a node assumes from its own settings, before it has a dictionary.
     pub fn assumed(sharded: usize, pin_zero: bool, database: Database) -> Self {
-        Self { map: KeyMap::of_database(database, sharded, pin_zero), sharded, total: sharded }
+        Self {
+            map: KeyMap::of_database(database, sharded, pin_zero),
+            sharded,
+            total: sharded,
+            database,
+            coordinates: true,
+        }
+    }
+
+    /// The range that can run a command on the client port by itself, or else the database's spanning range. None for a command without
+    /// keys that any range can run.
+    pub(super) fn range_for(self, call: Call<'_>) -> Option<RangeId> {
+        let mut ranges = call.keys().map(|key| self.map.range_of(key));
+        let first = ranges.next();
+        let spans = call.leaves_database(self.database)
+            || call.leaves_slot(self.map)
+            || !call.command.is_keyed() && !self.map.is_pinned()
+            || ranges.any(|range| Some(range) != first);
+        if spans { Some(self.database.spanning_range()) } else { first }
     }
 }
 
@@ -60,6 +84,9 @@ fn parse_index(argument: &[u8]) -> Result<Database, Reply> {
 /// # Errors
 /// The error reply, when the command cannot be run.
 pub fn plan_in(spec: &Spec, arguments: WordList, layout: Layout, reach: Reach<'_>) -> Result<Plan, Reply> {
+    if let Some(range) = coordinated_range(spec, &arguments, layout, reach) {
+        return Ok(one(spec, arguments, range));
+    }
     match (spec.name, layout.map, reach) {
         ("flushall" | "mesh|stamps", ..) => plan(spec, arguments, layout.total, reach),
         ("mesh|follow", ..) => plan_follow(spec, arguments, layout),
@@ -69,6 +96,21 @@ pub fn plan_in(spec: &Spec, arguments: WordList, layout: Layout, reach: Reach<'_
             let sharded = &headed[..headed.partition_point(|range| usize::from(range.0) < ranges)];
             plan(spec, arguments, ranges, Reach::Node(sharded))
         }
+    }
+}
+
+/// The range of a command whose keys need not share a slot or a database, because a coordinator can run it if no single range can.
+fn coordinated_range(spec: &Spec, arguments: &[Bytes], layout: Layout, reach: Reach<'_>) -> Option<RangeId> {
+    let Work::Data(route, command) = spec.work else { return None };
+    if !layout.coordinates || arguments.len() > command.work.max_arguments {
+        return None;
+    }
+    let args = arg_list(arguments);
+    let call = Call { command, args: Args(&args) };
+    match reach {
+        Reach::Mesh if route == Route::Keys => layout.range_for(call),
+        Reach::Node(_) if layout.map.shared_range(call.keys()).is_err() => None,
+        _ => call.leaves_database(layout.database).then(|| layout.database.spanning_range()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `MULTI`, `EXEC` and `WATCH` on the side of the connection.
 //!
 //! [`Transaction`] queues commands and remembers the watched keys. `EXEC` turns the data commands into one request to the head of their
-//! range, which runs them as one write. Queued connection commands run afterwards, and only if that write happened.
+//! range, which runs them as one write, or to the coordinator if they span ranges. Queued connection commands run afterwards, and only if that write happened.
 //!
 //! - A command that is refused while queueing aborts the transaction, so that no part of it runs.
 //! - No command starts before an earlier `WATCH` is answered. Otherwise a read could precede a `WATCH` that had to be resent.
@@ -14,14 +14,13 @@ mod tests;
 mod watches;
 
 use bytes::Bytes;
-use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::transaction::watch_request;
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::{Reply, Request, WordList};
 use keyval_types::{Database, FeatureLevel, NodeId, RangeId};
 
-use super::errors;
 use super::spec::{DEFAULTS, Flags, Spec, Work};
+use super::{Layout, errors};
 use exec::LocalCommands;
 use queue::Queue;
 pub(super) use table::COMMANDS;
@@ -51,10 +50,8 @@ pub enum Control {
 /// What routes the commands of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Routing<'a> {
-    /// The selected database.
-    pub database: Database,
-    /// How its keys map to ranges.
-    pub key_map: KeyMap,
+    /// The ranges of the selected database.
+    pub layout: Layout,
     /// None while the node is joining.
     pub dictionary: Option<&'a Dictionary>,
     /// This node, if the connection is redirected for the keys of others.
@@ -62,6 +59,11 @@ pub struct Routing<'a> {
 }
 
 impl Routing<'_> {
+    /// Whether the connection's transactions may span ranges and databases.
+    fn coordinates(&self) -> bool {
+        self.layout.coordinates && self.redirects_from.is_none()
+    }
+
     fn require_feature_level(&self, name: &str) -> Result<(), Reply> {
         let level = self.dictionary.map_or(Ok(()), |it| it.require_feature_level(FeatureLevel::TRANSACTIONS));
         level.map_err(|why| Reply::error(format!("ERR '{name}' {why}")))
@@ -77,6 +79,8 @@ pub enum Step {
     Forward(Request),
     /// Sends a request and passes its reply to [`Transaction::resume`], before it starts another command.
     Await(Request, Continuation),
+    /// The same for several requests, whose replies are passed on as one array.
+    AwaitAll(Vec<Request>, Continuation),
     /// Calls [`Transaction::resume`] with this reply at once.
     Resume(Reply, Continuation),
 }
@@ -87,8 +91,9 @@ pub struct Continuation(Rest);
 
 #[derive(Debug)]
 enum Rest {
-    Watch(RangeId, Vec<Bytes>),
-    Exec(LocalCommands),
+    Watch(Vec<(RangeId, Vec<Bytes>)>),
+    /// Holds the requests that release the watched keys, if a coordinator has to check those first.
+    Exec(LocalCommands, Vec<Request>),
 }
 
 /// The transaction state of one connection.
@@ -116,12 +121,23 @@ impl Transaction {
         self.queue.iter().flat_map(|queue| &queue.commands).map(|(spec, arguments)| (*spec, &arguments[..]))
     }
 
-    /// Lets `revise` change each queued command. A command for which it returns an error reply gets that reply instead of running.
-    pub fn revise(&mut self, mut revise: impl FnMut(&'static Spec, &mut WordList) -> Result<(), Reply>) {
+    /// The database of the last queued `SELECT`.
+    pub fn selected(&self) -> Option<Database> {
+        self.queue.as_ref()?.selected
+    }
+
+    /// Lets `revise` change each queued command, given its database. A command for which it returns an error reply gets that reply
+    /// instead of running. `database` is that of the connection.
+    pub fn revise(
+        &mut self,
+        mut database: Database,
+        mut revise: impl FnMut(&'static Spec, &mut WordList, Database) -> Result<(), Reply>,
+    ) {
         for command in self.queue.iter_mut().flat_map(|queue| &mut queue.commands) {
-            if let Err(Reply::Error(text)) = revise(command.0, &mut command.1) {
+            if let Err(Reply::Error(text)) = revise(command.0, &mut command.1, database) {
                 *command = (&WITHDRAWN, std::iter::once(Bytes::from(text.into_owned())).collect());
             }
+            database = queue::selection(command.0, &command.1).unwrap_or(database);
         }
     }
 
@@ -187,8 +203,11 @@ impl Transaction {
         run: impl FnMut(&'static Spec, &[Bytes]) -> Reply,
     ) -> Reply {
         match continuation.0 {
-            Rest::Watch(range, keys) => self.watches.record(range, keys, reply),
-            Rest::Exec(local) => local.finish(reply, run),
+            Rest::Watch(ranges) => self.watches.record_all(ranges, reply),
+            Rest::Exec(local, releases) => {
+                self.watches.add_releases(releases);
+                local.finish(reply, run)
+            }
         }
     }
 
@@ -210,13 +229,22 @@ impl Transaction {
 
     fn watch(&mut self, keys: &[Bytes], routing: &Routing<'_>) -> Result<Step, Reply> {
         routing.require_feature_level("watch")?;
-        let range = routing.key_map.shared_range(keys)?;
-        let keys = self.watches.unwatched(range, keys)?;
-        if keys.is_empty() {
-            return Ok(Step::Reply(Reply::ok()));
+        if !routing.coordinates() {
+            routing.layout.map.shared_range(keys)?;
         }
-        let request = Request { range, words: watch_request(keys.clone()), write: false, session: 0 };
-        Ok(Step::Await(request, Continuation(Rest::Watch(range, keys))))
+        let ranges = self.watches.unwatched(routing.layout.map, keys)?;
+        let request = |(range, keys): &(RangeId, Vec<Bytes>)| Request {
+            range: *range,
+            words: watch_request(keys.clone()),
+            write: false,
+            session: 0,
+        };
+        let mut requests: Vec<Request> = ranges.iter().map(request).collect();
+        Ok(match requests.len() {
+            0 => Step::Reply(Reply::ok()),
+            1 => Step::Await(requests.remove(0), Continuation(Rest::Watch(ranges))),
+            _ => Step::AwaitAll(requests, Continuation(Rest::Watch(ranges))),
+        })
     }
 
     fn exec(&mut self, routing: &Routing<'_>) -> Step {

@@ -71,6 +71,14 @@ bugs! {
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",
     OrphanIdReused "orphan-id-reused" "a new collection takes the id of a deleted one whose elements are not swept yet",
     StaleIndex "stale-index" "replacing an element does not update the index of scores or expiries",
+    LocksOutliveHead "locks-outlive-head" "T3: a node keeps a transaction's locks while another node is the head",
+    ReadUnvalidated "read-unvalidated" "T4: a transaction that only reads replies before its locks are confirmed",
+    IntentIgnored "intent-ignored" "T5: a read passes an intent",
+    LockIgnored "lock-ignored" "T5: a write outside a transaction passes a lock",
+    PrepareUnconfirmed "prepare-unconfirmed" "T7: a transaction commits although a prepare has timed out",
+    DoubtAborts "doubt-aborts" "T8: a commit with an unknown outcome counts as aborted",
+    CommitUnfenced "commit-unfenced" "T9: the primary range reports an abort, but keeps the locks for a late commit",
+    DecisionForgotten "decision-forgotten" "T14: a decision is deleted before all its intents are applied",
 }
 
 impl std::str::FromStr for Bug {

@@ -41,10 +41,23 @@ impl Exchange {
         let (bytes, ends) = (self.bytes.borrow(), self.ends.borrow());
         let starts = std::iter::once(&0).chain(ends.iter());
         let args: SmallVec<[&[u8]; 8]> = starts.zip(ends.iter()).map(|(start, end)| &bytes[*start..*end]).collect();
-        let reply =
-            if executes { host.call(&args) } else { Ok(host.is_allowed(&args).map_or(Reply::Null, Reply::Boolean)) };
+        let reply = match executes {
+            _ if args.is_empty() => host.pause().map(|()| Reply::Null),
+            true => host.call(&args),
+            false => Ok(host.is_allowed(&args).map_or(Reply::Null, Reply::Boolean)),
+        };
         self.reply.set(Some(reply.map_err(|reason| meter.stop(reason))?));
+        if executes {
+            meter.begin_slice();
+        }
         Ok(())
+    }
+
+    /// Gives control to the host, as a command without arguments. A library that is being loaded has no host.
+    pub fn pause(&self) -> Result<()> {
+        let Some(host) = self.host.borrow().clone() else { return Ok(()) };
+        self.ends.borrow_mut().clear();
+        host.call(true)
     }
 
     fn send(&self, call: &Call<'_>, executes: bool) -> Result<Reply> {

@@ -27,7 +27,7 @@ use keyval_messages::client::Reply;
 
 pub use errors::Error;
 pub use header::{MAX_SOURCE_BYTES, script_flags};
-pub use limits::{Clock, Limits, Stop};
+pub use limits::{Clock, Limits, Slice, Stop};
 pub use vm::{Invocation, Program, Vm};
 
 /// The store, as a running script sees it.
@@ -37,6 +37,14 @@ pub trait Host {
     /// # Errors
     /// To stop the script. A command that fails returns an error reply instead.
     fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop>;
+
+    /// Called at the end of each [`Slice`]. The host may suspend the script meanwhile.
+    ///
+    /// # Errors
+    /// To stop the script.
+    fn pause(&mut self) -> Result<(), Stop> {
+        Ok(())
+    }
 
     /// Whether the script's user may run a command. None if there is no such command.
     fn is_allowed(&self, args: &[&[u8]]) -> Option<bool>;

@@ -27,6 +27,17 @@ pub struct Limits {
     pub deadline: Option<(Clock, Duration)>,
     /// The run stops when another thread sets this flag.
     pub kill: Option<Arc<AtomicBool>>,
+    /// Divides the run into slices. `steps` and `deadline` then count from the start of each.
+    pub slice: Option<Slice>,
+}
+
+/// The part of a run between two moments at which its host has control.
+#[derive(Clone, Copy, Debug)]
+pub struct Slice {
+    /// The run calls [`Host::pause`](crate::Host::pause) at the first instruction after this many steps without a command.
+    pub steps: u64,
+    /// The run stops if a slice takes longer.
+    pub time: Duration,
 }
 
 /// Why a run was ended from outside the script.
@@ -42,6 +53,8 @@ pub enum Stop {
     Depth,
     /// The kill flag was set.
     Killed,
+    /// The host cannot run one of its commands, and knows why.
+    Host,
 }
 
 /// Counts the work of the current run. Once the run is stopped, every further charge fails.
@@ -58,7 +71,7 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub fn new() -> Self {
-        let limits = Limits { steps: u64::MAX, memory: usize::MAX, depth: 0, deadline: None, kill: None };
+        let limits = Limits { steps: u64::MAX, memory: usize::MAX, depth: 0, deadline: None, kill: None, slice: None };
         Self {
             limits: RefCell::new(limits),
             steps: Cell::new(0),
@@ -74,6 +87,20 @@ impl Meter {
         self.steps.set(0);
         self.next_check.set(STEPS_PER_CHECK.into());
         self.stop.set(None);
+        self.begin_slice();
+    }
+
+    /// Restarts the steps and the time of a run that has slices.
+    pub fn begin_slice(&self) {
+        let mut limits = self.limits.borrow_mut();
+        let Some(slice) = limits.slice.filter(|_| self.stop.get().is_none()) else { return };
+        limits.deadline = limits.deadline.map(|(clock, _)| (clock, clock() + slice.time));
+        self.steps.set(0);
+        self.next_check.set(STEPS_PER_CHECK.into());
+    }
+
+    pub fn has_ended_slice(&self) -> bool {
+        self.limits.borrow().slice.is_some_and(|slice| self.steps.get() >= slice.steps)
     }
 
     pub fn stopped(&self) -> Option<Stop> {

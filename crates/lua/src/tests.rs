@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::*;
 
-const LIMITS: Limits = Limits { steps: 500_000, memory: 8 << 20, depth: 64, deadline: None, kill: None };
+const LIMITS: Limits = Limits { steps: 500_000, memory: 8 << 20, depth: 64, deadline: None, kill: None, slice: None };
 
 /// Replies with the arguments of each command, or with a prepared reply.
 struct Echo(Option<Reply>);

@@ -100,7 +100,11 @@ impl Vm {
         let entry: Table = sandbox.call(parts)?;
         let hooked = state.clone();
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(STEPS_PER_CHECK), move |_, _| {
-            hooked.meter.charge(STEPS_PER_CHECK as usize).map(|()| VmState::Continue)
+            hooked.meter.charge(STEPS_PER_CHECK as usize)?;
+            if hooked.meter.has_ended_slice() {
+                hooked.exchange.pause()?;
+            }
+            Ok(VmState::Continue)
         })?;
         Ok(Self {
             environment: entry.get("environment")?,

@@ -11,6 +11,7 @@ pub mod availability;
 pub mod broker;
 pub mod chain;
 pub mod chronicle;
+pub mod coordinator;
 pub mod dictionary;
 pub mod door;
 pub mod election;

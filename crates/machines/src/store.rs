@@ -27,8 +27,8 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Expiry, Garbage, Keeping, Listening, Memory, PendingRequest, RangeReplica, ScriptState,
-    Watches, Window, place_in,
+    Around, Budget, Context, Counters, Expiry, Garbage, Keeping, Listening, Memory, PendingRequest, RangeReplica,
+    ScriptState, Watches, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
 pub use approach::{GROUP, Way};
@@ -211,6 +211,8 @@ impl Store {
                 commands_by_range: Vec::new(),
                 watches: Watches::default(),
                 waiter_bytes: 0,
+                transactions: Counters::default(),
+                is_declined: false,
                 listening: Listening::default(),
                 scripts: ScriptState::default(),
                 keeping: Keeping::default(),
@@ -313,6 +315,11 @@ impl Store {
     /// The number of changes that the archive has synced since this store started.
     pub fn archived_changes(&self) -> u64 {
         self.around.keeping.archived_changes()
+    }
+
+    /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
+    pub fn lock_waits(&self) -> u64 {
+        self.around.transactions.waits
     }
 
     /// Keys that went by themselves.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::network::FRAMES;
 use keyval_engine::keyspace::Keyspace;
 use keyval_faults::sites::{self, Luck};
-use keyval_machines::door::Door;
+use keyval_machines::coordinator::{self, Coordinator};
 use keyval_machines::election::{Election, Published};
 use keyval_machines::heartbeat::{Adoption, Heartbeat};
 use keyval_machines::history::History;
@@ -175,7 +175,7 @@ pub struct Node {
     heartbeat: Heartbeat,
     ownership: Ownership,
     stores: Vec<Store>,
-    door: Door,
+    door: Coordinator,
     asked: BTreeMap<u64, Asked>,
     tickets: u64,
     mail: VecDeque<Mail>,
@@ -290,7 +290,12 @@ impl Node {
             heartbeat: Heartbeat::new(me, incarnation, setup.seed ^ 1),
             ownership: Ownership::new(setup.candidate.clone(), setup.seed ^ 2),
             stores: (0..setup.workers).map(store).collect(),
-            door: Door::new(door::Config { me, incarnation, park: setup.park }),
+            door: Coordinator::new(coordinator::Config {
+                router: door::Config { me, incarnation, park: setup.park },
+                worker: 0,
+                clock: None,
+                confinement: Arc::default(),
+            }),
             asked: BTreeMap::new(),
             tickets: 0,
             mail: VecDeque::new(),

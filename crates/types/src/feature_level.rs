@@ -40,6 +40,9 @@ impl FeatureLevel {
     /// Lets nodes forward client commands to each other in batches.
     pub const BATCHED_FORWARDING: Self = Self(8);
 
+    /// Adds cross-range transactions, with their requests and stored records. It arrived together with the level above.
+    pub const CROSS_RANGE: Self = Self::BATCHED_FORWARDING;
+
     /// The highest level that this build supports. Raise it with any change that a build of the current level would
     /// misread.
     pub const HIGHEST: Self = Self::BATCHED_FORWARDING;

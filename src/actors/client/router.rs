@@ -1,4 +1,4 @@
-//! The actor around the routing machine (`machines::door`). Each worker has one, for the sessions of its thread.
+//! The actor around the routing machine (`machines::door`) and its transaction coordinator. Each worker has one, for the sessions of its thread.
 //!
 //! A session submits the commands of one read as a batch. The machine decides which go to this node's stores and which
 //! are forwarded to other nodes. The replies that a batch gains in one turn return to the session as one message.
@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
+use keyval_machines::coordinator::{self, Coordinator};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::client::session::Session;
@@ -16,6 +17,7 @@ use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors};
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::node::Node;
+use crate::actors::state::scripts::script_clock;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
@@ -102,7 +104,7 @@ pub struct Router {
     worker: usize,
     /// The version of the dictionary that the machine routes by.
     version: Version,
-    driver: Driver<door::Door>,
+    driver: Driver<Coordinator>,
     last_ticket: u64,
     pending: HashMap<u64, PendingBatch>,
     /// Replies by ticket, buffered until the mailbox is empty.
@@ -116,7 +118,9 @@ pub struct Router {
 impl Router {
     pub fn new(node: Arc<Node>, stores: Stores, worker: usize, address: Addr<Self>) -> Self {
         let config = door::Config { me: node.me.id, incarnation: node.me.incarnation, park: node.settings.client.park };
-        let machine = door::Door::new(config);
+        let confinement = node.scripts.confinement.clone();
+        let machine =
+            Coordinator::new(coordinator::Config { router: config, worker, clock: Some(script_clock), confinement });
         Self {
             node,
             stores,
@@ -271,7 +275,7 @@ impl Handler<Input> for Router {
 }
 
 impl MachineActor for Router {
-    machine_accessors!(door::Door, timer: Input::Timer);
+    machine_accessors!(Coordinator, timer: Input::Timer);
 
     fn step(&mut self, input: Input, context: &mut Context<Self>) {
         let transfers = self.changed_transfers();
@@ -291,6 +295,7 @@ impl MachineActor for Router {
                 }
             }
             Effect::Answer { ticket, place, reply } => self.buffer_reply(ticket, place, reply),
+            Effect::Coordinated { .. } => {}
             Effect::CreateRange(range) => {
                 offer(&self.node.actors().ownership, ownership::Input::CreateRange(range));
             }

@@ -1,8 +1,9 @@
 //! What the sessions of a node share for scripts.
 
-use std::sync::{LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
+use keyval_engine::commands::cross_range::Confinement;
 use tokio::sync::Semaphore;
 
 use crate::commands::scripting::EvalCache;
@@ -14,6 +15,8 @@ pub struct NodeScripts {
     pub uncommitted: Mutex<Uncommitted>,
     /// One permit for each order on its way to the commander.
     pub orders: Semaphore,
+    /// Which scripts have stayed within one range.
+    pub confinement: Arc<Confinement>,
 }
 
 /// The scripts of `EVAL` that the commander has not committed yet.
@@ -26,7 +29,7 @@ pub struct Uncommitted {
 
 impl Default for NodeScripts {
     fn default() -> Self {
-        Self { uncommitted: Mutex::default(), orders: Semaphore::new(MAX_ORDERS) }
+        Self { uncommitted: Mutex::default(), orders: Semaphore::new(MAX_ORDERS), confinement: Arc::default() }
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
-use crate::actors::runtime::mailbox::deliver;
+use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::runtime::read_batching;
 use crate::actors::state::archive::WriterMessage;
 use crate::actors::state::long_steps::StepCounter;
@@ -29,7 +29,7 @@ use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
-use crate::machines::{Machine, heartbeat, ownership};
+use crate::machines::{Machine, door, heartbeat, ownership};
 use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::peer::PeerMessage;
 use crate::types::{Database, Incarnation, Instant, NodeId, Now};
@@ -302,6 +302,10 @@ impl Worker {
                 self.node.send_to_archive(WriterMessage::Append { worker: self.number, number, records });
             }
             Effect::Announce(_, all) => self.node.pubsub.announce(&all),
+            Effect::Overdue(overdue) => {
+                // The store reports it again if the router is too busy.
+                offer(&self.node.actors().routers[self.number], door::Input::Overdue(overdue));
+            }
             Effect::Recall(ranges) => reader::load(&self.node, self.number, ranges),
             Effect::Salvage(lookups) => reader::recover(&self.node, self.number, lookups),
             Effect::Counted { asker, id, counted } => {

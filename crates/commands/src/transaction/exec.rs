@@ -1,12 +1,13 @@
-//! Plans an `EXEC`: finds the one range that runs it, and joins the replies of that range and of the connection commands.
+//! Plans an `EXEC`: finds the range that runs it or leaves it to the coordinator, and joins the replies of the data commands and of the connection commands.
 
 use bytes::Bytes;
 use keyval_engine::commands::transaction::exec_request;
+use keyval_engine::commands::{Args, Call, arg_list, cross_range};
 use keyval_messages::client::{Reply, Request, WordList};
 use keyval_types::RangeId;
 
-use super::queue::{Queue, is_local};
-use super::watches::Watches;
+use super::queue::{Queue, is_local, selection};
+use super::watches::{Watches, releases};
 use super::{Continuation, Rest, Routing, Step};
 use crate::spec::{Spec, Work};
 use crate::{errors, keys};
@@ -24,36 +25,70 @@ pub(super) fn plan(queue: Queue, watches: &mut Watches, routing: &Routing<'_>) -
         return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
     }
     routing.require_feature_level("exec").map_err(|cause| Reply::error(errors::exec_aborted_by(&cause)))?;
-    let (range, routing_key) = locate(&queue, watches, routing)?;
+    let range =
+        if routing.coordinates() { choose_range(&queue, watches, routing) } else { locate(&queue, watches, routing)? };
+    let routing_key = all_keys(&queue, watches).next().cloned().unwrap_or_default();
+    let spans = range.spanned_database().is_some();
     if watches.has_failed() {
         return Err(Reply::NullArray);
     }
     let (mut local, mut remote, mut write) = (LocalCommands::default(), Vec::new(), false);
     for (index, (spec, arguments)) in queue.commands.into_iter().enumerate() {
         if is_local(spec) {
+            // The coordinator needs to know the database of the commands after it.
+            remote.extend((spans && selection(spec, &arguments).is_some()).then(|| arguments.clone()));
             local.0.push((index, spec, arguments));
         } else {
             write |= spec.writes();
             remote.push(arguments);
         }
     }
+    if spans {
+        let watched = watches.take();
+        let keys =
+            watched.iter().flat_map(|(range, keys)| keys.iter().map(|(key, token)| (*range, key.clone(), *token)));
+        let request = Request { range, words: cross_range::exec_request(keys.collect(), remote), write, session: 0 };
+        return Ok(Step::Await(request, Continuation(Rest::Exec(local, releases(watched)))));
+    }
     let watched = watches.take().remove(&range).unwrap_or_default();
     if remote.is_empty() && watched.is_empty() {
-        return Ok(Step::Resume(Reply::Array(Vec::new()), Continuation(Rest::Exec(local))));
+        return Ok(Step::Resume(Reply::Array(Vec::new()), Continuation(Rest::Exec(local, Vec::new()))));
     }
     let request = Request { range, words: exec_request(routing_key, watched, remote), write, session: 0 };
-    Ok(if local.0.is_empty() { Step::Forward(request) } else { Step::Await(request, Continuation(Rest::Exec(local))) })
+    Ok(if local.0.is_empty() {
+        Step::Forward(request)
+    } else {
+        Step::Await(request, Continuation(Rest::Exec(local, Vec::new())))
+    })
 }
 
-/// The range of all keys that the transaction names or watches, and the first of those keys.
-fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<(RangeId, Bytes), Reply> {
-    let named = || queue.commands.iter().flat_map(|(spec, arguments)| keys(spec, arguments));
-    let all = || named().chain(watches.keys().map(|(_, key)| key));
-    let range = routing.key_map.shared_range(all())?;
+/// The range that can run the whole transaction by itself, or else the spanning range of the connection's database.
+fn choose_range(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> RangeId {
+    let (layout, spanning) = (routing.layout, routing.layout.database.spanning_range());
+    let range_of = |(spec, arguments): &(&Spec, WordList)| match spec.work {
+        Work::Data(_, command) => layout.range_for(Call { command, args: Args(&arg_list(arguments)) }),
+        Work::Walk(_) => (!layout.map.is_pinned()).then_some(spanning),
+        _ => selection(spec, arguments).filter(|database| *database != layout.database).map(|_| spanning),
+    };
+    let mut ranges = queue.commands.iter().filter_map(range_of).chain(watches.keys().map(|(range, _)| *range));
+    // Commands without keys run in the range of the others, which must therefore be one of this database.
+    let first = ranges.next().unwrap_or(RangeId(layout.map.ids().start));
+    if layout.map.ids().contains(&first.0) && ranges.all(|range| range == first) { first } else { spanning }
+}
+
+/// The keys that the transaction names or watches.
+fn all_keys<'a>(queue: &'a Queue, watches: &'a Watches) -> impl Iterator<Item = &'a Bytes> {
+    let named = queue.commands.iter().flat_map(|(spec, arguments)| keys(spec, arguments));
+    named.chain(watches.keys().map(|(_, key)| key))
+}
+
+/// The range of a transaction that has no coordinator, and whose keys must therefore share a slot.
+fn locate(queue: &Queue, watches: &Watches, routing: &Routing<'_>) -> Result<RangeId, Reply> {
+    let range = routing.layout.map.shared_range(all_keys(queue, watches))?;
     if watches.keys().any(|(watched_range, _)| *watched_range != range) {
         return Err(Reply::error("EXECABORT Transaction discarded because of: a watched key is in another database"));
     }
-    Ok((range, all().next().cloned().unwrap_or_default()))
+    Ok(range)
 }
 
 impl LocalCommands {

@@ -21,6 +21,8 @@ pub(super) struct Queue {
     pub commands: Vec<(&'static Spec, WordList)>,
     /// A command was refused. Later ones are checked but not kept.
     pub is_aborted: bool,
+    /// The database of the last valid `SELECT`.
+    pub selected: Option<Database>,
     arguments: usize,
     bytes: usize,
 }
@@ -48,6 +50,7 @@ impl Queue {
         if self.len() == MAX_COMMANDS || self.arguments > MAX_ARGUMENTS || self.bytes > MAX_TRANSACTION_BYTES {
             return Err(too_large());
         }
+        self.selected = selection(spec, &arguments).or(self.selected);
         self.commands.push((spec, arguments));
         Ok(())
     }
@@ -60,7 +63,7 @@ pub(super) fn is_local(spec: &Spec) -> bool {
 
 fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
     match spec.work {
-        _ if spec.name == "select" => check_select(&arguments[1], routing.database),
+        _ if spec.name == "select" => check_select(selection(spec, arguments), routing),
         _ if crate::acl::is_refused_in_transaction(spec, arguments) => Err(errors::not_in_transaction(spec.name)),
         // It spans all databases.
         _ if spec.name == "flushall" => Err(errors::not_in_transaction(spec.name)),
@@ -68,31 +71,37 @@ fn check(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), 
         _ if spec.name == "config|set" => Err(errors::not_in_transaction(spec.name)),
         _ if is_local(spec) => Ok(()),
         Work::PubSub(Command::Publish { .. }) => Ok(()),
+        Work::Data(..) | Work::Walk(_) if routing.coordinates() && spec.group != "cluster" => Ok(()),
         Work::Data(Route::Keys | Route::Split(_), _) => check_keys(spec, arguments, routing),
-        Work::Data(..) | Work::Walk(_) if routing.key_map.is_pinned() => Ok(()),
+        Work::Data(..) | Work::Walk(_) if routing.layout.map.is_pinned() => Ok(()),
         Work::Data(..) | Work::Walk(_) => Err(errors::needs_pinned_database(spec.name)),
         _ => Err(errors::not_in_transaction(spec.name)),
     }
 }
 
-/// An invalid number is left for `SELECT` itself to report.
-fn check_select(number: &[u8], selected: Database) -> Result<(), Reply> {
-    match resp::integer(number).and_then(Database::new) {
-        Some(database) if database != selected => {
-            Err(Reply::error("ERR a transaction works on one database; send SELECT before MULTI"))
+/// The database that a command selects. An invalid number is left for `SELECT` itself to report.
+pub(super) fn selection(spec: &Spec, arguments: &[Bytes]) -> Option<Database> {
+    (spec.name == "select").then(|| Database::new(resp::integer(&arguments[1])?))?
+}
+
+fn check_select(selection: Option<Database>, routing: &Routing<'_>) -> Result<(), Reply> {
+    match selection {
+        Some(database) if database != routing.layout.database && !routing.coordinates() => {
+            Err(Reply::error("ERR a transaction on the cluster port works on one database; send SELECT before MULTI"))
         }
         _ => Ok(()),
     }
 }
 
 fn check_keys(spec: &Spec, arguments: &[Bytes], routing: &Routing<'_>) -> Result<(), Reply> {
-    let range = routing.key_map.shared_range(keys(spec, arguments))?;
+    let range = routing.layout.map.shared_range(keys(spec, arguments))?;
     keys(spec, arguments).next().and_then(|key| redirection(key, range, routing)).map_or(Ok(()), Err)
 }
 
 /// `MOVED` for a cluster client, if another node heads the range. A head that may have failed is left to the router, which waits for it.
 fn redirection(key: &[u8], range: RangeId, routing: &Routing<'_>) -> Option<Reply> {
-    let (me, dictionary) = routing.redirects_from.zip(routing.dictionary).filter(|_| !routing.key_map.is_pinned())?;
+    let (me, dictionary) =
+        routing.redirects_from.zip(routing.dictionary).filter(|_| !routing.layout.map.is_pinned())?;
     let head = dictionary.chains.get(usize::from(range.0))?.head().filter(|head| head.node != me)?;
     let member = dictionary.roster.get(&head.node)?;
     let is_up = member.standing != Standing::Suspect && !dictionary.is_dead(head.node, head.incarnation);

@@ -1,11 +1,13 @@
 //! The connection's side of a transaction, with the head's replies given by hand.
 
 use super::*;
-use crate::resolve;
+use crate::{KeyMap, resolve};
 
-const SHARDED: Routing<'_> =
-    Routing { database: Database::ZERO, key_map: KeyMap::Sharded(16), dictionary: None, redirects_from: None };
-const PINNED: Routing<'_> = Routing { key_map: KeyMap::Pinned(RangeId(16)), ..SHARDED };
+const LAYOUT: Layout =
+    Layout { map: KeyMap::Sharded(16), sharded: 16, total: 17, database: Database::ZERO, coordinates: false };
+const SHARDED: Routing<'_> = Routing { layout: LAYOUT, dictionary: None, redirects_from: None };
+const PINNED: Routing<'_> = Routing { layout: Layout { map: KeyMap::Pinned(RangeId(16)), ..LAYOUT }, ..SHARDED };
+const COORDINATED: Routing<'_> = Routing { layout: Layout { coordinates: true, ..LAYOUT }, ..SHARDED };
 
 /// Sends the commands, which `;` separates, and returns the step for the last.
 fn send(transaction: &mut Transaction, routing: &Routing<'_>, lines: &str) -> Step {
@@ -39,7 +41,7 @@ fn exec_is_one_request_that_is_a_write_only_if_a_command_is() {
         let step = send(&mut Transaction::default(), &SHARDED, &format!("MULTI; {commands}; EXEC"));
         let Step::Forward(request) = step else { panic!("{step:?}") };
         assert_eq!((text(&request), request.write), (format!("EXEC a 0 {words}"), write));
-        assert_eq!(request.range, SHARDED.key_map.range_of(b"a"));
+        assert_eq!(request.range, SHARDED.layout.map.range_of(b"a"));
     }
 }
 
@@ -55,7 +57,40 @@ fn a_refused_command_aborts_the_transaction() {
 }
 
 #[test]
-fn keys_of_several_slots_need_a_pinned_database() {
+fn only_a_transaction_that_spans_ranges_or_databases_goes_to_the_coordinator() {
+    let range =
+        |commands: &str| match send(&mut Transaction::default(), &COORDINATED, &format!("MULTI; {commands}; EXEC")) {
+            Step::Forward(request) | Step::Await(request, _) => request.range,
+            step => panic!("{step:?}"),
+        };
+    for commands in
+        ["SET a 1; SET b 2", "MSET a 1 b 2", "DBSIZE", "KEYS *", "SELECT 1; GET a", "MOVE a 1", "SORT a BY w*"]
+    {
+        assert_eq!(range(commands), Database::ZERO.spanning_range(), "{commands}");
+    }
+    for commands in ["SET a 1; SET {a}b 2", "SELECT 0; GET a", "PUBLISH b m; GET a", "SORT a BY {a}*"] {
+        assert_eq!(range(commands), LAYOUT.map.range_of(b"a"), "{commands}");
+    }
+}
+
+#[test]
+fn watched_keys_are_released_only_after_the_coordinator_has_checked_them() {
+    let mut transaction = Transaction::default();
+    let Step::AwaitAll(requests, continuation) = send(&mut transaction, &COORDINATED, "WATCH a b") else {
+        panic!("not split")
+    };
+    let tokens = Reply::Array(vec![Reply::text("1-1"); requests.len()]);
+    assert_eq!(transaction.resume(continuation, tokens, |_, _| unreachable!()), Reply::ok());
+    let Step::Await(_, continuation) = send(&mut transaction, &COORDINATED, "MULTI; GET a; EXEC") else {
+        panic!("not sent")
+    };
+    assert!(transaction.take_releases().is_empty());
+    assert_eq!(transaction.resume(continuation, Reply::NullArray, |_, _| unreachable!()), Reply::NullArray);
+    assert_eq!(transaction.take_releases().len(), 2);
+}
+
+#[test]
+fn keys_of_several_slots_need_a_pinned_database_without_a_coordinator() {
     let lines = "MULTI; SET a 1; SET b 2; EXEC";
     assert_error(send(&mut Transaction::default(), &SHARDED, lines), "CROSSSLOT");
     assert!(matches!(send(&mut Transaction::default(), &PINNED, lines), Step::Forward(_)));

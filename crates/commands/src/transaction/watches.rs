@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::transaction::{WatchToken, unwatch_request};
 use keyval_messages::client::{Reply, Request};
 use keyval_types::RangeId;
@@ -42,9 +43,9 @@ impl Watches {
         self.keys.values().any(Option::is_none)
     }
 
-    /// Those of the keys that have no token yet, each once. They are copied, so that they do not keep an input buffer alive.
-    pub fn unwatched(&self, range: RangeId, keys: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
-        let is_new = |key: &&Bytes| self.keys.get(&(range, (*key).clone())).is_none_or(Option::is_none);
+    /// Those of the keys that have no token yet, each once, by range. They are copied, so that they do not keep an input buffer alive.
+    pub fn unwatched(&self, map: KeyMap, keys: &[Bytes]) -> Result<Vec<(RangeId, Vec<Bytes>)>, Reply> {
+        let is_new = |key: &&Bytes| self.keys.get(&(map.range_of(key), (*key).clone())).is_none_or(Option::is_none);
         let new: BTreeSet<&Bytes> = keys.iter().filter(is_new).collect();
         let bytes = self.bytes + new.iter().map(|key| key.len()).sum::<usize>();
         if self.len() + new.len() > MAX_KEYS || bytes > MAX_KEY_BYTES {
@@ -53,11 +54,19 @@ impl Watches {
                 "ERR too many watched keys: a connection watches at most {MAX_KEYS} keys of {mib} MiB together"
             )));
         }
-        Ok(new.into_iter().map(|key| Bytes::copy_from_slice(key)).collect())
+        let mut ranges: BTreeMap<RangeId, Vec<Bytes>> = BTreeMap::new();
+        new.into_iter().for_each(|key| ranges.entry(map.range_of(key)).or_default().push(Bytes::copy_from_slice(key)));
+        Ok(ranges.into_iter().collect())
     }
 
-    /// Takes the head's reply to a `WATCH`, and returns the client's.
-    pub fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply) -> Reply {
+    /// Takes the reply to a `WATCH`, which is an array if several heads were asked. Returns the client's.
+    pub fn record_all(&mut self, ranges: Vec<(RangeId, Vec<Bytes>)>, reply: Reply) -> Reply {
+        let replies = if let Reply::Array(replies) = reply { replies } else { vec![reply; ranges.len()] };
+        let recorded = ranges.into_iter().zip(replies).map(|((range, keys), reply)| self.record(range, keys, reply));
+        recorded.filter(|reply| *reply != Reply::ok()).last().unwrap_or_else(Reply::ok)
+    }
+
+    fn record(&mut self, range: RangeId, keys: Vec<Bytes>, reply: Reply) -> Reply {
         let token = if let Reply::Bulk(token) = &reply { WatchToken::parse(token) } else { None };
         if token.is_some() || errors::is_for_waiting(&reply) {
             for key in keys {
@@ -82,12 +91,21 @@ impl Watches {
 
     /// Stops watching, and prepares the requests that tell the heads.
     pub fn release(&mut self) {
-        for (range, watched) in self.take() {
-            self.releases.push(Request { range, words: unwatch_request(watched), write: false, session: 0 });
-        }
+        let watched = self.take();
+        self.add_releases(releases(watched));
+    }
+
+    pub fn add_releases(&mut self, requests: Vec<Request>) {
+        self.releases.extend(requests);
     }
 
     pub fn take_releases(&mut self) -> Vec<Request> {
         std::mem::take(&mut self.releases)
     }
+}
+
+/// The requests that tell the heads of keys that are no longer watched.
+pub(super) fn releases(watched: BTreeMap<RangeId, Vec<(Bytes, WatchToken)>>) -> Vec<Request> {
+    let request = |(range, watched)| Request { range, words: unwatch_request(watched), write: false, session: 0 };
+    watched.into_iter().map(request).collect()
 }

@@ -40,7 +40,8 @@ impl<'a> Call<'a> {
         self.args.0.get(index).copied().filter(|_| self.command.is_keyed())
     }
 
-    /// The first key, if the call needs no planning: its keys share one slot, it is within its limit on arguments, and it cannot block.
+    /// The first key, if the call needs no planning: its keys share one slot, it is within its limit on arguments, it cannot block,
+    /// and it reaches no further than its keys.
     #[inline(always)]
     pub fn routing_key(self) -> Option<&'a [u8]> {
         self.routing_key_in(KeyMap::Sharded(SLOTS.into()))
@@ -51,6 +52,9 @@ impl<'a> Call<'a> {
     pub fn routing_key_in(self, map: KeyMap) -> Option<&'a [u8]> {
         let first =
             self.first_key().filter(|_| self.args.len() <= self.command.work.max_arguments && !self.may_block())?;
+        if self.command.work.reaches_further && self.may_reach_further() {
+            return None;
+        }
         let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
         let share_slot = || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first));
         (has_one_key || map.is_pinned() || share_slot()).then_some(first)

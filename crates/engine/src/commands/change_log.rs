@@ -13,7 +13,7 @@ use keyval_messages::writes::WriteRef;
 use super::outbox::{Mark, Outbox};
 use super::tally::Tally;
 use crate::keyspace::collection::{CollectionId, Stored};
-use crate::keyspace::{Element, Hint, Keyspace};
+use crate::keyspace::{Element, Hint, Keyspace, Ledger};
 
 /// Buffers that grew beyond these sizes are freed instead of reused.
 const MAX_REUSED_BYTES: usize = 64 << 10;
@@ -166,6 +166,12 @@ impl ChangeLog {
         self.reset();
     }
 
+    /// Both halves of a commit, for a keyspace that is not replicated.
+    pub(super) fn commit_to(&mut self, keyspace: &mut Keyspace) {
+        self.apply(keyspace, drop);
+        self.finish(drop);
+    }
+
     /// Restores the keyspace to what it held before the transaction, and empties the log.
     pub fn roll_back(&mut self, keyspace: &mut Keyspace) {
         self.undo_after(0, keyspace);
@@ -307,6 +313,31 @@ impl ChangeLog {
         );
     }
 
+    /// Stages a record of the ledger, which replaces one of the same name.
+    pub fn put_ledger(&mut self, table: Ledger, name: &[u8], value: &[u8]) {
+        self.put_element(table.id(), Element { subkey: name, value: DataRef::Among(value), expires_ms: None });
+    }
+
+    /// Stages the deletion of a record of the ledger, which need not exist.
+    pub fn delete_ledger(&mut self, table: Ledger, name: &[u8]) {
+        self.delete_element(table.id(), name);
+    }
+
+    /// Stages any change.
+    pub(super) fn push(&mut self, change: ChangeRef<'_>, keyspace: &mut Keyspace) {
+        let action = match change {
+            ChangeRef::Put(_, data, expiry) => self.put_action(RecordKind::String, data, expiry),
+            ChangeRef::PutCollection(_, data, expiry) => self.put_action(RecordKind::Collection, data, expiry),
+            ChangeRef::PutElement(_, data, expiry) => self.put_action(RecordKind::Element, data, expiry),
+            ChangeRef::Delete(_) => Action::Delete,
+            ChangeRef::DeleteElement(_) => Action::DeleteElement,
+            ChangeRef::Expire(_, expiry) => Action::Expire(expiry),
+            ChangeRef::Clear => return self.clear(keyspace),
+        };
+        let key = change.key().unwrap_or_default();
+        self.stage(if change.is_element() { Hint::default() } else { keyspace.hint(key) }, key, action);
+    }
+
     #[inline]
     pub(super) fn delete_element(&mut self, id: CollectionId, subkey: &[u8]) {
         self.stage_element(id, subkey, Action::DeleteElement);
@@ -326,8 +357,13 @@ impl ChangeLog {
         self.stage(hint, key, Action::Expire(expiry));
     }
 
-    pub(super) fn clear(&mut self) {
+    /// Stages the deletion of every key. The ledger is written again, because other ranges depend on it.
+    pub(super) fn clear(&mut self, keyspace: &mut Keyspace) {
+        self.apply_early(keyspace);
         self.stage(Hint::default(), &[], Action::Clear);
+        for table in Ledger::ALL {
+            keyspace.ledger(table).for_each(|(name, value)| self.put_ledger(table, name, value));
+        }
     }
 
     fn ends_with_deletion(&self, key: &[u8]) -> bool {

@@ -135,23 +135,36 @@ fn renamenx(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> R
     Ok(())
 }
 
-/// `COPY source destination [DB selected] [REPLACE]`
-fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
-    let (mut replaces, mut index) = (false, 3);
-    while index < args.len() {
-        if args.is(index, "REPLACE") {
-            replaces = true;
-            index += 1;
-        } else if args.is(index, "DB") && index + 1 < args.len() {
-            if database_number(args.integer(index + 1)?)? != txn.pinned_database().unwrap_or(Database::ZERO) {
-                return Err(CommandError::other(
-                    "ERR Copying to another database is not supported; use DUMP and RESTORE",
-                ));
+/// The options of `COPY`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CopyOptions {
+    pub replaces: bool,
+    pub database: Option<Database>,
+}
+
+impl CopyOptions {
+    pub fn parse(args: Args<'_>) -> Result<Self, CommandError> {
+        let (mut options, mut index) = (Self::default(), 3);
+        while index < args.len() {
+            if args.is(index, "REPLACE") {
+                options.replaces = true;
+                index += 1;
+            } else if args.is(index, "DB") && index + 1 < args.len() {
+                options.database = Some(database_number(args.integer(index + 1)?)?);
+                index += 2;
+            } else {
+                return Err(CommandError::Syntax);
             }
-            index += 2;
-        } else {
-            return Err(CommandError::Syntax);
         }
+        Ok(options)
+    }
+}
+
+/// `COPY source destination [DB selected] [REPLACE]`. A coordinator copies to another database.
+fn copy(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
+    let CopyOptions { replaces, database } = CopyOptions::parse(args)?;
+    if database.is_some_and(|database| database != txn.pinned_database().unwrap_or_default()) {
+        return Err(super::cross_range::needs_client_port());
     }
     if args[1] == args[2] {
         return Err(CommandError::other("ERR source and destination objects are the same"));
@@ -332,7 +345,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
     DataCommand {
         name: "rename",
         flags: Flags::WRITE,
-        summary: "Renames a key within its slot, and overwrites the destination.",
+        summary: "Renames a key, and overwrites the destination.",
         work: DataWork::typed(rename),
         ..SOURCE_AND_DESTINATION
     },
@@ -340,7 +353,7 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         name: "renamenx",
         flags: WRITE,
         other_key_flags: &["OW", "insert"],
-        summary: "Renames a key within its slot, unless the destination exists.",
+        summary: "Renames a key, unless the destination exists.",
         work: DataWork::typed(renamenx),
         ..SOURCE_AND_DESTINATION
     },
@@ -350,9 +363,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         key_flags: &["RO", "access"],
         since: "6.2.0",
-        summary: "Copies the value and expiry of a key to another key in the same slot.",
+        summary: "Copies the value and expiry of a key to another key or database.",
         complexity: "O(N) in the size of the value",
-        work: DataWork::typed(copy),
+        work: DataWork::typed(copy).reaching_further(),
         ..SOURCE_AND_DESTINATION
     },
 ];

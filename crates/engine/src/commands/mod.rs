@@ -16,6 +16,7 @@ mod bitmaps;
 pub mod blocking;
 mod call;
 mod change_log;
+pub mod cross_range;
 pub mod deprecated;
 mod dump;
 mod element_scan;

@@ -134,6 +134,8 @@ impl<'a, W> Request<'a, W> {
         match self.spec.name {
             "select" => allows_named(1),
             "flushall" | "mesh|follow" => allows_all(),
+            "move" => allows_selected && allows_named(2),
+            "swapdb" => allows_named(1) && allows_named(2),
             "copy" => allows_selected && (3..self.args.len()).all(|at| !self.args.is(at, "DB") || allows_named(at + 1)),
             _ => allows_selected || !self.uses_database(categories),
         }
@@ -274,5 +276,5 @@ impl FastPermissions {
 
 /// Whether the command accesses nothing but the keys among its arguments, in the selected database.
 fn depends_only_on_keys(command: &DataCommand) -> bool {
-    command.is_keyed() && !command.work.is_compound && !command.reads_unnamed_keys() && command.name != "copy"
+    command.is_keyed() && !command.work.is_compound && !command.work.reaches_further
 }

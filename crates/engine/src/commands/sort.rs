@@ -1,16 +1,17 @@
 //! `SORT` and `SORT_RO`.
 //!
-//! The patterns of `BY` and `GET` name keys that are not among the arguments. They are accepted only if all those keys lie in the
-//! slot of the sorted key, so that one range has them. A pinned database accepts any pattern.
+//! The patterns of `BY` and `GET` name keys that are not among the arguments. A head of the sharded database accepts them only if all
+//! those keys lie in the slot of the sorted key. For other patterns, a coordinator gathers the keys (`cross_range`).
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
 use keyval_messages::chain::DataRef;
 use keyval_types::Slot;
 
-use super::{Args, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
+use super::{Args, Call, CommandError, DataCommand, DataWork, Flags, KeyPlaces, MovableKeys, ReplyWriter, Txn};
 use crate::keyspace::{Collection, Kind};
 use crate::resp;
 use crate::values::list::ListMut;
@@ -20,6 +21,8 @@ use crate::values::string::Str;
 const MAX_LOOKUPS: usize = 4_000_000;
 /// The total size of the keys and values that these lookups may touch.
 const MAX_LOOKUP_BYTES: usize = 512 << 20;
+
+const SORTED_KINDS: [Kind; 3] = [Kind::List, Kind::Set, Kind::SortedSet];
 
 /// The argument of `BY` or `GET`.
 #[derive(Clone, Copy)]
@@ -116,8 +119,8 @@ struct Sort<'a> {
 }
 
 impl<'a> Sort<'a> {
-    fn parse(txn: &Txn<'_>, args: Args<'a>, may_store: bool) -> Result<Self, CommandError> {
-        let slot = txn.pinned_database().is_none().then(|| Slot::of_key(args[1]));
+    /// With a `slot`, patterns must keep to it.
+    fn parse(args: Args<'a>, slot: Option<Slot>, may_store: bool) -> Result<Self, CommandError> {
         let (mut sort, mut index) = (Self::default(), 2);
         while index < args.len() {
             let is = |name: &str| args.is(index, name);
@@ -169,7 +172,7 @@ impl<'a> Sort<'a> {
 
     /// The selected elements of a key, in order.
     fn select(&mut self, txn: &mut Txn<'_>, key: &[u8], lookups: &mut Lookups) -> Result<Vec<Bytes>, CommandError> {
-        let Some(collection) = txn.read_all(&[key], &[Kind::List, Kind::Set, Kind::SortedSet])?[0] else {
+        let Some(collection) = txn.read_all(&[key], &SORTED_KINDS)?[0] else {
             return Ok(Vec::new());
         };
         if self.keeps_order && collection.kind() == Kind::Set && self.destination.is_some() {
@@ -245,7 +248,7 @@ fn copy_elements(collection: Collection<'_>, ranks: Range<usize>) -> Vec<Bytes> 
 
 /// `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] [STORE destination]`
 fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_store: bool) -> Result<(), CommandError> {
-    let mut sort = Sort::parse(txn, args, may_store)?;
+    let mut sort = Sort::parse(args, txn.pinned_database().is_none().then(|| Slot::of_key(args[1])), may_store)?;
     let values = sort.run(txn, args[1])?;
     if let Some(destination) = sort.destination {
         let mut list = ListMut::replace(txn, destination);
@@ -261,6 +264,30 @@ fn sort(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, may_stor
         });
     }
     Ok(())
+}
+
+/// Whether the patterns of a call may name keys outside a slot.
+pub(super) fn has_foreign_patterns(call: Call<'_>, slot: Slot) -> bool {
+    let parse = |slot| Sort::parse(call.args, slot, call.command.writes()).err();
+    parse(Some(slot)) != parse(None)
+}
+
+/// The keys that the patterns of a call form from the elements of its key, up to `limit` of them.
+pub(super) fn pattern_keys(txn: &mut Txn<'_>, call: Call<'_>, limit: usize) -> BTreeSet<Bytes> {
+    let mut keys = BTreeSet::new();
+    let Ok(sort) = Sort::parse(call.args, None, call.command.writes()) else { return keys };
+    let Ok(Some(collection)) = txn.read_all(&call.args[1..2], &SORTED_KINDS).map(|read| read[0]) else { return keys };
+    let elements = copy_elements(collection, 0..collection.len());
+    let lookups =
+        sort.by.iter().chain(&sort.gets).flat_map(|pattern| elements.iter().map(move |element| (pattern, element)));
+    for (pattern, element) in lookups.take(MAX_LOOKUPS) {
+        if let Pattern::Key { prefix, suffix, .. } = pattern
+            && keys.len() < limit
+        {
+            keys.insert([prefix, &element[..], suffix].concat().into());
+        }
+    }
+    keys
 }
 
 const SORT: DataCommand = DataCommand {
@@ -279,7 +306,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         other_key_flags: &["OW", "update"],
         summary: "Sorts a list, set or sorted set, and returns the result or stores it as a list.",
-        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, true)).with_keys(MovableKeys::SortStore),
+        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, true))
+            .with_keys(MovableKeys::SortStore)
+            .reaching_further(),
         ..SORT
     },
     DataCommand {
@@ -287,7 +316,9 @@ pub(super) const COMMANDS: &[DataCommand] = &[
         flags: Flags::READONLY,
         since: "7.0.0",
         summary: "Sorts a list, set or sorted set, like SORT without STORE.",
-        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, false)).with_keys(MovableKeys::SortPatterns),
+        work: DataWork::typed(|txn, args, reply| sort(txn, args, reply, false))
+            .with_keys(MovableKeys::SortPatterns)
+            .reaching_further(),
         ..SORT
     },
 ];

@@ -28,6 +28,7 @@ const FAMILIES: &[&[DataCommand]] = &[
     geo::positions::COMMANDS,
     geo::search::COMMANDS,
     generic::COMMANDS,
+    super::cross_range::COMMANDS,
     dump::COMMANDS,
     sort::COMMANDS,
     scan::COMMANDS,
@@ -79,13 +80,23 @@ pub struct DataWork {
     pub movable_keys: Option<MovableKeys>,
     /// The handler runs other commands with [`Txn::call`], which may access any key of the range.
     pub is_compound: bool,
+    /// Some arguments make it access another database, or keys of other slots that it does not name.
+    pub reaches_further: bool,
 }
 
 impl DataWork {
     /// A handler for the ranges of `route`.
     pub const fn new(route: Route, handler: Handler) -> Self {
         let max_arguments = if matches!(route, Route::Keys | Route::Slot) { MAX_ARGUMENTS } else { usize::MAX };
-        Self { route, handler, max_arguments, level: FeatureLevel::BASE, movable_keys: None, is_compound: false }
+        Self {
+            route,
+            handler,
+            max_arguments,
+            level: FeatureLevel::BASE,
+            movable_keys: None,
+            is_compound: false,
+            reaches_further: false,
+        }
     }
 
     /// A handler for keys of one slot that needs [`FeatureLevel::DATA_TYPES`] and takes any number of arguments.
@@ -101,6 +112,11 @@ impl DataWork {
     /// The same for a command that runs other commands.
     pub const fn compound(self) -> Self {
         Self { is_compound: true, ..self }
+    }
+
+    /// The same for a command that may [reach further](Self::reaches_further) than its keys.
+    pub const fn reaching_further(self) -> Self {
+        Self { reaches_further: true, ..self }
     }
 
     /// The same for a command that nodes below `level` lack.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use keyval_messages::client::{Reply, WordList, Words};
 use keyval_types::{Epoch, FeatureLevel};
 
+use super::cross_range::ESCAPE;
 use super::{Args, Call, CommandError, DataCommand, DataWork, ReplyWriter, Txn, errors};
 
 /// The limit on the arguments of a transaction, on its changes, and on its replies. Each must fit into one frame between nodes.
@@ -114,7 +115,7 @@ pub fn exec_call(args: Args<'_>) -> Option<Call<'_>> {
 }
 
 /// The watched keys of an `EXEC` request, and the arguments after them. The request may have a `TransactionId` in front.
-fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
+pub(super) fn split_exec(args: Args<'_>) -> Option<(Watched<'_>, &[&[u8]])> {
     let ([b"EXEC", _, rest @ ..] | [b"ONCE", _, b"EXEC", _, rest @ ..]) = args.0 else { return None };
     split_counted(rest, 2).map(|(watched, rest)| (Watched(watched), rest))
 }
@@ -134,14 +135,16 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
     for call in calls {
         let start = txn.savepoint();
         let result = txn.run(call);
+        if txn.scripting().is_some_and(|scripting| scripting.has_escaped()) {
+            return Err(CommandError::other(ESCAPE));
+        }
         if txn.scripting().is_some_and(|scripting| scripting.was_stopped()) {
             return Err(aborted(&result));
         }
         changed_bytes += txn.changed_bytes_since(start);
         reply_bytes += result.weight().max(result.footprint());
         if changed_bytes.max(reply_bytes) > MAX_TRANSACTION_BYTES {
-            let mib = MAX_TRANSACTION_BYTES >> 20;
-            return Err(aborted(&Reply::error(format!("its changes or replies exceed {mib} MiB; split it"))));
+            return Err(aborted(&too_large()));
         }
         reply.reply(result);
     }
@@ -150,13 +153,23 @@ fn exec(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Resul
 
 /// Admits every command before the first one runs, so that a full range refuses the transaction as a whole.
 fn admit_all<'a>(txn: &Txn<'_>, args: Args<'a>) -> Result<Vec<Call<'a>>, CommandError> {
-    let (mut calls, (_, mut rest)) = (Vec::new(), split_exec(args).ok_or(CommandError::Syntax)?);
+    let admit = |command| txn.admit(command).map_err(|refusal| aborted(&refusal.into_reply(command)));
+    queued_commands(args).ok_or(CommandError::Syntax)?.into_iter().map(admit).collect()
+}
+
+/// The commands of an `EXEC` request. None for any other request, and for a malformed one.
+pub(super) fn queued_commands(args: Args<'_>) -> Option<Vec<Args<'_>>> {
+    let (mut commands, (_, mut rest)) = (Vec::new(), split_exec(args)?);
     while !rest.is_empty() {
-        let (command, tail) = split_counted(rest, 1).ok_or(CommandError::Syntax)?;
-        calls.push(txn.admit(Args(command)).map_err(|refusal| aborted(&refusal.into_reply(Args(command))))?);
-        rest = tail;
+        let command;
+        (command, rest) = split_counted(rest, 1)?;
+        commands.push(Args(command));
     }
-    Ok(calls)
+    Some(commands)
+}
+
+pub(super) fn too_large() -> Reply {
+    Reply::error(format!("its changes or replies exceed {} MiB; split it", MAX_TRANSACTION_BYTES >> 20))
 }
 
 fn aborted(cause: &Reply) -> CommandError {

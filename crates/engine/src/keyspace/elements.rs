@@ -24,9 +24,9 @@ impl Keyspace {
         self.large.get(id)?.get(subkey)
     }
 
-    /// The number of elements in large collections, including orphans and receipts.
+    /// The number of elements in large collections, including orphans, receipts and the ledger.
     pub fn element_count(&self) -> usize {
-        self.large.live().elements + self.orphan_count() + self.receipt_count()
+        self.large.live().elements + self.orphan_count() + self.receipt_count() + self.ledger_count()
     }
 
     /// The number of keys and elements.

@@ -28,6 +28,7 @@ pub(crate) mod collection;
 mod due;
 mod elements;
 mod entry;
+mod ledger;
 mod outside;
 mod page;
 mod place;
@@ -46,6 +47,7 @@ use branch::Branch;
 use collection::LargeTable;
 pub use collection::{Collection, Element, Elements, Kind};
 pub use entry::Entry;
+pub use ledger::Ledger;
 use page::Page;
 use place::Hash;
 pub use records::{RecordKey, Records};
@@ -169,7 +171,11 @@ impl Keyspace {
 
     /// The total length of keys, values and elements, which is the same on every replica.
     pub fn data_bytes(&self) -> usize {
-        self.data + self.large.live().data_bytes + self.large.orphaned().data_bytes + self.receipt_bytes()
+        self.data
+            + self.large.live().data_bytes
+            + self.large.orphaned().data_bytes
+            + self.receipt_bytes()
+            + self.large.ledger().data_bytes
     }
 
     /// How many keys are of a kind, those whose time has come included.

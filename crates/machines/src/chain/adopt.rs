@@ -160,6 +160,8 @@ impl RangeReplica {
         self.role = None;
         self.drop_stream(ctx);
         ctx.around.watches.forget(self.range);
+        self.forget_locks();
+        self.dismiss_lock_waiters(ctx);
         self.dismiss_waiters(ctx);
         self.drop_announcements(ctx);
         self.queue.dismiss_all(self.epoch, ctx);
@@ -175,10 +177,12 @@ impl RangeReplica {
         if !self.heads() || before.chain.epoch.next() != self.epoch || before.chain.generation != self.chain.generation
         {
             ctx.around.watches.forget(self.range);
+            self.forget_locks();
             self.dismiss_waiters(ctx);
             self.drop_announcements(ctx);
         }
         if !self.heads() {
+            self.dismiss_lock_waiters(ctx);
             self.queue.dismiss_all(self.epoch, ctx);
         } else if before.chain.generation != self.chain.generation {
             self.queue.dismiss_waiting(self.epoch, ctx);

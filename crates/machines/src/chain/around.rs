@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Expiry, Garbage, Keeping, Listening, Memory, ScriptState, Watches, Window};
+use super::{Archiving, Budget, Counters, Expiry, Garbage, Keeping, Listening, Memory, ScriptState, Watches, Window};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
@@ -186,6 +186,9 @@ pub struct Around {
     pub watches: Watches,
     /// The memory of the waiters in all ranges.
     pub waiter_bytes: usize,
+    pub(crate) transactions: Counters,
+    /// The request that is running has found that it must wait.
+    pub is_declined: bool,
     pub(crate) listening: Listening,
     pub scripts: ScriptState,
     /// What the archive has still to be told.

@@ -24,6 +24,7 @@ use keyval_messages::client::{Reply, Request};
 use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
+use crate::chain::cross_range::is_participant_request;
 use crate::chain::queue::{Fate, PendingRequest};
 use crate::chain::script::nothing_to_kill;
 use crate::chain::{Context, RangeReplica};
@@ -56,6 +57,8 @@ pub(crate) enum Operation<'a> {
     Data(Call<'a>, Option<Hint>),
     /// Any other request: one for the replication state or the watched keys, or an unknown command from a peer.
     Other(&'a Request),
+    /// A coordinator's request, which sees to locks by itself.
+    Participant,
 }
 
 /// What became of a command.
@@ -94,6 +97,18 @@ impl<'a> Invocation<'a> {
 impl RangeReplica {
     /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
     pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
+        let blocked = if self.is_behind_lock_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
+        match blocked {
+            Err(pending) if self.has_met_lock() || self.is_behind_lock_waiter(&pending) => {
+                self.wait_for_lock(pending, ctx);
+                Ok(())
+            }
+            other => other,
+        }
+    }
+
+    /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
+    pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let mut reply = ReplyWriter::building();
         ctx.around.is_no_touch = pending.request.session & Request::NO_TOUCH != 0;
         let status = {
@@ -111,13 +126,17 @@ impl RangeReplica {
             ctx.around.listening.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
             let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
                 Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
+                None if call.is_none() && is_participant_request(request) => {
+                    self.execute_participant(Args(&args), &invocation, &mut reply, ctx)
+                }
                 None => match TransactionId::of(Args(&args)) {
                     Some(id) => self.execute_once((pending.from, id), &invocation, &mut reply, ctx),
                     None => self.execute(&invocation, &mut reply, ctx),
                 },
             };
             ctx.around.listening.requester = None;
-            if command.is_none() && status != Status::Blocked {
+            // A coordinator will check the watched keys of a transaction that has escaped.
+            if !std::mem::take(&mut ctx.around.scripts.has_escaped) && command.is_none() && status != Status::Blocked {
                 self.update_watches(Args(&args), ctx);
             }
             status
@@ -159,6 +178,10 @@ impl RangeReplica {
         run: impl FnOnce(&mut Self, &mut ReplyWriter<'_>, &mut Context),
     ) -> Status {
         let Some(admission) = self.admit(invocation, ctx) else { return Status::Blocked };
+        let has_transactions = self.has_transactions();
+        if has_transactions && !self.passes_locks(invocation, ctx) {
+            return Status::Blocked;
+        }
         if invocation.writes && !admission.is_alone {
             // The reply will probably wait for replication.
             reply.restart_as_value();
@@ -167,6 +190,14 @@ impl RangeReplica {
         run(self, reply, ctx);
         let status = match () {
             () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
+            () if matches!(invocation.operation, Operation::Participant)
+                && std::mem::take(&mut ctx.around.is_declined) =>
+            {
+                Status::Blocked
+            }
+            () if has_transactions && !ctx.around.change_log().is_empty() && !self.may_expire(invocation, ctx) => {
+                Status::Blocked
+            }
             () if !ctx.around.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
             () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
             () => self.finish_write(invocation, admission, reply, ctx),
@@ -228,6 +259,7 @@ impl RangeReplica {
                 let answer = answer.or_else(|| nothing_to_kill(request)).or_else(|| self.key_count_reply(request));
                 return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
             }
+            Operation::Participant => unreachable!("a coordinator's request has its own handler"),
         };
         if let Some(refusal) = self.refusal(call, ctx) {
             return reply.replace(refusal);
@@ -259,7 +291,7 @@ impl RangeReplica {
             reply.replace(error.into());
         }
         if let Some((.., scripting)) = &nesting {
-            ctx.around.scripts.retry = scripting.retry();
+            (ctx.around.scripts.retry, ctx.around.scripts.has_escaped) = (scripting.retry(), scripting.has_escaped());
         }
     }
 
@@ -379,7 +411,7 @@ impl RangeReplica {
         }
         let recipe = match invocation.operation {
             Operation::Data(call, _) => self.recipe(call, &log, ctx),
-            Operation::Other(_) => None,
+            Operation::Other(_) | Operation::Participant => None,
         };
         log.pack();
         let owned;

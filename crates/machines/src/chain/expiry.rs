@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::chain::{Context, RangeReplica, garbage};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::Change;
+use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::{Instant, KeyspaceEvents};
 
 /// Between two turns, where they are not late.
@@ -86,18 +86,29 @@ impl RangeReplica {
         if most == 0 || !self.heads() || !self.numbers(ctx) {
             return 0;
         }
-        let over = self.keyspace.expired(ctx.now.wall_ms, most);
+        let mut over = self.keyspace.expired(ctx.now.wall_ms, most);
+        over.retain(|key| !self.is_locked(key));
         let count = over.len();
         if count > 0 {
             ctx.around.memory.gone.expired += count as u64;
             self.delete_keys(over, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
-        let fields = self.keyspace.expire_fields(ctx.now.wall_ms, most - count);
+        let fields = self.unlocked(self.keyspace.expire_fields(ctx.now.wall_ms, most - count));
         let count = count + fields.len();
         if !fields.is_empty() {
             self.delete_fields(fields, ctx);
         }
         count
+    }
+
+    /// Those changes of hashes whose key is not locked. The changes of each hash end in one of its key.
+    fn unlocked(&self, changes: Vec<Change>) -> Vec<Change> {
+        if !self.has_transactions() {
+            return changes;
+        }
+        let key = |hash: &[Change]| hash.last().and_then(|last| ChangeRef::from(last).key()).map(<[u8]>::to_vec);
+        let hashes = changes.split_inclusive(|change| !ChangeRef::from(change).is_element());
+        hashes.filter(|hash| key(hash).is_some_and(|key| !self.is_locked(&key))).flatten().cloned().collect()
     }
 
     /// The average memory that deleting a key frees at once, which excludes the elements of large collections. At least 1.

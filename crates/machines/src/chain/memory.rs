@@ -241,7 +241,7 @@ impl RangeReplica {
             true => self.keyspace.sample_ending(place, count),
             false => self.keyspace.sample(place, count),
         };
-        sample.into_iter().map(|key| (turn(policy, &key), key)).collect()
+        sample.into_iter().filter(|key| !self.is_locked(key.entry.key())).map(|key| (turn(policy, &key), key)).collect()
     }
 
     /// About how many keys of this range would make up for the debt.

@@ -13,7 +13,7 @@
 //! who may reply, and `anywhere` allows reads at other replicas. `reconcile` repairs a replica from the `backlog`; `transfer` streams a whole
 //! copy, paced by `budget` and `window`, with `large` values in pieces. `memory` and `expiry` delete keys, `garbage` frees them, and `keep`
 //! feeds the archive. `recipe` replicates a command instead of its values, `verify` compares replicas, and `follow` serves backups. `around`
-//! holds the state that the ranges of a store share. `blocking` wakes blocked clients.
+//! holds the state that the ranges of a store share. `blocking` wakes blocked clients, and `cross_range` locks keys for transactions.
 
 mod adopt;
 mod announce;
@@ -22,6 +22,7 @@ mod around;
 mod backlog;
 mod blocking;
 mod budget;
+mod cross_range;
 mod execute;
 mod expiry;
 mod follow;
@@ -68,6 +69,8 @@ use backlog::{Backlog, Dirty};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
 pub(super) use budget::Budget;
+use cross_range::Locks;
+pub(super) use cross_range::{Counters, DECISION_LIFETIME};
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
 pub(super) use expiry::Expiry;
 pub(super) use garbage::Garbage;
@@ -143,6 +146,8 @@ pub(super) struct RangeReplica {
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
     waiters: Option<Box<Waiters>>,
+    /// Present while this head takes part in cross-range transactions.
+    locks: Option<Box<Locks>>,
     /// Present while announcements wait for their writes.
     unannounced: Option<Box<Unannounced>>,
     keyspace: Keyspace,
@@ -251,6 +256,7 @@ impl RangeReplica {
             sole: false,
             loan: None,
             waiters: None,
+            locks: None,
             unannounced: None,
             keyspace: Keyspace::new(),
             weight: 0,
@@ -334,7 +340,7 @@ impl RangeReplica {
 
     /// Whether a command, an answer or an announcement waits here.
     pub fn has_waiting(&self) -> bool {
-        !self.queue.is_empty() || self.has_announcements()
+        !self.queue.is_empty() || self.has_announcements() || self.has_lock_waiters()
     }
 
     /// Whether leases, or the end of the quiet time, would change anything here: somebody waits, or all that keeps writes
@@ -383,11 +389,13 @@ impl RangeReplica {
             return false;
         }
         let before = self.applied;
-        let blocked = if self.queue.holds_back(&pending) { Err(pending) } else { self.execute_request(pending, ctx) };
+        // Held writes may be waiting for the transaction that this request finishes.
+        let is_held_back = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
+        let blocked = if is_held_back { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
-        self.applied != before || self.has_waiting() || self.waiters.is_some()
+        self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_some()
     }
 
     /// Another node says something about this range.
@@ -483,6 +491,8 @@ impl RangeReplica {
         self.sweep(ctx);
         let before = self.applied;
         self.resume(ctx);
+        let transactions =
+            (self.has_transactions() && (self.heads() || self.locks.is_some())).then(|| self.settle_transactions(ctx));
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
         if self.applied != before {
@@ -499,7 +509,7 @@ impl RangeReplica {
         self.repeat_hello(ctx);
         self.trim(ctx);
         self.check();
-        self.next_alarm(ctx)
+        self.next_alarm(ctx).into_iter().chain(transactions.flatten()).min()
     }
 
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {

@@ -101,11 +101,11 @@ impl PendingRequest {
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
     }
 
-    fn session(&self) -> Session {
+    pub(super) fn session(&self) -> Session {
         (self.from, self.request.session)
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.request.words.iter().map(|word| word.len() + 32).sum()
     }
 }
@@ -141,6 +141,15 @@ impl Around {
         };
     }
 
+    /// Whether a request fits into a queue of this length.
+    pub(super) fn has_room_to_hold(&self, pending: &PendingRequest, length: usize) -> bool {
+        let (bytes, (count, total)) = (pending.bytes(), self.waiting);
+        let room = length < self.limits.waiting_a_range && count < self.limits.waiting;
+        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
+        let fits = total + bytes <= self.limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
+        room && fits && !sites::fires(Site::NoRoom)
+    }
+
     /// How long the client of a numbered write waits: as commands are held, and two failure timeouts more.
     pub fn patience(&self) -> Duration {
         self.park + 2 * self.timing.failure_timeout
@@ -162,12 +171,7 @@ impl Queue {
 
     /// Holds a command, or refuses it when the queues of the store are full.
     pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
-        let bytes = pending.bytes();
-        let (count, total) = ctx.around.waiting;
-        let room = self.held.len() < ctx.around.limits.waiting_a_range && count < ctx.around.limits.waiting;
-        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
-        let fits = total + bytes <= ctx.around.limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
-        if !room || !fits || sites::fires(Site::NoRoom) {
+        if !ctx.around.has_room_to_hold(&pending, self.held.len()) {
             return pending.refuse_busy(ctx);
         }
         // A read that has to wait for a reason of its own is to be looked at again.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyval_acl::Users;
+use keyval_engine::commands::cross_range::is_escape;
 use keyval_engine::commands::scripting::{Clock, Retry, Scripting};
 use keyval_engine::commands::transaction::exec_call;
 use keyval_engine::commands::{
@@ -51,6 +52,8 @@ pub struct ScriptState {
     pub(crate) is_recalling: bool,
     /// Set by the command that is running, if it has to be blocked.
     pub(super) retry: Option<Retry>,
+    /// A script of the request that is running has reached beyond its range.
+    pub(super) has_escaped: bool,
     /// The command that was just blocked needs a thread.
     pub(super) needs_thread: bool,
     /// The changes and the reply of the job whose request is being executed again.
@@ -148,6 +151,7 @@ impl Around {
     pub(super) fn take_finished_script(&mut self) -> Option<Reply> {
         let (log, reply) = *self.scripts.finished.take()?;
         self.change_log().join(log);
+        self.scripts.has_escaped = is_escape(&reply);
         Some(reply)
     }
 }

@@ -16,7 +16,7 @@ use keyval_engine::commands::{Args, Txn};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Reply;
 use keyval_messages::writes::WriteRef;
-use keyval_types::{Instant, RangeId};
+use keyval_types::{Epoch, Instant, RangeId};
 use twox_hash::XxHash3_64;
 
 use crate::chain::{Context, RangeReplica};
@@ -87,6 +87,11 @@ impl Watches {
                 None => self.remove_in(range, |entry| entry.exists),
             }
         }
+    }
+
+    /// Whether a key has not changed since the `WATCH` that got a token. A token of a later epoch than the head's may be another head's.
+    pub(super) fn is_unchanged(&self, range: RangeId, key: &[u8], token: WatchToken, epoch: Epoch) -> bool {
+        token.epoch <= epoch && self.entries.get(&key_id(range, key)).is_some_and(|entry| entry.predates(token))
     }
 
     /// Drops the entries of a range.
@@ -169,12 +174,11 @@ impl RangeReplica {
         WatchToken { epoch: self.epoch, serial: ctx.around.watches.next_serial }
     }
 
-    /// A token of a later epoch than this one may be another head's.
     fn is_unchanged(&self, watched: Watched<'_>, ctx: &Context) -> bool {
-        watched.iter().all(|(key, token)| {
-            let entry = ctx.around.watches.entries.get(&key_id(self.range, key));
-            entry.zip(token).is_some_and(|(entry, token)| entry.predates(token) && token.epoch <= self.epoch)
-        })
+        let watches = &ctx.around.watches;
+        watched
+            .iter()
+            .all(|(key, token)| token.is_some_and(|token| watches.is_unchanged(self.range, key, token, self.epoch)))
     }
 
     /// Puts the deletion of those keys and fields that have expired into the change log.

@@ -26,6 +26,7 @@ use crate::Machine;
 use crate::heartbeat::Adoption;
 use crate::large_transfers::LargeTransfers;
 use keyval_messages::client::{Outcome, Reply, Request};
+use keyval_messages::cross_range::{Overdue, Report};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
 mod deadlines;
@@ -114,6 +115,8 @@ pub enum Input {
     LargeTransfers(Arc<LargeTransfers>),
     /// This session no longer wants its commands: those that are parked, or come back not applied, are refused.
     Withdraw(u64),
+    /// A store has found a record of an unfinished transaction. Only a coordinator takes this input.
+    Overdue(Overdue),
 }
 
 /// What a door machine can ask for.
@@ -148,6 +151,15 @@ pub enum Effect {
     Unreachable(NodeId),
     /// Commands wait for this pinned range, which does not exist (to the ownership machine). Repeated while they do.
     CreateRange(RangeId),
+    /// A cross-range transaction has ended. Only a coordinator has this effect, ahead of the command's answer.
+    Coordinated {
+        /// Which batch.
+        ticket: u64,
+        /// Which command of it.
+        place: u32,
+        /// What it has cost.
+        report: Report,
+    },
 }
 
 /// The machine. One a worker thread.
@@ -210,6 +222,7 @@ impl Machine for Door {
             Input::LinkUp(peer) => self.on_link_up(now, peer, effects),
             Input::LargeTransfers(transfers) => self.large_transfers = transfers,
             Input::Withdraw(session) => self.on_withdraw(now, session, effects),
+            Input::Overdue(_) => {}
         }
         self.resume_eased(now, effects);
         self.perform_send(now, effects);

@@ -13,6 +13,7 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::{ChainFrame, Counted};
 use keyval_messages::client::{Outcome, Request};
+use keyval_messages::cross_range::Overdue;
 use keyval_messages::heartbeat::Full;
 use keyval_messages::pubsub::Announcement;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
@@ -221,4 +222,6 @@ pub enum Effect {
     PinnedBytes(usize),
     /// These announcements of a range may reach their listeners (to the broker).
     Announce(RangeId, Vec<Announcement>),
+    /// A transaction needs to be finished (to the worker's coordinator).
+    Overdue(Overdue),
 }

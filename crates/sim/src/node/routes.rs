@@ -165,6 +165,7 @@ impl Node {
                 let chain = self.stores[worker].chain(range).cloned();
                 out.extend(chain.map(|chain| Out::Announced(range, chain, announcements)));
             }
+            store::Effect::Overdue(overdue) => self.mail.push_back(Mail::Door(door::Input::Overdue(overdue))),
             store::Effect::Recall(ranges) => out.push(Out::Recall(worker, ranges)),
             store::Effect::Salvage(lookups) => out.push(Out::Salvage(worker, lookups)),
             store::Effect::Counted { asker, id, counted } => {
@@ -180,6 +181,7 @@ impl Node {
                 self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
             }
             door::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
+            door::Effect::Coordinated { .. } => {}
             door::Effect::CreateRange(range) => {
                 self.mail.push_back(Mail::Ownership(ownership::Input::CreateRange(range)));
             }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_commands::Layout;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
 use keyval_commands::{self as commands, Work};
 use keyval_messages::client::{Reply, Request, WordList};
@@ -58,7 +59,7 @@ impl World {
         if teller.task.is_none() && teller.works && teller.methods.contains(&Method::Announced) {
             self.turn_notifications_on();
         }
-        let (key_map, teller) = (self.key_map(), &mut self.tellers[index]);
+        let teller = &mut self.tellers[index];
         if teller.task.is_none() && teller.works {
             teller.at = Host(self.random.gen_range(0..self.places.len()));
             teller.task = Some(Task::draw(teller.methods, &mut self.random));
@@ -72,9 +73,9 @@ impl World {
             return;
         }
         let known = self.places[teller.at.0].node.as_ref().and_then(|node| node.known());
+        let assumed = Layout::assumed(self.settings.ranges.into(), false, self.database);
         let routing = Routing {
-            database: self.database,
-            key_map,
+            layout: known.map_or(assumed, |published| Layout::of(&published.dictionary, self.database)),
             dictionary: known.map(|published| &*published.dictionary),
             redirects_from: None,
         };
@@ -82,6 +83,7 @@ impl World {
             Step::Reply(reply) => self.teller_receives(index, &reply),
             Step::Forward(request) => self.teller_sends(index, request, None),
             Step::Await(request, continuation) => self.teller_sends(index, request, Some(continuation)),
+            Step::AwaitAll(..) => unreachable!("the keys of a teller share a range"),
             Step::Resume(..) => unreachable!("every transaction of a teller has keys"),
         }
     }

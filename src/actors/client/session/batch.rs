@@ -86,6 +86,7 @@ pub enum Known<'a> {
 enum Continuation {
     Merge(Merge),
     Walk(Box<KeyWalk>),
+    Intercept(Box<transaction::Continuation>),
 }
 
 impl Slot {
@@ -115,6 +116,11 @@ impl Batch {
     #[inline]
     pub fn is_sealed(&self) -> bool {
         self.is_sealed
+    }
+
+    /// Accepts no more commands until the batch is done.
+    pub fn seal(&mut self) {
+        self.is_sealed = true;
     }
 
     /// How many requests wait to be submitted.
@@ -248,6 +254,18 @@ impl Batch {
         self.is_sealed = true;
     }
 
+    /// Like [`Batch::intercept`], for several ranges. Their replies become one array.
+    pub fn intercept_all(
+        &mut self,
+        protocol: Protocol,
+        requests: Vec<Request>,
+        continuation: transaction::Continuation,
+    ) {
+        let state = self.scatter(self.next_place(), requests, Continuation::Intercept(Box::new(continuation)));
+        self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
+        self.is_sealed = true;
+    }
+
     /// The intercepted command, if it is next and its range has replied. The caller must call [`Batch::finish_intercepted`].
     pub fn take_intercepted(&mut self) -> Option<(transaction::Continuation, Reply)> {
         let slot = self.slots.front_mut().filter(|slot| matches!(slot.state, State::Intercepted(_, Some(_))))?;
@@ -335,6 +353,7 @@ impl Batch {
         {
             self.slots[index].state = match then {
                 Continuation::Merge(merge) => State::Ready(merge.finish(replies)),
+                Continuation::Intercept(continuation) => State::Intercepted(continuation, Some(Reply::Array(replies))),
                 Continuation::Walk(mut walk) => self.follow(place, walk.step(replies), walk),
             };
         }

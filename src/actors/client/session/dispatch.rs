@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
+use keyval_engine::commands::cross_range::may_escape;
+use keyval_engine::commands::{Args, arg_list};
 
 use super::reply_cache::is_cached;
 use super::{Later, Session};
@@ -23,7 +25,7 @@ use crate::commands::server::runs_alone;
 use crate::commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
 use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use crate::machines::election::Published;
-use crate::messages::client::{Reply, WordList};
+use crate::messages::client::{Reply, Request, WordList};
 use crate::resp::{self, Limits, Protocol};
 use crate::settings::Settings;
 use crate::types::{Database, NodeId, RangeId, Version};
@@ -133,11 +135,6 @@ impl Connection {
             identity.settings.extend(of_mesh.map(|(key, value)| (key.to_owned(), value)));
         }
         identity
-    }
-
-    /// How the keys of the selected database map to ranges.
-    pub(super) fn key_map(&self, node: &Node) -> KeyMap {
-        self.layout(node).map
     }
 
     pub(super) fn layout(&self, node: &Node) -> Layout {
@@ -346,7 +343,7 @@ impl Session {
         };
         let protocol = self.connection.protocol();
         match plan_in(spec, arguments, layout, reach) {
-            Ok(Plan::One(request)) => self.batch.one(protocol, request),
+            Ok(Plan::One(request)) => self.add_request(request),
             Ok(Plan::Many(requests, merge)) => self.batch.many(protocol, requests, merge),
             Ok(Plan::Walk(walk)) => {
                 let seed = self.node.now().instant.0 ^ (self.worker.waiting.next_ticket() << 32);
@@ -355,6 +352,21 @@ impl Session {
             Ok(Plan::Connection | Plan::Mesh) => unreachable!("what concerns no range was seen to before"),
             Err(reply) => self.reply(reply),
         }
+    }
+
+    /// Adds a command that is one request. No later command starts before one that may touch keys of any range has ended.
+    pub(super) fn add_request(&mut self, request: Request) {
+        let is_barrier = request.range.spanned_database().is_some()
+            || may_escape(&request.words) && !self.is_confined(Args(&arg_list(&request.words)));
+        self.batch.one(self.connection.protocol(), request);
+        if is_barrier {
+            self.batch.seal();
+        }
+    }
+
+    /// Whether a script is expected to use only the keys of its range.
+    pub(super) fn is_confined(&self, script: Args<'_>) -> bool {
+        !self.connection.forwards() || self.node.scripts.confinement.is_confined(script)
     }
 
     /// Operator commands. Queries are answered locally, and changes wait for the commander.

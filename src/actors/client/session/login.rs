@@ -134,7 +134,8 @@ impl Session {
 
     /// The reply to a command that the user may not run, which is logged.
     fn denial_of(&self, arguments: &[Bytes]) -> Option<Reply> {
-        let (restrictions, database) = (self.login.restrictions.as_ref()?, self.connection.database());
+        let restrictions = self.login.restrictions.as_ref()?;
+        let database = self.transaction.selected().unwrap_or(self.connection.database());
         let (spec, args) = (resolve(arguments).ok()?, arg_list(arguments));
         if matches!(spec.work, Work::Data(_, command) if restrictions.allows(Call { command, args: Args(&args) }, database))
         {
@@ -204,7 +205,7 @@ impl Session {
     /// Checks the queued commands again before `EXEC`, and names the user in their scripts.
     pub(super) fn authorize_transaction(&mut self) {
         let (mut transaction, database) = (std::mem::take(&mut self.transaction), self.connection.database());
-        transaction.revise(|spec, arguments| {
+        transaction.revise(database, |spec, arguments, database| {
             if self.login.restrictions.is_some() {
                 let args = arg_list(arguments);
                 if let Err(denial) = acl::check(&self.login.user, spec, Args(&args), database) {

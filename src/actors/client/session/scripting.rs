@@ -73,9 +73,11 @@ impl Session {
         Some(arguments)
     }
 
-    /// Whether a call can be dispatched without catching up with the commander.
+    /// Whether a script may be sent together with later commands: the node knows it, and expects it to stay within its range.
     pub(super) fn knows_script(&self, call: Call<'_>) -> bool {
-        let Some(published) = &self.connection.published else { return false };
+        let Some(published) = self.connection.published.as_ref().filter(|_| self.is_confined(call.args)) else {
+            return false;
+        };
         let (scripts, name) = (&published.dictionary.scripts, call.args[1]);
         match ScriptKind::of(call.command) {
             Some(ScriptKind::Sha) => Sha::parse(name).is_some_and(|sha| scripts.scripts.contains_key(sha.as_str())),

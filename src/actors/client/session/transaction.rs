@@ -12,18 +12,18 @@ use crate::messages::client::{Reply, WordList};
 impl Session {
     /// Runs a transaction command, or queues any other.
     pub(super) fn on_transaction(&mut self, spec: &'static Spec, arguments: WordList) {
-        let key_map = self.connection.key_map(&self.node);
-        self.connection.note_use_of(key_map);
+        let layout = self.connection.layout(&self.node);
+        self.connection.note_use_of(layout.map);
         let routing = Routing {
-            database: self.connection.database(),
-            key_map,
+            layout,
             dictionary: self.connection.published.as_ref().map(|published| &*published.dictionary),
             redirects_from: (!self.connection.forwards()).then_some(self.node.me.id),
         };
         let protocol = self.connection.protocol();
         match self.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.reply(reply),
-            Step::Forward(request) => self.batch.one(protocol, request),
+            Step::Forward(request) => self.add_request(request),
+            Step::AwaitAll(requests, continuation) => self.batch.intercept_all(protocol, requests, continuation),
             Step::Await(request, continuation) => self.batch.intercept(protocol, request, continuation),
             Step::Resume(reply, continuation) => {
                 let reply = self.resume(continuation, reply);

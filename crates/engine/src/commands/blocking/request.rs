@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! ATTEMPT routing-key waiter number command argument...    the command's reply, or BLOCKED
+//! JOIN waiter command argument...                          BLOCKED (feature level 8)
 //! AWAIT waiter milliseconds                                WOKEN, or IDLE after that time
 //! LEAVE waiter                                             OK
 //! RECALL waiter number                                     the attempt's reply, NOTAPPLIED or FORGOTTEN
@@ -34,6 +35,11 @@ impl WaiterId {
     pub fn attempt(self, routing_key: Bytes, number: u64, command: &[Bytes]) -> Words {
         let header = [Bytes::from_static(b"ATTEMPT"), routing_key, text(self), text(number)];
         header.into_iter().chain(command.iter().cloned()).collect()
+    }
+
+    /// The arguments of a [`BlockingRequest::Join`].
+    pub fn join(self, command: &[Bytes]) -> Words {
+        [Bytes::from_static(b"JOIN"), text(self)].into_iter().chain(command.iter().cloned()).collect()
     }
 
     /// The arguments of a [`BlockingRequest::Await`].
@@ -76,6 +82,8 @@ fn number(text: &[u8]) -> Option<u64> {
 pub enum BlockingRequest<'a> {
     /// Runs the command, or puts the waiter in line. Holds the attempt's number.
     Attempt(u64, Args<'a>),
+    /// Puts the waiter in line without running the command, which a coordinator does instead.
+    Join(Args<'a>),
     /// Replies when it is the waiter's turn, or after this time.
     Await(Duration),
     /// Takes the waiter out of line.
@@ -90,6 +98,7 @@ impl<'a> BlockingRequest<'a> {
     pub fn parse(args: Args<'a>) -> Option<(WaiterId, Self)> {
         let (waiter, request) = match args.0 {
             [b"ATTEMPT", _, waiter, attempt, command @ ..] => (waiter, Self::Attempt(number(attempt)?, Args(command))),
+            [b"JOIN", waiter, command @ ..] => (waiter, Self::Join(Args(command))),
             [b"AWAIT", waiter, ms] => (waiter, Self::Await(Duration::from_millis(number(ms)?))),
             [b"LEAVE", waiter] => (waiter, Self::Leave),
             [b"RECALL", waiter, attempt] => (waiter, Self::Recall(number(attempt)?)),

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use super::caller::{self, Caller};
 use super::host::TxnHost;
 use super::{MAX_SCRIPT_TIME, Retry, Scripting, split_revision, with_vm};
+use crate::commands::cross_range::{ESCAPE, is_escape};
 use crate::commands::{
     Args, CallRules, CommandError, DataCommand, DataWork, Flags, Handler, MovableKeys, ReplyWriter, Txn,
 };
@@ -138,10 +139,15 @@ impl Attempt<'_, '_> {
         }
         let invocation = Invocation { program, keys, arguments, seed: self.txn.random(), limits };
         self.txn.set_rules(rules);
-        let result =
-            with_vm(|vm| vm.run(&invocation, &mut TxnHost::new(self.txn, limits.memory, self.caller.as_ref())));
+        let mut host = TxnHost::new(self.txn, limits.memory, self.caller.as_ref());
+        host.checks_memory &= flags.is_none_or(|flags| !flags.has(ScriptFlags::ALLOW_OOM));
+        let result = with_vm(|vm| vm.run(&invocation, &mut host));
+        drop(host);
         self.txn.set_rules(outer);
         match result {
+            // This script has had its effect, so it must not be taken for one that was rolled back.
+            Ok(reply) if is_escape(&reply) => Ok(Reply::error(format!("{ESCAPE}."))),
+            Err(Error::Failed(text)) if text == ESCAPE => Ok(Reply::error(format!("{ESCAPE}."))),
             Ok(reply) => Ok(reply),
             // A reply, unlike an error of the handler, keeps the writes that the script has made.
             Err(Error::Failed(text)) => Ok(Reply::error(text)),
@@ -159,8 +165,18 @@ impl Attempt<'_, '_> {
                     "ERR Script killed by user with {command} KILL; it was rolled back"
                 ));
             }
+            // A direct command comes back as a request, whose reply a coordinator sees.
+            Stop::Host if self.scripting.is_direct => return self.retry(Retry::Later),
+            Stop::Host => {
+                self.scripting.has_escaped.set(true);
+                return CommandError::other(ESCAPE);
+            }
+            Stop::Time if limits.slice.is_some() => {
+                self.scripting.retry.set(self.scripting.can_move.then_some(Retry::Later));
+                "one operation of it took too long for a cross-range script".into()
+            }
             Stop::Recursion => "stack overflow, it recursed too deeply".into(),
-            _ if self.scripting.can_move => return self.retry(Retry::OnOwnThread),
+            _ if self.scripting.can_move && limits.slice.is_none() => return self.retry(Retry::OnOwnThread),
             Stop::Time if limits.deadline.is_some() => format!("it exceeded the time limit of {MAX_SCRIPT_TIME:?}"),
             Stop::Time => format!("it exceeded the limit of {} steps", limits.steps),
             Stop::Memory => format!("its memory, writes or reply exceeded the limit of {} MiB", limits.memory >> 20),

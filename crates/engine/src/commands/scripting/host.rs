@@ -6,7 +6,7 @@ use keyval_messages::client::Reply;
 use super::caller::Caller;
 use crate::commands::permissions::{self, Request};
 use crate::commands::tally::{Observation, ScriptCalls};
-use crate::commands::{Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn};
+use crate::commands::{Args, Call, CallRules, CommandSpec, DataCommand, Flags, Refusal, Txn, database_number};
 
 /// The commands of a connection or a node. A script runs at the head of a range, where neither is at hand.
 const NOT_IN_SCRIPTS: &[&str] = &[
@@ -40,7 +40,6 @@ const NOT_IN_SCRIPTS: &[&str] = &[
     "role",
     "save",
     "script",
-    "select",
     "shutdown",
     "slowlog",
     "ssubscribe",
@@ -54,12 +53,13 @@ const NOT_IN_SCRIPTS: &[&str] = &[
 ];
 
 /// The commands that the host answers itself, as far as ACL rules concern them.
-static OWN_COMMANDS: [CommandSpec<()>; 3] = {
+static OWN_COMMANDS: [CommandSpec<()>; 4] = {
     let fast = CommandSpec { flags: Flags::FAST, ..CommandSpec::new(()) };
     let connection = CommandSpec { categories: &["connection"], ..fast };
     [
         CommandSpec { name: "ping", ..connection },
         CommandSpec { name: "echo", ..connection },
+        CommandSpec { name: "select", ..connection },
         CommandSpec { name: "time", ..fast },
     ]
 };
@@ -67,8 +67,6 @@ static OWN_COMMANDS: [CommandSpec<()>; 3] = {
 const UNKNOWN: &str = "ERR Unknown command called from script";
 const NOT_ALLOWED: &str = "ERR This Valkey command is not allowed from script";
 const WRONG_ARITY: &str = "ERR Wrong number of args calling command from script";
-const FOREIGN_KEY: &str = "CROSSSLOT Script attempted to access a key outside the range of its declared keys; \
-                           give all its keys one {hash tag} and declare one, or use a pinned database (SELECT 1)";
 
 pub(super) struct TxnHost<'t, 'a> {
     txn: &'t mut Txn<'a>,
@@ -77,11 +75,21 @@ pub(super) struct TxnHost<'t, 'a> {
     caller: Option<&'t Caller>,
     /// One entry for each command that the script has called.
     calls: Vec<ScriptCalls>,
+    /// Whether a full range still refuses the script's commands. Only for a script on a coordinator.
+    pub checks_memory: bool,
+}
+
+/// Why a command does not go to the data engine.
+enum Declined {
+    /// It has this reply.
+    Reply(Reply),
+    /// It needs another range or database.
+    Escapes,
 }
 
 impl<'t, 'a> TxnHost<'t, 'a> {
     pub fn new(txn: &'t mut Txn<'a>, max_changed_bytes: usize, caller: Option<&'t Caller>) -> Self {
-        Self { txn, room: max_changed_bytes, caller, calls: Vec::new() }
+        Self { txn, room: max_changed_bytes, caller, calls: Vec::new(), checks_memory: true }
     }
 
     fn calls_of(&mut self, command: &'static DataCommand) -> &mut ScriptCalls {
@@ -92,21 +100,34 @@ impl<'t, 'a> TxnHost<'t, 'a> {
         &mut self.calls[index]
     }
 
-    /// The call, or the reply if the data engine does not run it.
-    fn admit<'c>(&self, args: Args<'c>) -> Result<Call<'c>, Reply> {
+    fn admit<'c>(&mut self, args: Args<'c>) -> Result<Call<'c>, Declined> {
         let call = match (self.txn.admit(args), self.denial(args)) {
-            (Ok(call), _) if call.command.flags.has(Flags::NOSCRIPT) => return Err(Reply::error(NOT_ALLOWED)),
+            (Ok(call), _) if call.command.flags.has(Flags::NOSCRIPT) => {
+                return Err(Declined::Reply(Reply::error(NOT_ALLOWED)));
+            }
             (Err(refusal @ Refusal::WrongArity(_)), _) | (Err(refusal), None) => {
                 return Err(self.refused(refusal, args));
             }
-            (_, Some(denial)) => return Err(denial),
+            (_, Some(denial)) => return Err(Declined::Reply(denial)),
             (Ok(call), None) => call,
         };
         if let Some(caller) = self.caller {
             let database = self.txn.pinned_database().unwrap_or_default();
-            permissions::check_sort_patterns(&caller.user, call, database).map_err(Reply::error)?;
+            permissions::check_sort_patterns(&caller.user, call, database)
+                .map_err(|text| Declined::Reply(Reply::error(text)))?;
         }
-        Ok(call)
+        if self.txn.is_exceeded_by(call) && self.txn.remote().is_none() { Err(Declined::Escapes) } else { Ok(call) }
+    }
+
+    /// SELECT index
+    fn select(&mut self, args: Args<'_>) -> Declined {
+        match args.integer(1).and_then(database_number) {
+            Err(error) => return Declined::Reply(error.into()),
+            Ok(database) if self.txn.remote().is_some() => self.txn.select(database),
+            Ok(database) if database != self.txn.pinned_database().unwrap_or_default() => return Declined::Escapes,
+            Ok(_) => {}
+        }
+        Declined::Reply(Reply::ok())
     }
 
     /// Counts a call that has run, and shows it to monitors.
@@ -132,7 +153,7 @@ impl<'t, 'a> TxnHost<'t, 'a> {
 
     /// The reply to a command that the data engine lacks. None if there is no such command.
     fn other_command(&self, args: Args<'_>) -> Option<Reply> {
-        let name = ["ping", "echo", "time"].iter().chain(NOT_IN_SCRIPTS).find(|name| args.is(0, name))?;
+        let name = ["ping", "echo", "time", "select"].iter().chain(NOT_IN_SCRIPTS).find(|name| args.is(0, name))?;
         Some(match (*name, &args[1..]) {
             ("ping", []) => Reply::Simple("PONG".into()),
             ("ping" | "echo", [text]) => Reply::bulk(text.to_vec()),
@@ -140,18 +161,19 @@ impl<'t, 'a> TxnHost<'t, 'a> {
                 let now = self.txn.wall_ms();
                 Reply::Array([now / 1000, now % 1000 * 1000].map(|part| Reply::text(part.to_string())).into())
             }
-            ("ping" | "echo" | "time", _) => Reply::error(WRONG_ARITY),
+            ("ping" | "echo" | "time" | "select", _) => Reply::error(WRONG_ARITY),
             _ => Reply::error(NOT_ALLOWED),
         })
     }
 
-    fn refused(&self, refusal: Refusal, args: Args<'_>) -> Reply {
-        match refusal {
+    fn refused(&mut self, refusal: Refusal, args: Args<'_>) -> Declined {
+        Declined::Reply(match refusal {
+            Refusal::Unknown if args.len() == 2 && args.is(0, "select") => return self.select(args),
             Refusal::Unknown => self.other_command(args).unwrap_or(Reply::error(UNKNOWN)),
             Refusal::WrongArity(_) => Reply::error(WRONG_ARITY),
-            Refusal::ForeignKey => Reply::error(FOREIGN_KEY),
+            Refusal::ForeignKey | Refusal::WholeDatabase(_) => return Declined::Escapes,
             other => other.into_reply(args),
-        }
+        })
     }
 }
 
@@ -165,11 +187,17 @@ impl Host for TxnHost<'_, '_> {
     fn call(&mut self, args: &[&[u8]]) -> Result<Reply, Stop> {
         let call = match self.admit(Args(args)) {
             Ok(call) => call,
-            Err(reply) => {
+            Err(Declined::Escapes) => return Err(Stop::Host),
+            Err(Declined::Reply(reply)) => {
                 Txn::lookup(Args(args)).into_iter().for_each(|command| self.calls_of(command).rejected += 1);
                 return Ok(reply);
             }
         };
+        if let Some(remote) = self.txn.remote() {
+            let reply = remote.call(call, self.txn.pinned_database().unwrap_or_default(), self.checks_memory);
+            self.checks_memory &= !call.command.flags.has(Flags::WRITE);
+            return reply.ok_or(Stop::Host);
+        }
         let start = self.txn.savepoint();
         let reply = self.txn.run(call);
         self.record(call, &reply);
@@ -180,6 +208,10 @@ impl Host for TxnHost<'_, '_> {
             self.txn.set_rules(CallRules { out_of_memory: None, ..self.txn.rules() });
         }
         Ok(reply)
+    }
+
+    fn pause(&mut self) -> Result<(), Stop> {
+        self.txn.remote().map_or(Ok(()), |remote| remote.pause().ok_or(Stop::Host))
     }
 
     fn is_allowed(&self, args: &[&[u8]]) -> Option<bool> {

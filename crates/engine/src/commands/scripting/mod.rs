@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_acl::Users;
-pub use keyval_lua::{Clock, Error, Limits, Sha, Vm};
+pub use keyval_lua::{Clock, Error, Limits, Sha, Slice, Vm};
 use keyval_messages::scripts::Scripts;
 
 pub use self::caller::caller_argument;
@@ -35,21 +35,40 @@ pub const THREAD_STACK_BYTES: usize = 32 << 20;
 const WORKER_TIME: Duration = Duration::from_millis(20);
 
 /// The limits on a worker. The steps take about twice [`WORKER_TIME`], and bound a script where there is no clock.
-const WORKER_LIMITS: Limits = Limits { steps: 10_000_000, memory: 16 << 20, depth: 64, deadline: None, kill: None };
+const WORKER_LIMITS: Limits =
+    Limits { steps: 10_000_000, memory: 16 << 20, depth: 64, deadline: None, kill: None, slice: None };
 
 const THREAD_LIMITS: Limits =
-    Limits { steps: u64::MAX, memory: MAX_TRANSACTION_BYTES, depth: 1000, deadline: None, kill: None };
+    Limits { steps: u64::MAX, memory: MAX_TRANSACTION_BYTES, depth: 1000, deadline: None, kill: None, slice: None };
 
 /// How long the top level of a library may run when it is loaded.
 const LOAD_TIME: Duration = Duration::from_millis(500);
 
+/// The most interpreters that a thread keeps for later.
+const MAX_IDLE_VMS: usize = 16;
+
+/// The limits on a coordinator. A script pauses after each slice of steps, so that the worker serves others. The slice's time bounds
+/// what cannot pause, such as one call of a library function.
+const COORDINATOR_LIMITS: Limits = Limits {
+    steps: 50_000_000,
+    memory: 64 << 20,
+    slice: Some(Slice { steps: 500_000, time: Duration::from_millis(200) }),
+    ..THREAD_LIMITS
+};
+
 thread_local! {
-    static VM: RefCell<Vm> = RefCell::new(Vm::new(|number, text| text.extend_from_slice(resp::format_double(number).as_bytes())));
+    /// A script that waits for other ranges keeps its interpreter, so a thread may need several.
+    #[allow(clippy::vec_box)]
+    static IDLE_VMS: RefCell<Vec<Box<Vm>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Lends this thread's interpreter. Scripts cannot call scripts, so it is never borrowed twice.
+/// Lends one of this thread's interpreters.
 pub fn with_vm<T>(work: impl FnOnce(&mut Vm) -> T) -> T {
-    VM.with_borrow_mut(work)
+    let new = || Box::new(Vm::new(|number, text| text.extend_from_slice(resp::format_double(number).as_bytes())));
+    let mut vm = IDLE_VMS.with_borrow_mut(Vec::pop).unwrap_or_else(new);
+    let result = work(&mut vm);
+    IDLE_VMS.with_borrow_mut(|idle| idle.extend((idle.len() < MAX_IDLE_VMS).then_some(vm)));
+    result
 }
 
 /// The limits for checking a script or library before it is stored.
@@ -81,6 +100,7 @@ pub struct Scripting {
     retry: Cell<Option<Retry>>,
     was_killed: Cell<bool>,
     was_stopped: Cell<bool>,
+    has_escaped: Cell<bool>,
 }
 
 /// Why a command must be rolled back and run again.
@@ -107,6 +127,13 @@ impl Scripting {
         )
     }
 
+    /// For a cross-range transaction, on a stack of [`THREAD_STACK_BYTES`]. With `can_retry`, a slice that takes too long asks for a
+    /// retry, because the thread may only have been descheduled.
+    pub fn on_coordinator(scripts: Arc<Scripts>, clock: Option<Clock>, can_retry: bool) -> Self {
+        let limits = Limits { deadline: clock.map(|clock| (clock, Duration::MAX)), ..COORDINATOR_LIMITS };
+        Self { can_move: can_retry && clock.is_some(), ..Self::new(scripts, limits) }
+    }
+
     fn new(scripts: Arc<Scripts>, limits: Limits) -> Self {
         Self {
             scripts,
@@ -117,6 +144,7 @@ impl Scripting {
             retry: Cell::new(None),
             was_killed: Cell::new(false),
             was_stopped: Cell::new(false),
+            has_escaped: Cell::new(false),
         }
     }
 
@@ -133,6 +161,11 @@ impl Scripting {
     /// Whether a limit or the kill flag has stopped a script for good.
     pub fn was_stopped(&self) -> bool {
         self.was_stopped.get() || self.was_killed()
+    }
+
+    /// Whether a script has reached beyond its range. The whole command must be rolled back.
+    pub fn has_escaped(&self) -> bool {
+        self.has_escaped.get()
     }
 
     /// Whether the kill flag has stopped a script.

@@ -22,6 +22,7 @@ mod nested;
 mod tests;
 
 pub use editor::Editor;
+pub(super) use nested::Remote;
 pub use nested::{CallRules, KeyScope, Refusal};
 
 /// What decides how a transaction stores values.
@@ -55,6 +56,7 @@ pub struct Txn<'a> {
     rules: CallRules<'a>,
     scripting: Option<&'a Scripting>,
     audience: Option<&'a dyn Audience>,
+    remote: Option<&'a dyn Remote>,
     /// A key that was prefetched, and where it was found.
     prefetched: Option<(&'a [u8], Hint)>,
 }
@@ -74,6 +76,7 @@ impl<'a> Txn<'a> {
             rules,
             scripting: None,
             audience: None,
+            remote: None,
             prefetched: None,
         }
     }
@@ -241,7 +244,7 @@ impl<'a> Txn<'a> {
     /// Deletes every key.
     pub fn clear(&mut self) {
         if !self.keyspace().is_empty() {
-            self.log.clear();
+            self.log.clear(self.keyspace);
         }
     }
 

@@ -4,10 +4,12 @@
 
 use bytes::Bytes;
 use keyval_messages::client::Reply;
-use keyval_types::RangeId;
+use keyval_types::{Database, RangeId};
 
 use super::Txn;
-use crate::commands::{Args, Call, DataCommand, Flags, ReplyWriter, Savepoint, errors, nested_only, publish, table};
+use crate::commands::{
+    Args, Call, DataCommand, Flags, KeyMap, ReplyWriter, Savepoint, errors, nested_only, publish, table,
+};
 use crate::resp::ProtocolError;
 
 /// What the nested commands of a transaction may do.
@@ -44,6 +46,15 @@ impl KeyScope {
             Self::Shard { range, ranges } => RangeId::of_key(key, ranges) == range,
         }
     }
+}
+
+/// Runs the commands of a script that is part of a cross-range transaction. Both methods return None to stop the script.
+pub(in crate::commands) trait Remote: std::fmt::Debug {
+    /// Runs a command in a database. With `checks_memory`, a full range refuses a command that may need more.
+    fn call(&self, call: Call<'_>, database: Database, checks_memory: bool) -> Option<Reply>;
+
+    /// Lets the thread do other work.
+    fn pause(&self) -> Option<()>;
 }
 
 /// Why a nested command was not admitted.
@@ -97,6 +108,28 @@ impl<'a> Txn<'a> {
     #[inline]
     pub fn set_rules(&mut self, rules: CallRules<'a>) {
         self.rules = rules;
+    }
+
+    /// Sends the commands of scripts elsewhere.
+    pub(in crate::commands) fn set_remote(&mut self, remote: &'a dyn Remote) {
+        self.remote = Some(remote);
+    }
+
+    pub(in crate::commands) fn remote(&self) -> Option<&'a dyn Remote> {
+        self.remote
+    }
+
+    /// Makes a script with a [`Remote`] go on in another database.
+    pub(in crate::commands) fn select(&mut self, database: Database) {
+        self.options.pinned = Some(database);
+    }
+
+    /// Whether a command that was admitted needs more than this keyspace all the same.
+    pub(in crate::commands) fn is_exceeded_by(&self, call: Call<'_>) -> bool {
+        let leaves_slot =
+            || matches!(self.rules.scope, KeyScope::Shard { ranges, .. } if call.leaves_slot(KeyMap::Sharded(ranges)));
+        call.command.work.reaches_further
+            && (call.leaves_database(self.pinned_database().unwrap_or_default()) || leaves_slot())
     }
 
     /// Admits and runs one data command. An error reply means that the command had no effect.

@@ -59,8 +59,38 @@ impl Kind {
 pub(crate) struct CollectionId(u64);
 
 impl CollectionId {
-    /// Holds the receipts. The serial numbers of other collections begin at 1.
-    pub const RECEIPTS: Self = Self(Kind::Hash as u64);
+    /// Holds the receipts.
+    pub const RECEIPTS: Self = Self::reserved(0);
+
+    /// Above any id that a range will ever use, and below the placeholders.
+    pub const HIGH: Self = Self(1 << 62 | Kind::Hash as u64);
+
+    /// The bit that marks a placeholder, which stands for a collection that does not exist yet.
+    const PLACEHOLDER: u64 = 1 << 63;
+
+    /// A hash that belongs to no key. It has the serial number 0, and `number` in the upper half of the kind's byte.
+    pub const fn reserved(number: u8) -> Self {
+        Self((number as u64) << 4 | Kind::Hash as u64)
+    }
+
+    #[inline]
+    pub fn is_reserved(self) -> bool {
+        self.serial() == 0
+    }
+
+    #[inline]
+    pub fn serial(self) -> u64 {
+        self.0 >> 8
+    }
+
+    pub fn placeholder(number: u64, kind: Kind) -> Self {
+        Self(Self::PLACEHOLDER | number << 8 | kind as u64)
+    }
+
+    /// The id of a placeholder, if number 0 stands for the serial number `base`. None for any other id.
+    pub fn resolve(self, base: u64) -> Option<Self> {
+        (self.0 & Self::PLACEHOLDER != 0).then(|| Self((self.0 & !Self::PLACEHOLDER).wrapping_add(base << 8)))
+    }
 
     /// The lowest id of this kind whose serial number is above that of `highest`.
     pub fn after(highest: Option<Self>, kind: Kind) -> Self {
@@ -69,7 +99,7 @@ impl CollectionId {
 
     #[inline]
     pub fn kind(self) -> Kind {
-        Kind::from_code(self.0 as u8)
+        Kind::from_code(self.0 as u8 & 0x0f)
     }
 
     #[inline]

@@ -28,6 +28,8 @@ pub(in crate::keyspace) struct LargeTable {
     orphaned: Usage,
     /// The receipts have no key and are no orphans.
     receipts: Usage,
+    /// Likewise the tables of the ledger.
+    ledger: Usage,
 }
 
 #[derive(Clone, Debug)]
@@ -43,6 +45,22 @@ pub(in crate::keyspace) struct Usage {
     pub elements: usize,
     pub data_bytes: usize,
     pub memory: usize,
+}
+
+impl Usage {
+    #[inline]
+    fn add(&mut self, other: Self) {
+        self.elements += other.elements;
+        self.data_bytes += other.data_bytes;
+        self.memory += other.memory;
+    }
+
+    #[inline]
+    fn subtract(&mut self, other: Self) {
+        self.elements -= other.elements;
+        self.data_bytes -= other.data_bytes;
+        self.memory -= other.memory;
+    }
 }
 
 /// What one collection contributes to the totals and the indexes of the table.
@@ -87,6 +105,11 @@ impl LargeTable {
     #[inline]
     pub fn receipts(&self) -> Usage {
         self.receipts
+    }
+
+    #[inline]
+    pub fn ledger(&self) -> Usage {
+        self.ledger
     }
 
     /// When the first field of any hash expires.
@@ -148,18 +171,13 @@ impl LargeTable {
 
     #[inline]
     fn account(&mut self, id: CollectionId, before: Summary, after: Summary) {
-        if id == CollectionId::RECEIPTS {
-            self.receipts = after.usage;
-            return;
+        if id.is_reserved() {
+            let total = if id == CollectionId::RECEIPTS { &mut self.receipts } else { &mut self.ledger };
+            total.subtract(before.usage);
+            return total.add(after.usage);
         }
-        let total = if before.is_orphan { &mut self.orphaned } else { &mut self.live };
-        total.elements -= before.usage.elements;
-        total.data_bytes -= before.usage.data_bytes;
-        total.memory -= before.usage.memory;
-        let total = if after.is_orphan { &mut self.orphaned } else { &mut self.live };
-        total.elements += after.usage.elements;
-        total.data_bytes += after.usage.data_bytes;
-        total.memory += after.usage.memory;
+        if before.is_orphan { &mut self.orphaned } else { &mut self.live }.subtract(before.usage);
+        if after.is_orphan { &mut self.orphaned } else { &mut self.live }.add(after.usage);
         if after.is_orphan && !before.is_orphan {
             self.orphans.insert(id);
         } else if before.is_orphan && !after.is_orphan {
@@ -216,7 +234,7 @@ impl LargeTable {
         let records: usize = self.collections.values().map(|owned| owned.large.records()).sum();
         Amount {
             keys: records + self.collections.len(),
-            bytes: self.live.memory + self.orphaned.memory + self.receipts.memory,
+            bytes: self.live.memory + self.orphaned.memory + self.receipts.memory + self.ledger.memory,
         }
     }
 

@@ -61,6 +61,7 @@ impl RangeReplica {
             BlockingRequest::Attempt(number, command) => {
                 self.attempt(invocation, (caller, number), command, reply, ctx)
             }
+            BlockingRequest::Join(command) => self.join(invocation, caller, command, reply, ctx),
             BlockingRequest::Await(hold) => {
                 let until = ctx.instant() + hold.min(MAX_HOLD);
                 if self.waiters.as_mut().is_some_and(|waiters| waiters.listen(caller, invocation.reply_to, until)) {
@@ -111,6 +112,34 @@ impl RangeReplica {
             };
             reply.replace(result);
         });
+        self.update_waiters(status, caller, update, ctx)
+    }
+
+    /// Puts a waiter in line for its keys of this range. It is woken at once if one of them is ready.
+    fn join(
+        &mut self,
+        invocation: &Invocation<'_>,
+        caller: Caller,
+        command: Args<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let mut update = Update::None;
+        let status = self.execute_with(invocation, reply, ctx, |replica, reply, ctx| {
+            let result;
+            (result, update) = match Call::new(command).map(|call| replica.conditions(call, ctx)) {
+                None => (errors::syntax(), Update::None),
+                // The command will fail. Its `AWAIT` finds no waiter, and so starts the attempt that reports the error.
+                Some(conditions) if conditions.is_empty() => (BlockingReply::Blocked(Vec::new()).into(), Update::Leave),
+                Some(conditions) => replica.enter_line(caller, conditions, ctx),
+            };
+            reply.replace(result);
+        });
+        self.update_waiters(status, caller, update, ctx)
+    }
+
+    /// Returns `status`.
+    fn update_waiters(&mut self, status: Status, caller: Caller, update: Update<'_>, ctx: &mut Context) -> Status {
         match update {
             _ if status == Status::Blocked => {}
             Update::Join(conditions) => self.waiters.get_or_insert_default().join(caller, conditions, ctx),
@@ -118,6 +147,13 @@ impl RangeReplica {
             Update::None => {}
         }
         status
+    }
+
+    fn conditions<'a>(&mut self, call: Call<'a>, ctx: &mut Context) -> Conditions<'a> {
+        let (now, options) = (ctx.now, ctx.around.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
+        txn.configure(options);
+        conditions(call, &mut txn)
     }
 
     /// Runs the command unless it has to yield, and leaves its changes and its receipt in the change log.
@@ -128,12 +164,8 @@ impl RangeReplica {
         call: Call<'a>,
         ctx: &mut Context,
     ) -> (Reply, Update<'a>) {
-        let (now, options) = (ctx.now, ctx.around.options(self.range));
-        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
-        txn.configure(options);
-        let conditions = conditions(call, &mut txn);
+        let (now, conditions) = (ctx.now, self.conditions(call, ctx));
         let waiters = self.waiters.as_ref();
-        let is_in_line = waiters.is_some_and(|waiters| waiters.contains(caller));
         if !waiters.is_some_and(|waiters| waiters.must_yield(caller, &conditions, &self.keyspace, now.wall_ms)) {
             let mut reply = ReplyWriter::building();
             self.run(&Invocation { operation: Operation::Data(call, None), ..*invocation }, &mut reply, ctx);
@@ -146,6 +178,11 @@ impl RangeReplica {
                 result => return (result, Update::Leave),
             }
         }
+        self.enter_line(caller, conditions, ctx)
+    }
+
+    fn enter_line<'a>(&self, caller: Caller, conditions: Conditions<'a>, ctx: &Context) -> (Reply, Update<'a>) {
+        let is_in_line = self.waiters.as_ref().is_some_and(|waiters| waiters.contains(caller));
         if !is_in_line && ctx.around.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
             return (Reply::error("ERR too many clients are blocked on the keys of this node"), Update::None);
         }

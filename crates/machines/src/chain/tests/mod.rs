@@ -224,7 +224,7 @@ impl World {
                 Effect::Filled(_) | Effect::PinnedBytes(_) => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
-                Effect::Recall(_) | Effect::Salvage(_) => {}
+                Effect::Recall(_) | Effect::Salvage(_) | Effect::Overdue(_) => {}
             }
         }
     }

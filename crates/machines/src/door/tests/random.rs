@@ -307,6 +307,7 @@ impl World {
                 Effect::Carry { to, id, requests } => self.leave(to.0 as usize - 1, id, requests),
                 Effect::Answer { ticket, place, reply } => self.on_answer(ticket, place, &reply),
                 Effect::Unreachable(_) => {}
+                Effect::Coordinated { .. } => panic!("only a coordinator reports"),
                 Effect::CreateRange(range) => panic!("range {range} exists"),
             }
         }

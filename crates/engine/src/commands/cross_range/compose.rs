@@ -1,0 +1,139 @@
+//! The multi-key commands that are a few commands on single keys. Their cost does not depend on the size of the values.
+//!
+//! Each makes all its checks before its first change, because a step that has run cannot be undone alone.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::Step;
+use keyval_types::RangeId;
+
+use super::Failure;
+use super::executor::{Command, Executor, malformed};
+use super::parts::{owned, with_keys};
+use crate::commands::{Join, KeyMap, errors};
+
+fn is_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(_))
+}
+
+fn is_null(reply: &Reply) -> bool {
+    matches!(reply, Reply::Null | Reply::NullArray)
+}
+
+impl Executor<'_> {
+    /// `MGET`, `MSET`, `DEL` and their like: the same command for the keys of each range.
+    pub(super) fn split(&self, command: Command<'_>, map: KeyMap, join: Join) -> Result<Reply, Failure> {
+        let (args, width) = (command.call.args, command.call.command.keys.step as usize);
+        if !(args.len() - 1).is_multiple_of(width) {
+            return Ok(errors::wrong_number(command.call.command.name));
+        }
+        let mut parts: BTreeMap<RangeId, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
+        for (number, item) in args[1..].chunks(width).enumerate() {
+            let part = parts.entry(map.range_of(item[0])).or_insert_with(|| (owned(&args[..1]), Vec::new()));
+            part.0.extend(owned(item));
+            part.1.push(number);
+        }
+        let step = |(range, (arguments, numbers))| ((range, command.step(arguments)), numbers);
+        let (steps, numbers): (Vec<_>, Vec<Vec<usize>>) = parts.into_iter().map(step).unzip();
+        let replies = self.replies(steps)?;
+        if join != Join::Values || replies.iter().any(is_error) {
+            return join_replies(replies, join);
+        }
+        let mut values = vec![Reply::Null; args.len() - 1];
+        for (numbers, reply) in numbers.into_iter().zip(replies) {
+            let Reply::Array(part) = reply else { return Err(malformed()) };
+            numbers.into_iter().zip(part).for_each(|(number, value)| values[number] = value);
+        }
+        Ok(Reply::Array(values))
+    }
+
+    /// `BLPOP`, `LMPOP` and their like: the same command for one key after the other, until one has an element.
+    pub(super) fn pop_first(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let mut reply = Reply::NullArray;
+        for (number, key) in command.call.keys().enumerate() {
+            reply = self.reply(map.range_of(key), command.step(with_keys(command.call, &[number])))?;
+            if !is_null(&reply) {
+                break;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// `LMOVE` and its other forms: a push, then a pop.
+    pub(super) fn move_element(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let args = command.call.args;
+        let (source, destination) = (args[1], args[2]);
+        // Moving within the source checks the arguments and the source's type, and shows the element.
+        let mut rotation = owned(&args);
+        rotation[2] = rotation[1].clone();
+        let element = match self.reply(map.range_of(source), Step::Probe(rotation))? {
+            Reply::Bulk(element) => element,
+            other => return Ok(other),
+        };
+        let has_ends = command.call.command.name.ends_with("lmove");
+        let pop: &[u8] = if has_ends && args.is(3, "LEFT") { b"LPOP" } else { b"RPOP" };
+        let push: &[u8] = if has_ends && args.is(4, "RIGHT") { b"RPUSH" } else { b"LPUSH" };
+        let pushed = self.reply(map.range_of(destination), command.step(owned(&[push, destination, &element])))?;
+        if is_error(&pushed) {
+            return Ok(pushed);
+        }
+        self.reply(map.range_of(source), command.step(owned(&[pop, source])))
+    }
+
+    /// `SMOVE`: a removal, then an addition.
+    pub(super) fn move_member(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let args = command.call.args;
+        let (source, destination, member) = (args[1], args[2], args[3]);
+        let count = |key| (map.range_of(key), Step::Probe(owned(&[b"SCARD", key])));
+        let counts = self.replies(vec![count(source), count(destination)])?;
+        if counts[0] == Reply::Integer(0) {
+            return Ok(Reply::Integer(0));
+        }
+        if let Some(error) = counts.into_iter().find(is_error) {
+            return Ok(error);
+        }
+        let removed = self.reply(map.range_of(source), command.step(owned(&[b"SREM", source, member])))?;
+        if removed == Reply::Integer(1) {
+            self.reply(map.range_of(destination), command.step(owned(&[b"SADD", destination, member])))?;
+        }
+        Ok(removed)
+    }
+
+    /// `XREAD` and `XREADGROUP`: the same command for each stream.
+    pub(super) fn read_streams(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let reads = |step: &dyn Fn(Vec<Bytes>) -> Step| {
+            let read = |(number, key)| (map.range_of(key), step(with_keys(command.call, &[number])));
+            self.replies(command.call.keys().enumerate().map(read).collect())
+        };
+        if command.call.command.writes()
+            && let Some(error) = reads(&Step::Probe)?.into_iter().find(is_error)
+        {
+            return Ok(error);
+        }
+        let mut streams = Vec::new();
+        for reply in reads(&|arguments| command.step(arguments))? {
+            match reply {
+                Reply::NestedMap(found) => streams.extend(found),
+                reply if is_null(&reply) => {}
+                error => return Ok(error),
+            }
+        }
+        Ok(if streams.is_empty() { Reply::NullArray } else { Reply::NestedMap(streams) })
+    }
+}
+
+/// Joins counts, acknowledgements or lists. An error fails the transaction, because the other parts have had their effect.
+pub(super) fn join_replies(replies: Vec<Reply>, join: Join) -> Result<Reply, Failure> {
+    if let Some(error) = replies.iter().find(|reply| is_error(reply)) {
+        return if replies.iter().all(is_error) { Ok(error.clone()) } else { Err(Failure::Refused(error.clone())) };
+    }
+    let count = |reply: &Reply| if let Reply::Integer(count) = reply { *count } else { 0 };
+    let items = |reply| if let Reply::Array(items) = reply { items } else { Vec::new() };
+    Ok(match join {
+        Join::Ok => Reply::ok(),
+        Join::Sum => Reply::Integer(replies.iter().map(count).sum()),
+        Join::Values | Join::Each => Reply::Array(replies.into_iter().flat_map(items).collect()),
+    })
+}

@@ -1,0 +1,128 @@
+//! Makes changes portable between keyspaces.
+//!
+//! The id of a large collection is unique only within one keyspace at one moment. So changes that wait or travel name each new collection
+//! by a *placeholder*, which counts from zero. It becomes an id by adding the keyspace's first unused serial number. After a flush every
+//! collection is new, and that number is 1.
+
+use bytes::Bytes;
+use keyval_messages::chain::{Change, ChangeRef, RecordKind, Value};
+use keyval_messages::pubsub::Publication;
+
+use crate::commands::ChangeLog;
+use crate::keyspace::collection::{CollectionId, Stored};
+use crate::keyspace::{Entry, Keyspace, Kind};
+
+/// What a change takes besides its key and value.
+const OVERHEAD_BYTES: usize = 64;
+
+/// The size of changes, as the limits count it.
+pub(super) fn size_of_changes(changes: &[Change]) -> usize {
+    changes.iter().map(|change| OVERHEAD_BYTES + ChangeRef::from(change).data_bytes()).sum()
+}
+
+/// The serial number that placeholder zero stands for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Base(u64);
+
+impl Base {
+    const AFTER_FLUSH: Self = Self(1);
+
+    fn of(keyspace: &Keyspace) -> Self {
+        Self(keyspace.unused_id(Kind::String).serial())
+    }
+
+    /// The portable form of changes that follow those for which this base was returned. The ledger is left out.
+    pub(super) fn capture<'a>(mut self, changes: impl Iterator<Item = ChangeRef<'a>>) -> Vec<Change> {
+        let is_data = |change: &ChangeRef<'_>| id_of(*change).is_none_or(|id| !id.is_reserved());
+        let capture = |change: ChangeRef<'_>| match id_of(change).filter(|id| id.serial() >= self.0) {
+            Some(id) => with_id(change, CollectionId::placeholder(id.serial() - self.0, id.kind())),
+            None => {
+                if matches!(change, ChangeRef::Clear) {
+                    self = Self::AFTER_FLUSH;
+                }
+                change.to_change()
+            }
+        };
+        changes.filter(is_data).map(capture).collect()
+    }
+}
+
+/// Adds the changes and the messages of a committed transaction to a log.
+pub fn apply(changes: &[Change], messages: &[Publication], keyspace: &mut Keyspace, log: &mut ChangeLog) {
+    stage(changes, keyspace, log);
+    messages.iter().for_each(|message| log.outbox.publish(message.clone()));
+}
+
+/// Adds portable changes to a transaction's log.
+pub(super) fn stage(changes: &[Change], keyspace: &mut Keyspace, log: &mut ChangeLog) -> Base {
+    log.apply_early(keyspace);
+    let mut base = Base::of(keyspace);
+    for change in changes.iter().map(ChangeRef::from) {
+        match id_of(change).and_then(|id| id.resolve(base.0)) {
+            Some(id) => log.push((&with_id(change, id)).into(), keyspace),
+            None => log.push(change, keyspace),
+        }
+        if matches!(change, ChangeRef::Clear) {
+            base = Base::AFTER_FLUSH;
+        }
+    }
+    base
+}
+
+/// The collection that a change refers to.
+fn id_of(change: ChangeRef<'_>) -> Option<CollectionId> {
+    match change {
+        ChangeRef::PutElement(key, ..) | ChangeRef::DeleteElement(key) => CollectionId::split(key).map(|(id, _)| id),
+        ChangeRef::PutCollection(_, data, _) => Stored::decode(data.slice()).id(),
+        _ => None,
+    }
+}
+
+/// A change that refers to a collection, with another id.
+fn with_id(change: ChangeRef<'_>, id: CollectionId) -> Change {
+    let element_key = |key: &[u8]| Bytes::from(id.element_key(CollectionId::split(key).map_or(&[], |(_, rest)| rest)));
+    match change {
+        ChangeRef::PutElement(key, data, expires_ms) => {
+            Change::PutElement(element_key(key), Value { data: data.to_bytes(), expires_ms })
+        }
+        ChangeRef::DeleteElement(key) => Change::DeleteElement(element_key(key)),
+        ChangeRef::PutCollection(key, data, expires_ms) => {
+            let mut header = Vec::new();
+            match Stored::decode(data.slice()) {
+                Stored::Header { meta, .. } => Stored::Header { id, meta }.encode(&mut header),
+                packed => packed.encode(&mut header),
+            }
+            Change::PutCollection(Bytes::copy_from_slice(key), Value { data: header.into(), expires_ms })
+        }
+        other => other.to_change(),
+    }
+}
+
+/// Appends the puts that recreate a key: its elements under `id`, then the key itself.
+pub(super) fn copy_key(keyspace: &Keyspace, entry: Entry<'_>, id: Option<CollectionId>, records: &mut Vec<Change>) {
+    let Some((id, collection)) = id.zip(keyspace.collection(entry)) else {
+        return records.push(entry.as_change().to_change());
+    };
+    records.extend(collection.iter().map(|element| {
+        let value = Value { data: element.value.to_bytes(), expires_ms: element.expires_ms };
+        Change::put(RecordKind::Element, id.element_key(element.subkey).into(), value)
+    }));
+    records.push(with_id(entry.as_change(), id));
+}
+
+/// The portable puts that recreate these keys. None if they exceed `room`, which is reduced by their size.
+pub(super) fn export<'a>(
+    keyspace: &Keyspace,
+    entries: impl Iterator<Item = Entry<'a>>,
+    room: &mut usize,
+) -> Option<Vec<Change>> {
+    let mut records = Vec::new();
+    for (entry, number) in entries.zip(0..) {
+        let large = entry.collection_id().and(keyspace.collection(entry));
+        let elements = large.map_or(0, |large| large.data_bytes() + large.len() * OVERHEAD_BYTES);
+        *room = room.checked_sub(OVERHEAD_BYTES + entry.key().len() + entry.data().len() + elements)?;
+        let id = entry.collection_id().map(|id| CollectionId::placeholder(number, id.kind()));
+        copy_key(keyspace, entry, id, &mut records);
+    }
+    Some(records)
+}

@@ -1,0 +1,133 @@
+//! Tells whether a request needs a coordinator.
+//!
+//! A command whose keys show that is addressed to its database's [spanning range](keyval_types::Database::spanning_range). A script
+//! first runs at the head of its declared keys. If it reaches further there, it *escapes*: the head rolls it back and replies
+//! [`ESCAPE`], and the client's node runs it again as a cross-range transaction.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use keyval_messages::client::{Reply, Request, WordList, Words};
+use keyval_types::{Database, RangeId, Slot};
+use twox_hash::XxHash3_64;
+
+use super::databases;
+use crate::commands::scripting::ScriptKind;
+use crate::commands::transaction::{self, WatchToken};
+use crate::commands::{Args, Call, KeyMap, arg_list, sort};
+
+/// The reply of a head to a script that has escaped. A client sees it only where there is no coordinator, as on the cluster port.
+pub(in crate::commands) const ESCAPE: &str = "CROSSSLOT Script attempted to access a key outside the range of its declared keys, \
+                                              and was rolled back; use the client port, or give all its keys one {hash tag} and declare one";
+
+/// Whether a head has rolled a request back because its script escaped.
+pub fn is_escape(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text == ESCAPE)
+}
+
+impl Call<'_> {
+    /// Whether the command may concern another database, whichever is selected, or keys of other slots that it does not name.
+    #[inline(never)]
+    pub(in crate::commands) fn may_reach_further(self) -> bool {
+        self.has_foreign_patterns() || databases::named(self).next().is_some()
+    }
+
+    /// Whether the command concerns another database than the selected one.
+    pub fn leaves_database(self, selected: Database) -> bool {
+        self.command.work.reaches_further
+            && (self.command.name == "swapdb" || databases::named(self).any(|database| database != selected))
+    }
+
+    /// Whether the command may read keys that it does not name, in other ranges than that of its first key.
+    pub fn leaves_slot(self, map: KeyMap) -> bool {
+        !map.is_pinned() && self.has_foreign_patterns()
+    }
+
+    fn has_foreign_patterns(self) -> bool {
+        self.command.reads_unnamed_keys() && sort::has_foreign_patterns(self, Slot::of_key(self.args[1]))
+    }
+}
+
+/// The arguments of an `EXEC` request for a spanning range. In place of a routing key, it has the range of each watched key.
+pub fn exec_request(watched: Vec<(RangeId, Bytes, WatchToken)>, commands: Vec<WordList>) -> Words {
+    let ranges: Vec<u8> = watched.iter().flat_map(|(range, ..)| range.0.to_be_bytes()).collect();
+    transaction::exec_request(
+        ranges.into(),
+        watched.into_iter().map(|(_, key, token)| (key, token)).collect(),
+        commands,
+    )
+}
+
+/// The range of each watched key of such a request.
+pub(super) fn watched_ranges(args: Args<'_>) -> impl Iterator<Item = RangeId> {
+    args.0[1].as_chunks().0.iter().map(|range| RangeId(u16::from_be_bytes(*range)))
+}
+
+/// The request for a coordinator that takes the place of one that has escaped.
+pub fn widen(request: &Request, database: Database) -> Request {
+    let args = arg_list(&request.words);
+    let words = match transaction::split_exec(Args(&args)) {
+        None => request.words.clone(),
+        Some((watched, _)) => {
+            let ranges = Bytes::from(request.range.0.to_be_bytes().repeat(watched.iter().count()));
+            [request.words[0].clone(), ranges].into_iter().chain(request.words[2..].iter().cloned()).collect()
+        }
+    };
+    Request { range: database.spanning_range(), words, ..request.clone() }
+}
+
+/// Whether a request for one range is a script, or an `EXEC` with one.
+#[inline]
+pub fn may_escape(words: &[Bytes]) -> bool {
+    let is_candidate = |name: &Bytes| name.len() >= 4 && matches!(name[0] | 0x20, b'e' | b'f');
+    words.first().is_some_and(is_candidate) && has_script(Args(&arg_list(words)))
+}
+
+fn has_script(args: Args<'_>) -> bool {
+    let is_script = |args: Args<'_>| Call::new(args).is_some_and(|call| call.command.work.is_compound);
+    is_script(args) || transaction::queued_commands(args).is_some_and(|commands| commands.into_iter().any(is_script))
+}
+
+/// Remembers which scripts have stayed within their range. Only those may be sent together with later commands of their pipeline.
+///
+/// It is a cache of fixed size that the workers of a node share. A script that it has lost counts as unknown, which is only slower.
+#[derive(Debug)]
+pub struct Confinement(Box<[AtomicU64]>);
+
+const ENTRIES: usize = 4096;
+
+/// The bit of an entry that marks a script which has escaped. The other bits are its hash.
+const HAS_ESCAPED: u64 = 1;
+
+impl Default for Confinement {
+    fn default() -> Self {
+        Self(std::iter::repeat_with(AtomicU64::default).take(ENTRIES).collect())
+    }
+}
+
+impl Confinement {
+    /// Whether this is a script that has run before and never escaped. An `EXEC` never is.
+    pub fn is_confined(&self, args: Args<'_>) -> bool {
+        self.entry(args).is_some_and(|(entry, hash)| entry.load(Ordering::Relaxed) == hash)
+    }
+
+    /// Records the reply of a script's head.
+    pub fn record(&self, args: Args<'_>, reply: &Reply) {
+        let Some((entry, hash)) = self.entry(args) else { return };
+        if is_escape(reply) {
+            entry.store(hash | HAS_ESCAPED, Ordering::Relaxed);
+        } else if !matches!(reply, Reply::Error(_)) && entry.load(Ordering::Relaxed) & !HAS_ESCAPED != hash {
+            entry.store(hash, Ordering::Relaxed);
+        }
+    }
+
+    fn entry(&self, args: Args<'_>) -> Option<(&AtomicU64, u64)> {
+        let name = match ScriptKind::of(Call::new(args)?.command)? {
+            ScriptKind::Source => args[1],
+            // A session may have appended the revision of its scripts.
+            ScriptKind::Sha | ScriptKind::Function => args[1].split(|byte| *byte == b'@').next()?,
+        };
+        let hash = XxHash3_64::oneshot(name);
+        Some((&self.0[(hash >> 32) as usize % ENTRIES], hash & !HAS_ESCAPED))
+    }
+}

@@ -1,0 +1,66 @@
+//! The commands on a whole sharded database inside a transaction or script. Each locks every range that it looks at.
+
+use keyval_messages::client::Reply;
+use keyval_types::RangeId;
+use twox_hash::XxHash3_64;
+
+use super::Failure;
+use super::compose::join_replies;
+use super::executor::{Command, Executor, malformed};
+use super::parts::owned;
+use crate::commands::scan::{Scan, parse_cursor};
+use crate::commands::{KeyMap, Route, errors};
+use crate::keyspace::PLACE_BITS;
+
+/// The most ranges that one `SCAN` visits.
+const SCANNED_RANGES: usize = 64;
+
+impl Executor<'_> {
+    pub(super) fn on_whole_database(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
+        let entry = command.call.command;
+        let ids = if entry.name == "flushall" { 0..self.layout.total as u16 } else { map.ids() };
+        let everywhere =
+            || self.replies(ids.clone().map(|id| (RangeId(id), command.step(owned(&command.call.args)))).collect());
+        match entry.work.route {
+            _ if entry.group == "cluster" => Ok(errors::not_in_transaction(entry.name)),
+            Route::Every(_) if entry.name == "randomkey" => Ok(self.choose(everywhere()?)),
+            Route::Every(join) => join_replies(everywhere()?, join),
+            _ => self.scan(command, usize::from(ids.end)),
+        }
+    }
+
+    /// One of the keys that the ranges have chosen.
+    fn choose(&self, mut keys: Vec<Reply>) -> Reply {
+        keys.retain(|key| *key != Reply::Null);
+        let random = XxHash3_64::oneshot_with_seed(self.now.instant.0, &[]) as usize;
+        random.checked_rem(keys.len()).map_or(Reply::Null, |index| keys.swap_remove(index))
+    }
+
+    /// The cursor is that of a `SCAN` outside a transaction: the range, and in the lower bits the position in it.
+    fn scan(&self, command: Command<'_>, ranges: usize) -> Result<Reply, Failure> {
+        let mut scan = match Scan::parse(command.call.args) {
+            Ok(scan) => scan,
+            Err(error) => return Ok(error.into()),
+        };
+        let (first, mut found) = ((scan.cursor >> PLACE_BITS) as usize, Vec::new());
+        scan.cursor &= (1 << PLACE_BITS) - 1;
+        let mut range = first;
+        while range < ranges.min(first + SCANNED_RANGES) && found.len() < scan.count {
+            let step = match self.reply(RangeId(range as u16), command.step(scan.to_arguments()))? {
+                Reply::Array(step) => step,
+                error => return Ok(error),
+            };
+            let Ok([Reply::Bulk(cursor), Reply::Array(keys)]) = <[Reply; 2]>::try_from(step) else {
+                return Err(malformed());
+            };
+            found.extend(keys);
+            scan.cursor = parse_cursor(&cursor).map_err(|_| malformed())?;
+            if scan.cursor != 0 {
+                break;
+            }
+            range += 1;
+        }
+        let cursor = if range < ranges { (range as u64) << PLACE_BITS | scan.cursor } else { 0 };
+        Ok(Reply::Array(vec![Reply::text(cursor.to_string()), Reply::Array(found)]))
+    }
+}

@@ -1,0 +1,240 @@
+//! The head's part in cross-range transactions. docs/protocol.md has the guards T1 to T14.
+//!
+//! An attempt first holds *locks*, which live in the head's memory together with its uncommitted changes (`locks`). The head may take
+//! them away at any time, and the attempt then restarts. `Prepare` turns them into an *intent*, which is replicated like any record and
+//! which only the decision removes. Commands that meet either wait in a queue of their own (`waiting`), so that they hold up nobody else.
+//! `overdue` finds the intents and decisions that their coordinator has left behind.
+
+mod locks;
+mod overdue;
+mod waiting;
+
+use keyval_engine::commands::cross_range::{self, Environment, MAX_KEYS, locks_of};
+use keyval_engine::commands::transaction::WatchToken;
+use keyval_engine::commands::{Args, ReplyWriter, errors};
+use keyval_engine::keyspace::Ledger;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::cross_range::{
+    AttemptId, Decision, Intent, LockSet, LockToken, ParticipantReply, ParticipantRequest, REQUEST_NAME, Step,
+    StepResult,
+};
+use keyval_types::{Now, RangeId};
+use keyval_wire::codec;
+
+pub(crate) use locks::Counters;
+pub(super) use locks::Locks;
+use locks::{Access, Claim, Holder, Rank, lock_names};
+pub(crate) use overdue::DECISION_LIFETIME;
+
+use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
+
+/// Whether a request comes from a coordinator.
+#[inline]
+pub(super) fn is_participant_request(request: &Request) -> bool {
+    request.words.first().is_some_and(|name| name == REQUEST_NAME)
+}
+
+impl RangeReplica {
+    /// Executes a coordinator's request. `reply` is as for [`RangeReplica::execute`].
+    pub(super) fn execute_participant(
+        &mut self,
+        args: Args<'_>,
+        invocation: &Invocation<'_>,
+        reply: &mut ReplyWriter<'_>,
+        ctx: &mut Context,
+    ) -> Status {
+        let request = args.get(1).and_then(|payload| codec::decode::<ParticipantRequest>(payload).ok());
+        let is_deciding =
+            matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
+        // T13: a pause refuses new intents and decisions at once, and lets the existing ones finish.
+        let is_paused = is_deciding && ctx.around.paused.is_some();
+        let invocation =
+            Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
+        let mut answer = None;
+        let status = self.execute_with(&invocation, reply, ctx, |replica, reply, ctx| {
+            answer = match &request {
+                None => Some(ParticipantReply::Refused(errors::syntax())),
+                Some(_) if is_paused => Some(ParticipantReply::Paused),
+                Some(request) => replica.participate(request, &invocation, ctx),
+            };
+            match &answer {
+                Some(answer) => reply.replace(Reply::bulk(codec::encode(answer))),
+                None => ctx.around.is_declined = true,
+            }
+        });
+        let released = match (request, answer) {
+            // The steps have run, and nobody will learn their results.
+            (Some(ParticipantRequest::Run { id, .. }), Some(_)) if status == Status::Blocked => Some(id),
+            (
+                Some(
+                    ParticipantRequest::Validate(id, _)
+                    | ParticipantRequest::Prepare { id, .. }
+                    | ParticipantRequest::Commit { id, .. },
+                ),
+                Some(ParticipantReply::Done),
+            ) if status != Status::Blocked => Some(id),
+            _ => None,
+        };
+        released.into_iter().for_each(|id| self.release_locks(id));
+        status
+    }
+
+    /// Leaves the request's changes in the change log. None if the request has to wait.
+    fn participate(
+        &mut self,
+        request: &ParticipantRequest,
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) -> Option<ParticipantReply> {
+        let done_if = |condition| if condition { ParticipantReply::Done } else { ParticipantReply::Lost };
+        Some(match request {
+            ParticipantRequest::Run { id, priority, token, steps } => {
+                return self.run_steps((*id, *priority, *token), steps, invocation, ctx);
+            }
+            ParticipantRequest::Renew(id) => done_if(self.renew_locks(*id, invocation.reply_to.since, ctx)),
+            ParticipantRequest::Validate(id, token) => done_if(self.holder(*id, *token).is_some()),
+            ParticipantRequest::Prepare { id, token, primary } => done_if(self.prepare(*id, *token, *primary, ctx)),
+            ParticipantRequest::Commit { id, token, others } => done_if(self.decide(*id, *token, others, ctx)),
+            ParticipantRequest::Status { id, is_final } => return self.status(*id, *is_final, ctx),
+            ParticipantRequest::Apply(id) => self.resolve(*id, true, ctx),
+            ParticipantRequest::Abort(id) => self.resolve(*id, false, ctx),
+            ParticipantRequest::Forget(ids) => {
+                ids.iter().for_each(|id| ctx.around.change_log().delete_ledger(Ledger::Decisions, &id.to_name()));
+                ParticipantReply::Done
+            }
+        })
+    }
+
+    fn run_steps(
+        &mut self,
+        (id, priority, token): (AttemptId, u64, Option<LockToken>),
+        steps: &[Step],
+        invocation: &Invocation<'_>,
+        ctx: &mut Context,
+    ) -> Option<ParticipantReply> {
+        ctx.around.transactions.clock = ctx.around.transactions.clock.max(priority);
+        let wanted = locks_of(steps);
+        if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
+            return Some(ParticipantReply::Refused(refusal));
+        }
+        let missing = match token.map(|token| self.holder(id, token)) {
+            // T3: an attempt never regains what it has lost.
+            Some(None) => return Some(ParticipantReply::Lost),
+            Some(Some(holder)) => holder.draft.missing(wanted),
+            None => {
+                // The router has sent the request again.
+                self.release_locks(id);
+                wanted
+            }
+        };
+        let rank = Rank::of_attempt(id, priority);
+        let missing = self.acquire(Claim { keys: missing, access: Access::Lock(id) }, rank, ctx)?;
+        let (token, lease_until) = (self.next_lock_token(ctx), Holder::lease(invocation.reply_to.since, ctx));
+        let locks = self.locks.get_or_insert_default();
+        let waited = locks.is_retrying().then(|| ctx.instant().since(invocation.reply_to.since));
+        let mut holder = locks.holders.remove(&id).unwrap_or_else(|| Holder::new(rank, token, ctx.now.wall_ms));
+        (holder.token, holder.lease_until) = (token, holder.lease_until.max(lease_until));
+        holder.draft.lock(missing, &self.keyspace);
+        if holder.draft.key_count() > MAX_KEYS {
+            return Some(ParticipantReply::Refused(cross_range::too_many_keys()));
+        }
+        let results = match self.run_draft(&mut holder, steps, ctx) {
+            Ok(results) => results,
+            Err(refusal) => return Some(ParticipantReply::Refused(refusal)),
+        };
+        let writes = holder.draft.writes();
+        self.locks.get_or_insert_default().holders.insert(id, holder);
+        Some(ParticipantReply::Ran { token, results, writes, clock: ctx.around.transactions.clock, waited })
+    }
+
+    /// The error for keys that this range does not hold.
+    fn refuse_keys(&self, keys: &LockSet, ctx: &Context) -> Option<Reply> {
+        let LockSet::Keys(keys) = keys else { return None };
+        let scope = self.key_scope(ctx);
+        match () {
+            () if ctx.around.unused_ranges.contains(&self.range.0) => Some(errors::database_moved()),
+            () if !keys.iter().all(|key| scope.contains(key)) => Some(errors::cross_slot()),
+            () => None,
+        }
+    }
+
+    fn run_draft(&mut self, holder: &mut Holder, steps: &[Step], ctx: &mut Context) -> Result<Vec<StepResult>, Reply> {
+        let (out_of_memory, options) = (self.refuse_growth(ctx), ctx.around.options(self.range));
+        let (around, range, epoch) = (&mut *ctx.around, self.range, self.epoch);
+        let is_unchanged = |key: &[u8], LockToken { epoch: issued, serial }| {
+            around.watches.is_unchanged(range, key, WatchToken { epoch: issued, serial }, epoch)
+        };
+        let environment = Environment {
+            now: Now { wall_ms: holder.wall_ms, ..ctx.now },
+            options,
+            counts_reads: around.limits.eviction.evicts(),
+            audience: around.listening.audience.as_deref(),
+            out_of_memory: out_of_memory.as_ref(),
+            is_unchanged: &is_unchanged,
+        };
+        let log = around.change_log.as_deref_mut().expect("no commit is under way");
+        holder.draft.run(steps, (&mut self.keyspace, log), environment)
+    }
+
+    /// T6: stages the intent. Returns false if the locks were lost.
+    fn prepare(&self, id: AttemptId, token: LockToken, primary: RangeId, ctx: &mut Context) -> bool {
+        let Some(Holder { draft, .. }) = self.holder(id, token) else { return false };
+        let intent =
+            Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
+        let log = ctx.around.change_log();
+        lock_names(&intent.locks).for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
+        log.put_ledger(Ledger::Intents, &id.to_name(), &codec::encode(&intent));
+        true
+    }
+
+    /// T7: stages the changes and the decision. Returns false if the locks were lost.
+    fn decide(&mut self, id: AttemptId, token: LockToken, others: &[RangeId], ctx: &mut Context) -> bool {
+        let holder = self.locks.as_ref().and_then(|locks| locks.holder(id, token));
+        let Some(Holder { draft, .. }) = holder else { return self.has_decision(id) };
+        let log = ctx.around.change_log();
+        cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, log);
+        log.put_ledger(Ledger::Decisions, &id.to_name(), &codec::encode(&Decision { others: others.to_vec() }));
+        true
+    }
+
+    fn has_decision(&self, id: AttemptId) -> bool {
+        self.keyspace.ledger_get(Ledger::Decisions, &id.to_name()).is_some()
+    }
+
+    /// T9: reports the decision, or makes sure that there never will be one.
+    fn status(&mut self, id: AttemptId, is_final: bool, ctx: &mut Context) -> Option<ParticipantReply> {
+        if self.has_decision(id) {
+            // The coordinator acknowledges the transaction on this reply.
+            return (!is_final || self.has_copies(ctx)).then_some(ParticipantReply::Done);
+        }
+        let holder = self.locks.as_ref().and_then(|locks| locks.holders.get(&id));
+        if !is_final && holder.is_some_and(|holder| ctx.instant() < holder.lease_until) {
+            return Some(ParticipantReply::Pending);
+        }
+        if !planted::is(Bug::CommitUnfenced) {
+            self.release_locks(id);
+        }
+        // This write changes nothing, but its stamp outranks a commit that an earlier head applied and never replicated.
+        ctx.around.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
+        Some(ParticipantReply::Lost)
+    }
+
+    /// T10: stages the removal of an intent, with its changes if the attempt has committed.
+    fn resolve(&mut self, id: AttemptId, has_committed: bool, ctx: &mut Context) -> ParticipantReply {
+        self.release_locks(id);
+        let name = id.to_name();
+        let Some(stored) = self.keyspace.ledger_get(Ledger::Intents, &name) else { return ParticipantReply::Done };
+        let intent: Intent = match codec::decode(stored) {
+            Ok(intent) => intent,
+            Err(error) => return ParticipantReply::Refused(Reply::error(format!("ERR a damaged intent: {error}"))),
+        };
+        let log = ctx.around.change_log();
+        if has_committed {
+            cross_range::apply(&intent.changes, &intent.messages, &mut self.keyspace, log);
+        }
+        lock_names(&intent.locks).for_each(|name| log.delete_ledger(Ledger::Locks, &name));
+        log.delete_ledger(Ledger::Intents, &name);
+        ParticipantReply::Done
+    }
+}

@@ -1,0 +1,76 @@
+//! Finds the intents and decisions that their coordinator has not removed in time (T11).
+//!
+//! The head looks at each table periodically. A record that it saw the last time too is overdue, and goes to a coordinator of this node
+//! again and again until it is gone. Ages are therefore measured by the head's monotonic clock, and start anew with each head.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use keyval_engine::keyspace::{Keyspace, Ledger};
+use keyval_messages::cross_range::{AttemptId, Decision, Intent, Overdue};
+use keyval_types::Instant;
+use keyval_wire::codec;
+
+use crate::chain::{Context, RangeReplica};
+use crate::store::Effect;
+
+/// A decision is kept for at least this long unless its own coordinator deletes it, because that one may be in doubt.
+pub(crate) const DECISION_LIFETIME: Duration = Duration::from_secs(45);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Audit {
+    intents: Check,
+    decisions: Check,
+}
+
+/// The periodic check of one table.
+#[derive(Clone, Debug, Default)]
+struct Check {
+    /// None while the table is empty.
+    next: Option<Instant>,
+    seen: BTreeSet<AttemptId>,
+}
+
+impl Check {
+    /// The overdue records with their values, if the check is due.
+    fn run<'k>(
+        &mut self,
+        (keyspace, table): (&'k Keyspace, Ledger),
+        now: Instant,
+        period: Duration,
+    ) -> Vec<(AttemptId, &'k [u8])> {
+        if !keyspace.has_ledger(table) {
+            *self = Self::default();
+        }
+        if !keyspace.has_ledger(table) || self.next.is_some_and(|next| now < next) {
+            return Vec::new();
+        }
+        let records = keyspace.ledger(table).filter_map(|(name, value)| Some((AttemptId::from_name(name)?, value)));
+        let mut records: Vec<_> = records.collect();
+        let before = std::mem::replace(&mut self.seen, records.iter().map(|(id, _)| *id).collect());
+        self.next = Some(now + period);
+        records.retain(|(id, _)| before.contains(id));
+        records
+    }
+}
+
+impl RangeReplica {
+    /// Reports what is overdue. Returns when to look again, if there is anything to look at.
+    pub(super) fn audit(&mut self, ctx: &mut Context) -> Option<Instant> {
+        let (is_head, range, now) = (self.heads(), self.range, ctx.instant());
+        let audit = &mut self.locks.get_or_insert_default().audit;
+        if !is_head {
+            *audit = Audit::default();
+            return None;
+        }
+        let intents = audit.intents.run((&self.keyspace, Ledger::Intents), now, 2 * ctx.around.timing.beat());
+        let decisions = audit.decisions.run((&self.keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
+        let intent =
+            |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode::<Intent>(value).ok()?.primary });
+        let decision =
+            |(id, value)| Some(Overdue::Decision { id, range, others: codec::decode::<Decision>(value).ok()?.others });
+        let overdue = intents.into_iter().filter_map(intent).chain(decisions.into_iter().filter_map(decision));
+        ctx.effects.extend(overdue.map(Effect::Overdue));
+        audit.intents.next.into_iter().chain(audit.decisions.next).min()
+    }
+}

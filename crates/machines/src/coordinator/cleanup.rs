@@ -1,0 +1,112 @@
+//! What follows a decision: applying or aborting the intents, and then deleting the decision.
+//!
+//! A coordinator does this for its own transactions after it has replied, and for the overdue records that the heads of its node report.
+//! Every step is idempotent and is tried once. What is left over becomes overdue, and so is tried again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::{AttemptId, Overdue, ParticipantReply, ParticipantRequest};
+use keyval_types::{Instant, RangeId};
+
+use super::links::{Links, Purpose};
+
+/// Decisions are collected for this long, so that one write deletes many.
+const FORGET_DELAY: Duration = Duration::from_millis(100);
+
+/// What a reply belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Task {
+    /// The `Apply` of a committed attempt.
+    Apply(AttemptId),
+    /// The `Status` for the overdue intent in this range.
+    Status(AttemptId, RangeId),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Cleanup {
+    applying: BTreeMap<AttemptId, Applying>,
+    /// The overdue intents whose decision is being asked for.
+    asking: BTreeSet<(AttemptId, RangeId)>,
+    /// The decisions to delete, by their range.
+    forgettable: BTreeMap<RangeId, Vec<AttemptId>>,
+    forget_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Applying {
+    primary: RangeId,
+    outstanding: usize,
+    has_failed: bool,
+}
+
+impl Cleanup {
+    pub fn deadline(&self) -> Option<Instant> {
+        self.forget_at
+    }
+
+    /// Applies the intents of a committed attempt.
+    pub fn finish(&mut self, id: AttemptId, primary: RangeId, others: Vec<RangeId>, links: &mut Links) {
+        if others.is_empty() || planted::is(Bug::DecisionForgotten) {
+            self.forget(id, primary, links);
+        }
+        if !others.is_empty() && !self.applying.contains_key(&id) {
+            self.applying.insert(id, Applying { primary, outstanding: others.len(), has_failed: false });
+            let requests = others.into_iter().map(|range| (range, ParticipantRequest::Apply(id)));
+            links.send(Purpose::Cleanup(Task::Apply(id)), requests);
+        }
+    }
+
+    pub fn on_overdue(&mut self, overdue: Overdue, links: &mut Links) {
+        match overdue {
+            Overdue::Decision { id, range, others } => self.finish(id, range, others, links),
+            Overdue::Intent { id, range, primary } => {
+                if self.asking.insert((id, range)) {
+                    let request = ParticipantRequest::Status { id, is_final: false };
+                    links.send(Purpose::Cleanup(Task::Status(id, range)), [(primary, request)]);
+                }
+            }
+        }
+    }
+
+    pub fn on_reply(&mut self, task: Task, reply: Result<ParticipantReply, Reply>, links: &mut Links) {
+        match task {
+            Task::Apply(id) => self.on_applied(id, reply == Ok(ParticipantReply::Done), links),
+            Task::Status(id, range) => {
+                self.asking.remove(&(id, range));
+                let request = match reply {
+                    Ok(ParticipantReply::Done) => ParticipantRequest::Apply(id),
+                    Ok(ParticipantReply::Lost) => ParticipantRequest::Abort(id),
+                    _ => return,
+                };
+                links.send(Purpose::Ignored, [(range, request)]);
+            }
+        }
+    }
+
+    /// T14: a decision goes only when every intent has been applied on all replicas.
+    fn on_applied(&mut self, id: AttemptId, has_succeeded: bool, links: &Links) {
+        let applying = self.applying.get_mut(&id).expect("it stays until its last reply");
+        applying.outstanding -= 1;
+        applying.has_failed |= !has_succeeded;
+        if applying.outstanding == 0
+            && let Some(Applying { primary, has_failed: false, .. }) = self.applying.remove(&id)
+        {
+            self.forget(id, primary, links);
+        }
+    }
+
+    fn forget(&mut self, id: AttemptId, primary: RangeId, links: &Links) {
+        self.forgettable.entry(primary).or_default().push(id);
+        self.forget_at.get_or_insert(links.now.instant + FORGET_DELAY);
+    }
+
+    pub fn on_timer(&mut self, links: &mut Links) {
+        if self.forget_at.take_if(|at| *at <= links.now.instant).is_some() {
+            let ranges = std::mem::take(&mut self.forgettable).into_iter();
+            links.send(Purpose::Ignored, ranges.map(|(range, ids)| (range, ParticipantRequest::Forget(ids))));
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! What the parts of a coordinator share: its view of the mesh, and its requests to the router with what each is for.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::WaiterId;
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::cross_range::{AttemptId, ParticipantReply, ParticipantRequest, REQUEST_NAME};
+use keyval_types::{Now, RangeId, Timing};
+use keyval_wire::codec;
+
+use super::Config;
+use super::cleanup::Task;
+use super::program::Stacks;
+use super::transaction::Round;
+use crate::dictionary::Dictionary;
+use crate::door::{Effect, Input};
+
+/// Marks the tickets of the coordinator's own submissions.
+const OWN_TICKET: u64 = 1 << 63;
+
+/// Marks the router sessions of the coordinator. The worker's number follows in the next bits.
+const OWN_SESSION: u64 = 1 << 61;
+const WORKER_SHIFT: u32 = 48;
+
+/// Who gets the replies to a submission.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Purpose {
+    /// Consecutive requests of a pipeline, from the position `first` on.
+    Segment {
+        pipeline: u64,
+        first: u32,
+    },
+    Attempt {
+        transaction: u64,
+        id: AttemptId,
+        phase: Round,
+    },
+    Cleanup(Task),
+    Join(WaiterId),
+    Await(WaiterId),
+    Ignored,
+}
+
+#[derive(Debug)]
+struct Submission {
+    purpose: Purpose,
+    ranges: Vec<RangeId>,
+    unanswered: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Links {
+    pub config: Config,
+    /// The time of the current step.
+    pub now: Now,
+    pub dictionary: Option<Arc<Dictionary>>,
+    pub stacks: Stacks,
+    /// For the coordinator's owner.
+    pub effects: Vec<Effect>,
+    /// A transaction has been queued in this step.
+    pub has_news: bool,
+    /// The highest priority value that this coordinator has issued or heard of.
+    clock: u64,
+    last_number: u64,
+    unsubmitted: VecDeque<Input>,
+    submissions: BTreeMap<u64, Submission>,
+}
+
+impl Links {
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            now: Now::default(),
+            dictionary: None,
+            stacks: Stacks::default(),
+            effects: Vec::new(),
+            has_news: false,
+            clock: 0,
+            last_number: 0,
+            unsubmitted: VecDeque::new(),
+            submissions: BTreeMap::new(),
+        }
+    }
+
+    /// Whether this step concerns the router alone.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.submissions.is_empty() && self.effects.is_empty() && !self.has_news
+    }
+
+    pub fn owns(ticket: u64) -> bool {
+        ticket & OWN_TICKET != 0
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.dictionary.as_ref().map_or_else(Timing::default, |dictionary| dictionary.settings.timing)
+    }
+
+    pub fn park(&self) -> Duration {
+        self.config.router.park
+    }
+
+    /// A number that this coordinator has not used.
+    pub fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn next_attempt(&mut self) -> AttemptId {
+        let (router, worker) = (self.config.router, self.config.worker as u64);
+        AttemptId { node: router.me, incarnation: router.incarnation, worker, serial: self.next_number() }
+    }
+
+    /// T2: the priority value of a new transaction. It follows the wall clock, and exceeds every value that heads have reported, so a
+    /// node whose clock is behind cannot outrank the others for ever.
+    pub fn next_priority(&mut self) -> u64 {
+        self.clock = self.clock.saturating_add(1).max(self.now.wall_ms.saturating_mul(1000));
+        self.clock
+    }
+
+    pub fn observe_clock(&mut self, clock: u64) {
+        self.clock = self.clock.max(clock);
+    }
+
+    /// Sends one message to the head of each range.
+    pub fn send(&mut self, purpose: Purpose, messages: impl IntoIterator<Item = (RangeId, ParticipantRequest)>) {
+        let request = |(range, message): (RangeId, ParticipantRequest)| {
+            let words = [Bytes::from_static(REQUEST_NAME), codec::encode(&message).into()].into_iter().collect();
+            // The router may send any other message twice.
+            let write = matches!(message, ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. });
+            Request { range, words, write, session: 0 }
+        };
+        self.submit(purpose, messages.into_iter().map(request).collect());
+    }
+
+    /// Submits requests in a router session of their own, so that they queue behind no others.
+    pub fn submit(&mut self, purpose: Purpose, requests: Vec<Request>) {
+        let number = self.next_number() & ((1 << WORKER_SHIFT) - 1);
+        let session = OWN_SESSION | (self.config.worker as u64) << WORKER_SHIFT | number;
+        self.submit_as(session, (true, false), purpose, requests);
+    }
+
+    pub fn submit_as(
+        &mut self,
+        session: u64,
+        (passes_on, reads_here): (bool, bool),
+        purpose: Purpose,
+        requests: Vec<Request>,
+    ) {
+        if requests.is_empty() {
+            return;
+        }
+        let (ticket, ranges) = (OWN_TICKET | self.next_number(), requests.iter().map(|it| it.range).collect());
+        self.submissions.insert(ticket, Submission { purpose, ranges, unanswered: requests.len() });
+        self.unsubmitted.push_back(Input::Submit { ticket, session, requests, passes_on, reads_here });
+    }
+
+    pub fn next_submission(&mut self) -> Option<Input> {
+        self.unsubmitted.pop_front()
+    }
+
+    /// What the request at a place of a submission was for, and its range.
+    pub fn take_answer(&mut self, ticket: u64, place: u32) -> Option<(Purpose, RangeId)> {
+        let submission = self.submissions.get_mut(&ticket)?;
+        let found = (submission.purpose, *submission.ranges.get(place as usize)?);
+        submission.unanswered -= 1;
+        if submission.unanswered == 0 {
+            self.submissions.remove(&ticket);
+        }
+        Some(found)
+    }
+}
+
+/// A head's reply, or the router's error.
+pub(super) fn decode(reply: Reply) -> Result<ParticipantReply, Reply> {
+    match reply {
+        Reply::Bulk(payload) => codec::decode(&payload).map_err(|error| Reply::error(format!("ERR {error}"))),
+        error @ Reply::Error(_) => Err(error),
+        _ => Err(Reply::error("ERR a head sent an unexpected reply to a cross-range transaction")),
+    }
+}
+
+/// Whether a reply is an error with this code.
+pub(super) fn has_code(reply: &Reply, code: &str) -> bool {
+    matches!(reply, Reply::Error(text) if text.split(' ').next() == Some(code))
+}

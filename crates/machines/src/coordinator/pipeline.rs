@@ -1,0 +1,152 @@
+//! Keeps the commands of one submission in order around its cross-range transactions.
+//!
+//! A transaction may touch any key. So it starts when all earlier commands are answered, and later ones wait for it. The commands between
+//! two transactions go to the router together, as a *segment*. A script may turn out to be a transaction, so it ends its segment
+//! unless it is known to stay within its range.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use keyval_engine::commands::blocking::BlockingRequest;
+use keyval_engine::commands::cross_range::{is_escape, may_escape, widen};
+use keyval_engine::commands::{Args, arg_list};
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::cross_range::Report;
+use keyval_types::{FeatureLevel, RangeId};
+
+use super::Coordinator;
+use super::links::Purpose;
+use crate::door::Effect;
+
+/// A pipeline, and the position of a command in it.
+pub(super) type Origin = (u64, u32);
+
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    ticket: u64,
+    session: u64,
+    /// `passes_on` and `reads_here` of the submission.
+    routing: (bool, bool),
+    /// Not started yet, each with its position.
+    queued: VecDeque<(u32, Request)>,
+    /// How many commands are under way.
+    running: usize,
+    /// The scripts of the running segment.
+    scripts: BTreeMap<u32, Request>,
+    /// Those that have escaped.
+    escaped: BTreeMap<u32, Request>,
+    /// The last position of the segment that each range has answered otherwise.
+    answered: BTreeMap<RangeId, u32>,
+}
+
+impl Pipeline {
+    pub fn new((ticket, session): (u64, u64), requests: Vec<Request>, routing: (bool, bool)) -> Self {
+        let queued = (0..).zip(requests.into_iter().map(|request| Request { session, ..request })).collect();
+        let (scripts, escaped, answered) = Default::default();
+        Self { ticket, session, routing, queued, running: 0, scripts, escaped, answered }
+    }
+
+    fn answer(&self, place: u32, reply: Reply) -> Effect {
+        Effect::Answer { ticket: self.ticket, place, reply }
+    }
+}
+
+impl Coordinator {
+    pub(super) fn on_pipeline(&mut self, pipeline: Pipeline) {
+        let number = self.links.next_number();
+        self.pipelines.insert(number, pipeline);
+        self.advance(number);
+    }
+
+    /// Starts the next transaction or segment, if nothing is under way.
+    fn advance(&mut self, number: u64) {
+        let Some(pipeline) = self.pipelines.get_mut(&number).filter(|pipeline| pipeline.running == 0) else { return };
+        let answered = std::mem::take(&mut pipeline.answered);
+        for (place, request) in std::mem::take(&mut pipeline.escaped).into_iter().rev() {
+            if answered.get(&request.range).is_some_and(|last| *last > place) {
+                self.links.effects.push(pipeline.answer(place, overtaken()));
+            } else {
+                let database = self.links.dictionary.as_ref().and_then(|known| known.pinned_database(request.range));
+                pipeline.queued.push_front((place, widen(&request, database.unwrap_or_default())));
+            }
+        }
+        match pipeline.queued.front() {
+            None => _ = self.pipelines.remove(&number),
+            Some((_, request)) if request.range.spanned_database().is_some() => {
+                let (place, request) = pipeline.queued.pop_front().expect("it was just seen");
+                pipeline.running = 1;
+                self.start_spanning((number, place), request);
+            }
+            Some(_) => self.start_segment(number),
+        }
+    }
+
+    fn start_spanning(&mut self, origin: Origin, request: Request) {
+        let words = request.words.clone();
+        let args = arg_list(&words);
+        match BlockingRequest::parse(Args(&args)) {
+            Some((waiter, blocking)) => self.on_blocking(waiter, blocking, origin, request),
+            None => self.begin(request, origin, None),
+        }
+    }
+
+    fn start_segment(&mut self, number: u64) {
+        let pipeline = self.pipelines.get_mut(&number).expect("it is being advanced");
+        let (first, mut requests) = (pipeline.queued[0].0, Vec::new());
+        while let Some((place, request)) = pipeline.queued.pop_front_if(|(_, it)| it.range.spanned_database().is_none())
+        {
+            let is_script = pipeline.routing.0 && may_escape(&request.words);
+            let is_last = is_script && !self.links.config.confinement.is_confined(Args(&arg_list(&request.words)));
+            pipeline.scripts.extend(is_script.then(|| (place, request.clone())));
+            requests.push(request);
+            if is_last {
+                break;
+            }
+        }
+        pipeline.running = requests.len();
+        self.links.submit_as(
+            pipeline.session,
+            pipeline.routing,
+            Purpose::Segment { pipeline: number, first },
+            requests,
+        );
+    }
+
+    pub(super) fn on_segment_reply(&mut self, number: u64, (place, range): (u32, RangeId), reply: Reply) {
+        let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its segments");
+        let script = pipeline.scripts.remove(&place);
+        if let Some(script) = &script {
+            self.links.config.confinement.record(Args(&arg_list(&script.words)), &reply);
+        }
+        let can_coordinate =
+            self.links.dictionary.as_ref().is_some_and(|known| known.feature_level() >= FeatureLevel::CROSS_RANGE);
+        match script.filter(|_| can_coordinate && is_escape(&reply)) {
+            Some(script) => _ = pipeline.escaped.insert(place, script),
+            None => {
+                let last = pipeline.answered.entry(range).or_default();
+                *last = place.max(*last);
+                self.links.effects.push(pipeline.answer(place, reply));
+            }
+        }
+        pipeline.running -= 1;
+        self.advance(number);
+    }
+
+    /// Answers the command for a spanning range that is under way.
+    pub(super) fn complete(&mut self, (number, place): Origin, reply: Reply) {
+        let pipeline = self.pipelines.get_mut(&number).expect("a pipeline outlives its commands");
+        self.links.effects.push(pipeline.answer(place, reply));
+        pipeline.running -= 1;
+        self.advance(number);
+    }
+
+    pub(super) fn report(&mut self, (number, place): Origin, report: Report) {
+        self.links.effects.push(Effect::Coordinated { ticket: self.pipelines[&number].ticket, place, report });
+    }
+}
+
+/// For a script that escapes for the first time, when a later command for its range has already run.
+fn overtaken() -> Reply {
+    Reply::error(
+        "TRYAGAIN the script used a key that it did not declare, and a later command of this pipeline ran first; nothing was applied",
+    )
+}

@@ -1,0 +1,164 @@
+//! Blocking commands whose keys lie in several ranges.
+//!
+//! The session sends the coordinator the requests that it would send a head. An attempt is a transaction. If that finds nothing to take,
+//! the waiter joins the lines of all its ranges, and the first of them that wakes it starts the next attempt. A head checks the waiter's
+//! keys when it joins, so a write between the attempt and the join is not missed.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval_engine::commands::blocking::{BlockingReply, BlockingRequest, WaiterId};
+use keyval_engine::commands::cross_range::{Part, blocking_parts};
+use keyval_engine::commands::{Args, Call, arg_list, errors};
+use keyval_messages::client::{Reply, Request, Words};
+use keyval_types::RangeId;
+
+use super::Coordinator;
+use super::links::{Purpose, has_code};
+use super::pipeline::Origin;
+
+/// The arguments of an `ATTEMPT` before those of its command.
+const ATTEMPT_HEADER: usize = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Wait {
+    /// The command of the last attempt.
+    request: Option<Request>,
+    /// Empty until the waiter first joins.
+    parts: Vec<Part>,
+    /// The session has been told that it is in line, so it will send `LEAVE`.
+    has_joined: bool,
+    joining: Option<Joining>,
+    /// The ranges that hold an `AWAIT`.
+    awaited: BTreeSet<RangeId>,
+    /// The session's `AWAIT`.
+    listener: Option<Origin>,
+    is_woken: bool,
+}
+
+/// An attempt that has found nothing, and waits for the replies to `JOIN`.
+#[derive(Debug)]
+struct Joining {
+    origin: Origin,
+    outstanding: usize,
+    /// For `XREAD`, the ID after which each stream is read.
+    ids: Vec<Bytes>,
+    error: Option<Reply>,
+}
+
+fn request(range: RangeId, words: Words) -> Request {
+    Request { range, words, write: false, session: 0 }
+}
+
+impl Coordinator {
+    pub(super) fn on_blocking(
+        &mut self,
+        waiter: WaiterId,
+        blocking: BlockingRequest<'_>,
+        origin: Origin,
+        whole: Request,
+    ) {
+        match blocking {
+            BlockingRequest::Attempt(..) => {
+                let command = Request { words: whole.words[ATTEMPT_HEADER..].iter().cloned().collect(), ..whole };
+                self.waits.entry(waiter).or_default().request = Some(command.clone());
+                self.begin(command, origin, Some(waiter));
+            }
+            BlockingRequest::Await(hold) => self.on_await(waiter, hold, origin),
+            BlockingRequest::Leave => {
+                self.leave(waiter);
+                self.complete(origin, Reply::ok());
+            }
+            // The transaction has already asked for its decision for as long as it could.
+            BlockingRequest::Recall(_) => self.complete(origin, BlockingReply::Forgotten.into()),
+            BlockingRequest::Join(_) => self.complete(origin, errors::syntax()),
+        }
+    }
+
+    /// Takes the reply of an attempt's transaction.
+    pub(super) fn on_attempted(&mut self, waiter: WaiterId, origin: Origin, reply: Reply) {
+        let is_empty = matches!(reply, Reply::Null | Reply::NullArray);
+        if !is_empty || !self.join(waiter, origin) {
+            self.end_attempt(waiter, origin, reply);
+        }
+    }
+
+    /// Answers an attempt that has not joined. The waiter keeps its places only if the session will try again and leave by itself.
+    fn end_attempt(&mut self, waiter: WaiterId, origin: Origin, reply: Reply) {
+        let is_transient =
+            (has_code(&reply, "TRYAGAIN") || has_code(&reply, "CLUSTERDOWN")) && reply != errors::database_moved();
+        if !is_transient || self.waits.get(&waiter).is_some_and(|wait| !wait.has_joined) {
+            self.leave(waiter);
+        }
+        self.complete(origin, reply);
+    }
+
+    /// Sends `JOIN` to every range of the command. Returns false if the waiter has left.
+    fn join(&mut self, waiter: WaiterId, origin: Origin) -> bool {
+        let Some((wait, dictionary)) = self.waits.get_mut(&waiter).zip(self.links.dictionary.as_ref()) else {
+            return false;
+        };
+        let Some(command) = wait.request.take() else { return false };
+        let args = arg_list(&command.words);
+        let Some((call, database)) = Call::new(Args(&args)).zip(command.range.spanned_database()) else { return false };
+        wait.parts = blocking_parts(call, dictionary.key_map(database));
+        let id_count = if call.command.name == "xread" { call.keys().count() } else { 0 };
+        let ids = command.words[args.len() - id_count..].to_vec();
+        wait.joining = Some(Joining { origin, outstanding: wait.parts.len(), ids, error: None });
+        wait.is_woken = false;
+        let requests = wait.parts.iter().map(|part| request(part.range, waiter.join(&part.arguments))).collect();
+        self.links.submit(Purpose::Join(waiter), requests);
+        true
+    }
+
+    pub(super) fn on_joined(&mut self, waiter: WaiterId, range: RangeId, reply: BlockingReply) {
+        let Some(wait) = self.waits.get_mut(&waiter) else { return };
+        let Some(joining) = &mut wait.joining else { return };
+        match reply {
+            BlockingReply::Blocked(ids) => {
+                let numbers = wait.parts.iter().filter(|part| part.range == range).flat_map(|part| &part.key_numbers);
+                for (number, id) in numbers.zip(ids) {
+                    joining.ids.get_mut(*number).into_iter().for_each(|known| *known = id.clone());
+                }
+            }
+            other => joining.error = Some(other.into()),
+        }
+        joining.outstanding -= 1;
+        match wait.joining.take_if(|joining| joining.outstanding == 0) {
+            None => {}
+            Some(Joining { origin, error: Some(error), .. }) => self.end_attempt(waiter, origin, error),
+            Some(Joining { origin, ids, .. }) => {
+                wait.has_joined = true;
+                self.complete(origin, BlockingReply::Blocked(ids).into());
+            }
+        }
+    }
+
+    fn on_await(&mut self, waiter: WaiterId, hold: Duration, origin: Origin) {
+        let Some(wait) = self.waits.get_mut(&waiter).filter(|wait| !wait.is_woken && wait.listener.is_none()) else {
+            return self.complete(origin, BlockingReply::Woken.into());
+        };
+        wait.listener = Some(origin);
+        let unawaited = wait.parts.iter().filter(|part| wait.awaited.insert(part.range));
+        let requests = unawaited.map(|part| request(part.range, waiter.wait(hold))).collect();
+        self.links.submit(Purpose::Await(waiter), requests);
+    }
+
+    pub(super) fn on_awaited(&mut self, waiter: WaiterId, range: RangeId, reply: BlockingReply) {
+        let Some(wait) = self.waits.get_mut(&waiter) else { return };
+        wait.awaited.remove(&range);
+        wait.is_woken |= reply == BlockingReply::Woken;
+        if let Some(origin) = wait.listener.take() {
+            self.complete(origin, reply.into());
+        }
+    }
+
+    fn leave(&mut self, waiter: WaiterId) {
+        let Some(Wait { parts, joining, listener, .. }) = self.waits.remove(&waiter) else { return };
+        self.links.submit(Purpose::Ignored, parts.iter().map(|part| request(part.range, waiter.leave())).collect());
+        for origin in listener.into_iter().chain(joining.map(|joining| joining.origin)) {
+            self.complete(origin, errors::try_again());
+        }
+    }
+}
