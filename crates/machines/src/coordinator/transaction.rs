@@ -10,7 +10,7 @@
 //! - An attempt that has lost a lock or cannot reach a head is aborted, and the transaction restarts with its old priority.
 //! - Once `Commit` is sent, only the primary range can tell that the attempt has failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyval_engine::commands::cross_range::{Failure, Layout, may_escape};
@@ -90,6 +90,8 @@ struct Attempt {
     /// When its commands must have run. Waits for locks postpone that.
     run_until: Instant,
     renew_at: Instant,
+    /// The ranges that have not answered their last `Renew`. They get no other, so that a slow head is not flooded.
+    renewing: BTreeSet<RangeId>,
     participants: BTreeMap<RangeId, Participant>,
     /// The replies that the current round still needs.
     outstanding: usize,
@@ -171,6 +173,7 @@ impl Transaction {
             id: links.next_attempt(),
             run_until: now + MAX_SCRIPT_TIME,
             renew_at: now + 2 * links.timing().beat(),
+            renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
             outstanding: 0,
             phase: Phase::Running(program),
@@ -215,7 +218,8 @@ impl Transaction {
         if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.renew_at <= now) {
             attempt.renew_at = now + 2 * links.timing().beat();
             let locked = attempt.participants.iter().filter(|(_, participant)| participant.token.is_some());
-            let renewals = locked.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));
+            let due = locked.filter(|(range, _)| attempt.renewing.insert(**range));
+            let renewals = due.map(|(range, _)| (*range, ParticipantRequest::Renew(attempt.id)));
             links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase: Round::Renew }, renewals);
         }
         if self.wake_at.take_if(|at| *at <= now).is_none() {
@@ -240,7 +244,7 @@ impl Transaction {
         let is_running = matches!(attempt.phase, Phase::Running(_));
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
-            (Round::Renew, _) => {}
+            (Round::Renew, _) => _ = attempt.renewing.remove(&range),
             (Round::Commit | Round::Status, reply) => self.on_decision(round, reply, links),
             (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited })) => {
                 links.observe_clock(clock);
