@@ -162,6 +162,7 @@ pub enum ParticipantReply {
         /// The highest priority value that the head has seen.
         clock: u64,
         /// How long the request waited for locks, if it did.
+        #[serde(with = "optional_span")]
         waited: Option<Duration>,
     },
     /// The request has been carried out. For `Commit` and `Status`, the attempt has committed.
@@ -174,6 +175,25 @@ pub enum ParticipantReply {
     Paused,
     /// The transaction must fail with this error.
     Refused(Reply),
+}
+
+/// [`keyval_types::span`] for an optional duration.
+mod optional_span {
+    use std::time::Duration;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    #[derive(Serialize, Deserialize)]
+    #[serde(transparent)]
+    struct Span(#[serde(with = "keyval_types::span")] Duration);
+
+    pub fn serialize<S: Serializer>(span: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+        span.map(Span).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+        Ok(Option::<Span>::deserialize(deserializer)?.map(|span| span.0))
+    }
 }
 
 /// The keys of a range that an attempt has locked.
