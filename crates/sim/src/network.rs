@@ -329,12 +329,14 @@ impl Network {
         let State::Dialling { after_break, .. } = known.state else { return };
         let to = known.host;
         if timed_out {
-            return self.unreached(from, link, (after_break, None), context);
+            return self.unreached(from, link, (after_break, false, None), context);
         }
         let blocked = self.is_cut(from, to) || self.is_cut(to, from);
         match if blocked { Greeting::Silent } else { greet(from, (to, link.0), link.1) } {
             Greeting::Welcome(caller, called) => self.open(caller, called, link.1, context),
-            Greeting::Refused(refusal) => self.unreached(from, link, (after_break, refusal), context),
+            Greeting::Refused(refusal) => {
+                self.unreached(from, link, (after_break, refusal.is_none(), refusal), context)
+            }
             Greeting::Silent => {
                 let known = self.links.get_mut(&(from, link.0, link.1)).expect("it was dialled");
                 known.state = State::Dialling { after_break, lost: true };
@@ -383,7 +385,7 @@ impl Network {
         &mut self,
         from: Host,
         link: (NodeId, Lane),
-        how: (bool, Option<PeerRefusal>),
+        (after_break, port_closed, refusal): (bool, bool, Option<PeerRefusal>),
         context: &mut Context<'_>,
     ) {
         let known = self.links.get_mut(&(from, link.0, link.1)).expect("it was dialled");
@@ -393,8 +395,8 @@ impl Network {
         let pause = (REDIAL.0 * 2u32.saturating_pow(known.failures - 1)).min(REDIAL.1);
         let at = context.now + pause + between(context.random, (Duration::ZERO, pause / 4));
         context.later.push((at, Event::Redial { from, link, attempt: known.attempt }));
-        let (peer, (after_break, refusal)) = (link.0, how);
-        context.news.push(News::Unreached { host: from, peer, lane: link.1, after_break, refusal });
+        let (peer, lane) = link;
+        context.news.push(News::Unreached { host: from, peer, lane, after_break, port_closed, refusal });
         not_sent(from, peer, waiting, context);
     }
 

@@ -40,6 +40,11 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Whether the peer's host answered that nothing listens on the port.
+    pub fn is_port_closed(&self) -> bool {
+        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     /// The peer's reason, if the peer refused this node.
     pub fn refusal_by_peer(&self) -> Option<&PeerRefusal> {
         match self {

@@ -261,6 +261,12 @@ impl LinkTask {
         if std::mem::take(&mut self.was_connected) && self.lane == Lane::Control {
             deliver(&self.node.actors().heartbeat, heartbeat::Input::LinkBroken(self.peer));
         }
+        if self.lane == Lane::Control && error.is_port_closed() {
+            deliver(&self.node.actors().heartbeat, heartbeat::Input::PortClosed(self.peer));
+            if let Some(election) = self.node.election() {
+                deliver(election, election::Input::PortClosed(self.peer));
+            }
+        }
         let cause = error.to_string();
         if self.lane == Lane::Control && self.logged_error.as_ref() != Some(&cause) {
             tracing::info!(peer = %self.node.name_of(self.peer), at = self.dialled, "cannot connect to peer: {cause}");

@@ -8,6 +8,7 @@ use super::traffic::{Destination, Route, Sent, Which};
 use super::{Door, Effect};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
+use keyval_messages::ownership::Standing;
 use keyval_types::{Instant, NodeId, RangeId};
 
 impl Door {
@@ -113,6 +114,25 @@ impl Door {
             let reply = refusals::life_ended(&self.name(node));
             self.lose(now, &reply, effects, |sent| sent.to == Destination::There(node, life));
         }
+    }
+
+    /// Stops waiting for a suspected node once all the ranges asked of it have other heads. Otherwise a client whose write was
+    /// forwarded to a frozen node would wait for its timeout, long after the failover.
+    pub(super) fn forget_replaced(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let replaced = self.sent.iter().filter_map(|(id, sent)| Some((*id, self.replaced_suspect(sent)?)));
+        for (id, node) in replaced.collect::<Vec<_>>() {
+            let sent = self.sent.remove(&id).expect("just seen");
+            self.lose_one(now, sent, &refusals::life_ended(&self.name(node)), effects);
+        }
+    }
+
+    /// The receiver of `sent`, if it is suspect and none of its unanswered commands would be sent to it again.
+    fn replaced_suspect(&self, sent: &Sent) -> Option<NodeId> {
+        let node = node_of(sent.to)?;
+        let is_suspect = self.adoption.as_ref()?.published.dictionary.member(node)?.standing == Standing::Suspect;
+        let has_moved =
+            |which: &Which| matches!(self.route(self.request(*which).range), Route::To(head) if head != sent.to);
+        (is_suspect && sent.slots.iter().flatten().all(has_moved)).then_some(node)
     }
 
     /// A sent batch has timed out.

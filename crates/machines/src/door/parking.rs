@@ -167,6 +167,7 @@ impl Door {
             self.let_go(range);
         }
         self.follow_heads(now, effects);
+        self.forget_replaced(now, effects);
         self.resume_all(now, effects);
     }
 

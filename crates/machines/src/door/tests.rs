@@ -341,6 +341,21 @@ fn a_life_that_is_known_to_have_ended_is_not_waited_for() {
 }
 
 #[test]
+fn a_write_to_a_suspected_head_is_uncertain_as_soon_as_the_head_is_replaced() {
+    for (head, standing, expected) in
+        [(THREE, Standing::Suspect, &["UNCERTAIN"][..]), (TWO, Standing::Suspect, &[]), (THREE, Standing::Up, &[])]
+    {
+        let mut case = Case::new(Some(TWO));
+        case.submit(1, &[request("a", true)]);
+        let mut next = dictionary(2, Some(head));
+        next.roster.get_mut(&TWO).expect("on the roster").standing = standing;
+        let effects = case.step(adopt(next));
+        assert_eq!(error_codes(&effects), expected);
+        assert_eq!(sent(&effects), [], "a write is never sent twice");
+    }
+}
+
+#[test]
 fn who_was_told_where_one_range_went_is_passed_on_for_the_others() {
     let mut case = Case::new(Some(ME));
     case.step(adopt(dictionary(2, Some(TWO))));

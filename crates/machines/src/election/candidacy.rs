@@ -20,7 +20,19 @@ const FORGOTTEN: u64 = 2;
 /// After so many T without a commander it does so though nobody stands: who could may know it for no voter, for its log is old.
 const ABANDONED: u64 = 20;
 
+/// How many ticks of T remain for a commander whose port is closed. A live one sends a heartbeat every T/5.
+const CLOSED_PORT_GRACE: u64 = TICKS / 4;
+
 impl Election {
+    /// Shortens the wait for a commander that seems to have exited. Its next message restores the full timeout, and the pre-vote
+    /// fails unless a majority misses it too.
+    pub(super) fn on_port_closed(&mut self, node: NodeId) {
+        if self.leader() == Some(node) {
+            let elapsed = &mut self.node.raft.election_elapsed;
+            *elapsed = (*elapsed).max((TICKS - CLOSED_PORT_GRACE) as usize);
+        }
+    }
+
     /// Turns the library's clock to `now`.
     pub(super) fn pass_time(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let timing = self.timing();

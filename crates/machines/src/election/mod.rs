@@ -108,6 +108,8 @@ pub enum Input {
     TakeOver(Version),
     /// The roster members that are heard now, this node included (from the heartbeat machine).
     Hears(BTreeSet<NodeId>),
+    /// A peer's host refused a connection, so its process has probably exited.
+    PortClosed(NodeId),
     /// For stories: this node's election timeout is over now.
     TimeOut,
     /// A handshake showed the highest feature level that a peer supports.
@@ -437,6 +439,7 @@ impl Election {
             Input::StepDown { to } => self.on_step_down(now, to, effects),
             Input::TakeOver(version) => self.take_over(now, version, effects),
             Input::Hears(nodes) => self.patience.set_hears(nodes),
+            Input::PortClosed(node) => self.on_port_closed(node),
             Input::TimeOut => self.stand(effects),
             Input::PeerLevel { node, incarnation, level } => self.on_peer_level(node, incarnation, level),
             Input::Observe(event) => self.observe(&event),

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use super::Effect;
 use super::facts::Life;
+use super::holding::member_lease;
+use crate::dictionary::Dictionary;
 use keyval_messages::heartbeat::AskId;
-use keyval_types::{Incarnation, Instant, NodeId, Timing};
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Timing};
 
 /// More rounds than this are never under way at once.
 const ROUNDS: usize = 4;
@@ -46,9 +48,8 @@ struct Round {
 }
 
 impl Giving {
-    /// Promises `head` not to lead for the span of a lease from now.
-    pub fn promise(&mut self, now: Instant, head: NodeId, timing: &Timing) {
-        let until = now + timing.giver(timing.lease());
+    /// Promises `head` not to lead before `until`.
+    pub fn promise(&mut self, head: NodeId, until: Instant) {
         let promised = self.promises.entry(head).or_insert(until);
         *promised = until.max(*promised);
     }
@@ -125,6 +126,15 @@ impl Giving {
         let wanted = self.hurried && !self.waiting.is_empty() && self.rounds.len() < ROUNDS;
         wanted.then(|| self.last_round.map_or(Instant(0), |last| last + pace(timing)))
     }
+}
+
+/// How long a grant at this dictionary's version binds its grantor.
+///
+/// Builds below feature level 8 hold a lease for a full T. They cannot use a grant from level 8 on, because they never apply its version.
+pub(super) fn promise_length(dictionary: &Dictionary) -> Duration {
+    let timing = &dictionary.settings.timing;
+    let may_have_older_holders = dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING;
+    timing.giver(if may_have_older_holders { timing.lease() } else { member_lease(timing) })
 }
 
 /// T/160: between two rounds that are hurried. Ranges of sole holders stand still meanwhile.

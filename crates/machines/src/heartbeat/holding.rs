@@ -4,6 +4,7 @@
 //! (G13). So whatever the network did to the asking or the grant, the lease ends here before its giver is free again.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
@@ -16,6 +17,12 @@ const ASKS: usize = 128;
 
 /// More leases of one giver than this are never kept. An older one matters only while chains change at every beat.
 const LEASES: usize = 8;
+
+/// 0.9 T: how long a lease from another replica lasts. With the default drift it outlasts three lost heartbeats, and the grantor can
+/// still take over within T of the holder's death.
+pub(super) fn member_lease(timing: &Timing) -> Duration {
+    timing.lease() - timing.beat() / 2
+}
 
 /// Askings and the leases they brought.
 #[derive(Debug)]
@@ -53,7 +60,7 @@ impl Holding {
         let asked = if planted::is(Bug::LeaseFromArrival) { now } else { asked };
         let lease = |until| Lease { giver: giver.1, version: grant.version, until };
         if grant.as_member {
-            self.members.entry(giver.0).or_default().push(lease(asked + timing.holder(timing.lease())));
+            self.members.entry(giver.0).or_default().push(lease(asked + timing.holder(member_lease(timing))));
         }
         if grant.commanding.is_some() {
             self.commander.push(lease(asked + timing.holder(timing.sole_lease())));

@@ -18,7 +18,7 @@ use rand_chacha::ChaCha8Rng;
 
 use self::facts::Facts;
 use self::filled::Filled;
-use self::giving::{Asked, Giving};
+use self::giving::{Asked, Giving, promise_length};
 use self::holding::Holding;
 use self::peers::{Peer, Rumour};
 use self::progress::Moves;
@@ -101,6 +101,8 @@ pub enum Input {
     Published(Arc<Published>),
     /// The control link to a peer broke, and dialling again at once failed.
     LinkBroken(NodeId),
+    /// A peer's host refused a connection, so its process has probably exited. Repeated with each attempt.
+    PortClosed(NodeId),
     /// Clients' commands or chain frames cannot be brought to a node.
     Unreachable(NodeId, Silence),
     /// A quorum confirmed that this node commands, in a round begun after the asking (from the election machine).
@@ -267,6 +269,7 @@ impl Machine for Heartbeat {
             Input::Peer { from, incarnation, message } => self.on_peer(now, (from, incarnation), message, effects),
             Input::Published(published) => self.on_published(now, published, effects),
             Input::LinkBroken(node) => self.on_link_broken(now, node, effects),
+            Input::PortClosed(node) => self.on_port_closed(node, effects),
             Input::Unreachable(node, why) => self.miss(now, node, why, effects),
             Input::Confirmed { ask, term, version } => self.on_confirmed(now, ask, term, version, effects),
             Input::Again { ask } => self.giving.on_again(ask),
@@ -442,7 +445,7 @@ impl Heartbeat {
         if silent || !self.facts.answer.contains(&to) {
             return;
         }
-        self.giving.promise(now, to.0, &settings.timing);
+        self.giving.promise(to.0, now + promise_length(&published.dictionary));
         let grant = Grant { ask, version: published.dictionary.version, commanding: None, as_member: true };
         effects.push(send(to.0, HeartbeatMessage::Grant(grant)));
     }

@@ -40,6 +40,8 @@ pub(super) struct Suspicion {
     suspect: bool,
     /// Commander: when that was said it was heard all the same.
     ails: bool,
+    /// Commander: the verdict was that its process has exited.
+    exited: bool,
     /// Commander: in which life, and with what ailments, it was last said to be alive.
     told: Option<(Incarnation, Vec<String>)>,
     /// Complaints since the last sign. Who does not command keeps them for the case that it soon will.
@@ -172,10 +174,11 @@ impl Heartbeat {
         let timing = published.dictionary.settings.timing;
         for peer in self.peers.values_mut() {
             let silent = peer.heard.is_some() && peer.last() + timing.failure_timeout <= now;
+            let missed = if peer.gone { Some(Silence::LinkBroken) } else { silent.then_some(Silence::NoBeacon) };
             peer.since = now;
             peer.suspicion.begin_anew(now - timing.failure_timeout);
-            if silent && is.is_some() {
-                peer.suspicion.note(Miss { by: self.me, why: Silence::NoBeacon, at: now, lasting: false });
+            if let Some(why) = missed.filter(|_| is.is_some()) {
+                peer.suspicion.note(Miss { by: self.me, why, at: now, lasting: false });
             }
         }
         if is.is_some() {
@@ -205,6 +208,18 @@ impl Heartbeat {
             peer.gone = true;
         }
         self.miss(now, about, Silence::LinkBroken, effects);
+    }
+
+    /// Corrects the verdict on a suspect that was only silent, and has exited since. A broken link does not show that, because links
+    /// to a frozen process time out too. A node that this one has never heard from may still be starting.
+    pub(super) fn on_port_closed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
+        let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.heard.is_some()) else { return };
+        let suspicion = &mut peer.suspicion;
+        if suspicion.suspect && !suspicion.exited {
+            (suspicion.exited, suspicion.ails) = (true, false);
+            let evidence = "it was unresponsive, and its peer port is now closed".to_owned();
+            effects.push(Effect::Suspect { node, incarnation: peer.incarnation, evidence, gone: true, heard: false });
+        }
     }
 
     /// This node misses another.
@@ -342,7 +357,7 @@ impl Heartbeat {
             // It was silent for a while, and is heard again: it still cannot do its part, but it is there.
             let is_back = by == self.me && peer.suspicion.ailment() == Some(why) && !peer.suspicion.ails;
             if is_back {
-                peer.suspicion.ails = true;
+                (peer.suspicion.ails, peer.suspicion.exited) = (true, false);
                 let (incarnation, evidence) = (peer.incarnation, why.words().to_owned());
                 effects.push(Effect::Suspect { node: about, incarnation, evidence, gone: false, heard: true });
             }
@@ -372,7 +387,7 @@ impl Heartbeat {
             let peer = self.peers.get_mut(&node).expect("just seen");
             let gone = peer.gone || peer.suspicion.misses.iter().any(|miss| miss.why == Silence::LinkBroken);
             let heard = !peer.suspicion.suspect && peer.suspicion.ailment().is_some();
-            (peer.suspicion.suspect, peer.suspicion.ails) = (true, heard);
+            (peer.suspicion.suspect, peer.suspicion.ails, peer.suspicion.exited) = (true, heard, gone);
             peer.suspicion.probe = None;
             peer.suspicion.misses.clear();
             effects.push(Effect::Suspect { node, incarnation: peer.incarnation, evidence, gone, heard });

@@ -189,6 +189,8 @@ pub enum News {
         lane: Lane,
         /// Whether it was the one right after a break.
         after_break: bool,
+        /// Whether the host answered that nothing listens.
+        port_closed: bool,
         /// What the other side said, if it refused to speak.
         refusal: Option<PeerRefusal>,
     },

@@ -139,7 +139,7 @@ fn a_process_that_ends_breaks_its_links_and_is_not_reached() {
     let news = pair.run(Duration::from_millis(20));
     let (host, peer, lane) = (A, NodeId(2), Lane::Data);
     assert_eq!(news[0], News::Down { host, peer, lane });
-    assert_eq!(news[1], News::Unreached { host, peer, lane, after_break: true, refusal: None });
+    assert_eq!(news[1], News::Unreached { host, peer, lane, after_break: true, port_closed: true, refusal: None });
     pair.send(2);
     assert_eq!(pair.run(Duration::ZERO), [News::NotSent { host, peer, carries: vec![2] }]);
     pair.runs[1] = true;

@@ -187,11 +187,15 @@ impl World {
                 Lane::Data => node.on_call(caller.node, false, now, &mut out),
                 Lane::Bulk => {}
             },
-            News::Unreached { peer, lane, after_break, refusal, .. } => {
+            News::Unreached { peer, lane, after_break, port_closed, refusal, .. } => {
                 let name = &place.name;
                 self.trace.line(at, || format!("{name} does not reach {peer:?} for {lane:?}: {refusal:?}"));
                 if lane == Lane::Control && after_break {
                     node.hear(Mail::Heartbeat(heartbeat::Input::LinkBroken(peer)), now, &mut out);
+                }
+                if lane == Lane::Control && port_closed {
+                    node.hear(Mail::Heartbeat(heartbeat::Input::PortClosed(peer)), now, &mut out);
+                    node.hear(Mail::Election(keyval_machines::election::Input::PortClosed(peer)), now, &mut out);
                 }
                 if let Some(version) = refusal.as_ref().and_then(PeerRefusal::removed_as_of) {
                     let ours = node.published.as_ref().map_or(Version(0), |it| it.dictionary.version);

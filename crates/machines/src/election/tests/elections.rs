@@ -538,3 +538,16 @@ fn vote_requests_of_a_transfer_come_from_the_named_heir_alone() {
     world.run(1_000);
     assert_eq!((world.commander(), world.term()), (Some(commander), term));
 }
+
+#[test]
+fn a_closed_port_does_not_depose_a_commander_that_is_heard() {
+    let mut world = World::of(3, 3);
+    let (commander, term) = (world.commander().unwrap(), world.term());
+    for _ in 0..100 {
+        for follower in (1..=3).filter(|node| *node != commander) {
+            world.step(id(follower), Input::PortClosed(id(commander)));
+        }
+        world.run(37);
+    }
+    assert_eq!((world.commander(), world.term()), (Some(commander), term));
+}

@@ -117,7 +117,7 @@ fn a_lease_runs_from_the_instant_its_beacon_left() {
     let grant = Grant { ask, version: Version(1), commanding: Some(Term(5)), as_member: true };
     let held = leases(&node.hear(TWO, HeartbeatMessage::Grant(grant.clone()))).expect("leases");
     let lease = |until| Lease { giver: LIFE, version: Version(1), until };
-    assert_eq!(held.members[&TWO], [lease(ms(10_475))]);
+    assert_eq!(held.members[&TWO], [lease(ms(10_000) + Duration::from_micros(427_500))]);
     assert_eq!(held.commander, Some(lease(ms(11_900))));
     assert_eq!(held.silent_after, None);
 

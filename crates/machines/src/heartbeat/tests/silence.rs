@@ -294,3 +294,15 @@ fn an_older_life_is_not_heard_any_more() {
     assert!(effects.contains(&Effect::Alive { node: TWO, incarnation: next, ailing: Vec::new() }));
     assert_eq!(node.hear(TWO, beacon(7)), []);
 }
+
+#[test]
+fn only_a_closed_port_shows_that_a_silent_suspect_has_exited() {
+    let exited = |effects: Vec<Effect>| effects.iter().any(|it| matches!(it, Effect::Suspect { gone: true, .. }));
+    let mut node = Node::commander(&[chain(&[ONE, TWO], 1)]);
+    node.hear(TWO, beacon(1));
+    assert!(!exited(node.step(Input::PortClosed(TWO))), "it has not failed a probe yet");
+    assert!(!exited(only(node.until(ms(12_000)))));
+    assert!(!exited(node.step(Input::LinkBroken(TWO))), "a link to a frozen process times out");
+    assert!(exited(node.step(Input::PortClosed(TWO))));
+    assert!(!exited(node.step(Input::PortClosed(TWO))), "it is reported once");
+}
