@@ -13,6 +13,9 @@ NIGHT ?= 10000..40000
 MINUTES ?= 10
 N ?= 2
 QUICK ?=
+PARTS ?= headline types failover
+BENCH_FLAGS ?=
+BENCH_RESULTS = $(if $(QUICK),target/bench,benches/results)
 TESTS ?=
 BUILD_FLAGS ?=
 
@@ -94,16 +97,18 @@ dist: ## Build target/dist/release/keyval with profile-guided optimisation (abou
 	rustup component add llvm-tools
 	rm -rf $(DIST)/seen
 	CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS=-Cprofile-generate=$(DIST)/seen $(CARGO) build --release --locked --target-dir $(DIST)/learner
-	echo $$$$ >$(DIST)/client && PATH= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/training.json
+	echo $$$$ >$(DIST)/client && PATH= KEYVAL_VALKEY= KEYVAL_REDIS= LLVM_PROFILE_FILE=$(DIST)/seen/%p.profraw exec $(DIST)/learner/release/keyval bench run --quick --seconds 0.15 compare replicated archive moves --filter value=64,budget --out $(DIST)/training.json
 	rm $(DIST)/seen/$$(cat $(DIST)/client).profraw
 	"$$(rustc --print target-libdir)"/../bin/llvm-profdata merge -o $(DIST)/learnt.profdata $(DIST)/seen/*.profraw
 	KEYVAL_BUILT_BY="make dist" CARGO_PROFILE_RELEASE_DEBUG=false RUSTFLAGS="-Cprofile-use=$(DIST)/learnt.profdata -Cllvm-args=-no-pgo-warn-mismatch" $(CARGO) build --release --locked --target-dir $(DIST)
 
-bench: $(if $(QUICK),build,dist) ## Benchmark against Redis, Valkey and etcd where installed, and update docs/performance.md: make bench QUICK=1
-	@mkdir -p benches/results
-	out=benches/results/$$(date -u +%Y-%m-%d)-$$(git describe --always --dirty --abbrev=12 --exclude='*')$(if $(QUICK),-quick).json; \
-	keyval=target/$(if $(QUICK),,dist/)release/keyval; \
-	$$keyval bench run $(if $(QUICK),--quick) --out $$out && $$keyval bench report $$out
+# Each part replaces its own results file. A quick run leaves the docs alone, and writes its report to target/bench.
+bench: build ## Benchmark against Valkey and Redis, and update docs/performance.md and the README: make bench QUICK=1 PARTS="headline memory"
+	for part in $(PARTS); do \
+		$(TARGET)/release/keyval bench run $$part $(if $(QUICK),--quick,--seconds 1) $(BENCH_FLAGS) --out $(BENCH_RESULTS)/$$part.json || exit 1; \
+	done
+	$(if $(QUICK),cp docs/performance.md $(BENCH_RESULTS))
+	$(TARGET)/release/keyval bench report $(BENCH_RESULTS)/*.json $(if $(QUICK),--into $(BENCH_RESULTS),--readme README.md)
 
 micro: ## Run the microbenchmarks, and measure the memory per key
 	$(CARGO) bench --locked --bench '*'

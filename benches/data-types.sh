@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Compares the data types of keyval and Valkey on one node each, and prints Markdown tables. docs/performance.md has the method.
+# Measures large collections and TLS on one node of keyval and of Valkey, and prints Markdown tables for docs/performance.md.
 #
-#   benches/data-types.sh [cpu] [memory] [stalls] [tls] [baseline]
+#   benches/data-types.sh [memory] [stalls] [tls] [baseline]
 #
 # KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH, and openssl for tls.
 # `baseline` compares GET and SET with another build of keyval, which KEYVAL_BASELINE names.
@@ -65,32 +65,6 @@ compare_costs() {
     printf "| \`%s\` | %s | %s | %s |\n" "$command" "$(awk '{ print $1 / 1000 }' "$folder/costs" | median)" \
       "$(awk '{ print $2 / 1000 }' "$folder/costs" | median)" "$(awk '{ print $1 / $2 }' "$folder/costs" | median)"
   done
-}
-
-cpu() {
-  start_both
-  compare_costs <<'COMMANDS'
-set key:N value
-get key:N
-hset user:N name value
-hget user:N name
-hset hash field:N value
-hget hash field:N
-lpush list value
-lrange list 0 9
-rpop list
-sadd set member:N
-sismember set member:N
-zadd zset N member:N
-zscore zset member:N
-zrange zset 0 9
-xadd stream * field value
-xrange stream - + count 10
-setbit bits:N 7 1
-pfadd visitors N
-geoadd places 13.3 38.1 place:N
-COMMANDS
-  stop_all
 }
 
 # GET over TLS, as a user who may only read and write the keys of the benchmark.
@@ -163,10 +137,9 @@ baseline() {
   stop_all
 }
 
-[ $# -gt 0 ] || set -- cpu memory stalls tls
+[ $# -gt 0 ] || set -- memory stalls tls
 for part in "$@"; do
   case $part in
-    cpu) cpu ;;
     memory) memory ;;
     stalls) stalls ;;
     tls) tls ;;

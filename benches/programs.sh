@@ -1,20 +1,18 @@
 #!/usr/bin/env bash
 # Compares keyval and Valkey on what job queues depend on, in alternating rounds, and prints Markdown tables of the medians.
 #
-#   benches/programs.sh [wake] [script] [bullmq]
+#   benches/programs.sh [wake] [bullmq]
 #
 #   wake     the time from RPUSH until a client that is blocked in BLPOP has the element
-#   script   the server's CPU per EVALSHA, on one node without replicas
 #   bullmq   the jobs per second of one BullMQ worker
 #
-# wake and bullmq compare database 1 of three nodes that keep two copies with a Valkey that has one replica. Neither persists.
-# KEYVAL_BINARY names a release build. valkey-server, valkey-cli and valkey-benchmark must be on the PATH.
+# Both compare database 1 of three nodes that keep two copies with a Valkey that has one replica. Neither persists.
+# KEYVAL_BINARY names a release build. valkey-server and valkey-cli must be on the PATH.
 set -euo pipefail
 shopt -s inherit_errexit
 
 root=$(dirname "$0")/..
 rounds=${ROUNDS:-5}
-requests=${REQUESTS:-300000}
 jobs=${JOBS:-10000}
 port=${PORT:-36330}
 valkey_port=$((port + 5))
@@ -65,31 +63,6 @@ wake() {
   stop_all
 }
 
-cpu_ns() { cat /proc/"$1"/task/*/schedstat | awk '{ sum += $1 } END { printf "%.0f", sum }'; }
-
-# script_cost SOURCE PORT: the server's CPU microseconds per call.
-script_cost() {
-  local pid=${pids[$(($2 == port ? 0 : 1))]} sha before
-  sha=$(valkey-cli -p "$2" SCRIPT LOAD "$1")
-  replies "$2" '^[0-9]+$' EVALSHA "$sha" 1 key
-  before=$(cpu_ns "$pid")
-  taskset -c 0 valkey-benchmark -p "$2" --dbnum 1 -c 50 -P 16 -n "$requests" -r 100000 -q EVALSHA "$sha" 1 key:__rand_int__ >/dev/null
-  awk -v ns=$(($(cpu_ns "$pid") - before)) -v requests="$requests" 'BEGIN { print ns / requests / 1000 }'
-}
-
-script() {
-  local pid
-  start_keyval "$port" mesh.found=true replication.factor=1
-  start_valkey "$valkey_port"
-  wait_until replies "$port" '^0$' DEL ready
-  for pid in "${pids[@]}"; do taskset -a -p -c 1 "$pid" >/dev/null; done
-  printf '| Script | keyval, µs | Valkey, µs | Ratio |\n|---|--:|--:|--:|\n'
-  compare 'No command' "$port" script_cost 'return 1'
-  compare 'A rate limiter: INCR, and EXPIRE of a new key' "$port" script_cost \
-    "local count = redis.call('incr', KEYS[1]) if count == 1 then redis.call('expire', KEYS[1], 3600) end return count"
-  stop_all
-}
-
 bullmq() {
   local concurrency
   "$root/tests/programs/install.sh" javascript >&2
@@ -102,11 +75,10 @@ bullmq() {
   stop_all
 }
 
-[ $# -gt 0 ] || set -- wake script bullmq
+[ $# -gt 0 ] || set -- wake bullmq
 for part in "$@"; do
   case $part in
     wake) wake ;;
-    script) script ;;
     bullmq) bullmq ;;
     *) echo "unknown part: $part" >&2 && exit 2 ;;
   esac

@@ -48,7 +48,7 @@ pub(super) fn reshard(nodes: &Peer, folder: &Folder) -> Result<u64, String> {
 
 /// What is not installed, where there is no cluster.
 pub(super) fn missing() -> &'static str {
-    if machine::find("redis-server").is_some() { "redis-cli" } else { "redis-server" }
+    if matches!(servers::find_server("redis"), Ok(Some(_))) { "redis-cli" } else { "redis-server" }
 }
 
 /// So many nodes that know nothing of each other; none where Redis or its tool is not installed.

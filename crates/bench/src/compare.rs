@@ -16,7 +16,7 @@ use super::servers::{self, Folder, Peer};
 use super::stage::Stage;
 
 /// Keys of every peer; all are there before anything is measured.
-const KEYS: u32 = 100_000;
+pub(super) const KEYS: u32 = 100_000;
 
 /// Pipeline, connections, bytes of a value.
 pub(super) type Shape = (usize, usize, usize);
@@ -127,15 +127,18 @@ fn more_workers(stage: &Stage, folder: &Folder, results: &mut Results) -> Result
 
 fn round(stage: &Stage, peers: &[Peer], case: Case, work: Work, cores: &Cores) -> Result<Case, String> {
     let order = work.order();
-    let entry = |peer| {
-        let load = load(peer, order.clone(), (case.pipeline, case.connections, case.value));
-        Entry { name: &peer.name, peer, load }
-    };
+    let entry = |peer| Entry::of(peer, load(peer, order.clone(), (case.pipeline, case.connections, case.value)));
     let entries: Vec<Entry<'_>> = peers.iter().map(entry).collect();
     contest(stage, &entries, case, cores)
 }
 
-fn start(folder: &Folder, workers: usize, cores: &Cores, results: &mut Results) -> Result<Vec<Peer>, String> {
+/// Starts one keyval node and each installed peer, all without persistence.
+pub(super) fn start(
+    folder: &Folder,
+    workers: usize,
+    cores: &Cores,
+    results: &mut Results,
+) -> Result<Vec<Peer>, String> {
     let mut peers = vec![servers::keyval(folder, workers, cores)?];
     for name in ["redis", "valkey"] {
         match servers::redis(name, folder, &[], cores)? {
@@ -148,8 +151,7 @@ fn start(folder: &Folder, workers: usize, cores: &Cores, results: &mut Results) 
 }
 
 pub(super) fn load(peer: &Peer, order: Order, (pipeline, connections, value): Shape) -> Load {
-    let aims = vec![Aim { door: peer.doors[0].clone(), order }];
-    Load { aims, dialect: Dialect::resp(value, KEYS), connections, pipeline, probe: None }
+    Load::at(peer, order, Dialect::resp(value, KEYS), pipeline, connections)
 }
 
 /// All keys, with values of this size.

@@ -18,25 +18,46 @@ pub(super) struct Entry<'a> {
     pub(super) load: Load,
 }
 
-/// Plays all rounds of a case, and fills in what came of it.
-pub(super) fn contest(stage: &Stage, entries: &[Entry<'_>], mut case: Case, cores: &Cores) -> Result<Case, String> {
-    let title = format!("{}: {}", case.part, case.title());
+impl<'a> Entry<'a> {
+    /// An entry under the peer's own name.
+    pub(super) fn of(peer: &'a Peer, load: Load) -> Self {
+        Self { name: &peer.name, peer, load }
+    }
+}
+
+/// Runs the timed rounds of a case, and fills in its figures.
+pub(super) fn contest(stage: &Stage, entries: &[Entry<'_>], case: Case, cores: &Cores) -> Result<Case, String> {
     let span = Span { warm_up: stage.warm_up(), measured: stage.measured };
-    let mut seen: Vec<Vec<Seen>> = entries.iter().map(|_| Vec::new()).collect();
-    for round in 0..stage.rounds {
-        for (entry, seen) in entries.iter().zip(&mut seen) {
-            stage.progress(format_args!("{title}, round {} of {}, {}", round + 1, stage.rounds, entry.name))?;
-            let one = entry.load.run(span, &entry.peer.cpu, cores);
-            seen.push(one.map_err(|why| format!("{title}, {}: {why}", entry.name))?);
-            if seen.last().is_some_and(|seen| seen.commands == 0) {
-                return Err(format!("{title}, {}: no command was completed in {:?}", entry.name, span.measured));
+    let names: Vec<&str> = entries.iter().map(|entry| entry.name).collect();
+    contest_by(stage, &names, stage.rounds, case, |index, _| {
+        entries[index].load.run(span, &entries[index].peer.cpu, cores)
+    })
+}
+
+/// Fills in a case from `measure`, which takes an index into `names` and the round. Ratios are those of the first name to the others.
+pub(super) fn contest_by(
+    stage: &Stage,
+    names: &[&str],
+    rounds: usize,
+    mut case: Case,
+    measure: impl Fn(usize, usize) -> Result<Seen, String>,
+) -> Result<Case, String> {
+    let title = format!("{}: {}", case.part, case.title());
+    let mut seen: Vec<Vec<Seen>> = vec![Vec::new(); names.len()];
+    for round in 0..rounds {
+        for (index, name) in names.iter().enumerate() {
+            stage.progress(format_args!("{title}, round {} of {rounds}, {name}", round + 1))?;
+            let one = measure(index, round).map_err(|why| format!("{title}, {name}: {why}"))?;
+            if one.commands == 0 {
+                return Err(format!("{title}, {name}: no command was completed in {:?}", one.elapsed));
             }
+            seen[index].push(one);
         }
     }
-    for (entry, rounds) in entries.iter().zip(&seen) {
-        case.peers.insert(entry.name.to_owned(), figures(rounds));
-        if entry.name != entries[0].name {
-            case.ratios.insert(entry.name.to_owned(), ratios(&seen[0], rounds));
+    for (index, name) in names.iter().enumerate() {
+        case.peers.insert((*name).to_owned(), figures(&seen[index]));
+        if index > 0 && !case.refused.contains_key("keyval") {
+            case.ratios.insert((*name).to_owned(), ratios(&seen[0], &seen[index]));
         }
     }
     stage.say(line(&case));
@@ -100,6 +121,9 @@ fn line(case: &Case) -> String {
             busy.median * 100.0
         );
     }
+    for (name, error) in &case.refused {
+        text += &format!("\n    {name:<16} refused: {}", error.replace(char::is_control, " "));
+    }
     let spread = |spread: &Spread| format!("{:.2} ({:.2} to {:.2})", spread.median, spread.least, spread.most);
     for (name, ratios) in &case.ratios {
         text += &format!("\n    relative to {name}: CPU {}, rate {}", spread(&ratios.cpu), spread(&ratios.rate));
@@ -118,5 +142,7 @@ pub(super) fn case(part: &str, what: &str, (pipeline, connections, value): (usiz
         workers: 1,
         peers: BTreeMap::new(),
         ratios: BTreeMap::new(),
+        commands: None,
+        refused: BTreeMap::new(),
     }
 }

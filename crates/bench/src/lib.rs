@@ -9,9 +9,10 @@ mod archive;
 mod cluster;
 mod compare;
 mod contest;
+mod data_types;
 mod echo;
 mod failover;
-mod goals;
+mod headline;
 mod http;
 mod load;
 mod machine;
@@ -41,8 +42,8 @@ use servers::Peer;
 use stage::Stage;
 
 const ABOUT: &str = "\
-redis-server, valkey-server and etcd are measured too if they are installed, and reported as missing if not. All servers listen on \
-loopback only and exit with this process.";
+redis-server, valkey-server and etcd are measured too if they are installed, and reported as missing if not. KEYVAL_VALKEY and \
+KEYVAL_REDIS name servers that are not on the PATH. All servers listen on loopback only and exit with this process.";
 
 /// The command line of `keyval bench`.
 #[derive(Debug, Args)]
@@ -77,7 +78,7 @@ enum What {
 struct RunArguments {
     /// Parts to run. Defaults to all.
     parts: Vec<Part>,
-    /// Use three short rounds and less data, to finish within three minutes. Skips the archive part unless it is named.
+    /// Use three short rounds and less data. Skips the archive part unless it is named.
     #[arg(long)]
     quick: bool,
     /// Run only cases whose title contains one of these texts, such as "GET pipeline=16".
@@ -86,7 +87,7 @@ struct RunArguments {
     /// Rounds per server and case. Defaults to 5.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: Option<u16>,
-    /// Length of a round. Defaults to 2.
+    /// Length of a timed round. Defaults to 2.
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     seconds: Option<f64>,
     /// The results file. Defaults to benches/results/DATE-COMMIT.json.
@@ -97,6 +98,10 @@ struct RunArguments {
 /// A part of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
+    /// Three nodes with two copies and the archive, against Valkey and Redis with a replica and an append-only file.
+    Headline,
+    /// The common commands of every data type, a transaction and a script, on one node.
+    Types,
     /// One node against Redis and Valkey.
     Compare,
     /// One node against a minimal echo server on the same runtime.
@@ -109,7 +114,7 @@ enum Part {
     Memory,
     /// How fast a joining drone receives data, against Redis Cluster and a plain copy.
     Moves,
-    /// How long writes stall after a node is killed.
+    /// How long writes pause after the commander or a drone is killed or frozen.
     Failover,
 }
 
@@ -171,7 +176,9 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
         }
     }
     stage.finish();
-    results.missing.iter().for_each(|name| say(format_args!("{name} is not installed, and was not measured")));
+    for name in &results.missing {
+        say(format_args!("{name} is not installed, and was not measured. {}.", servers::install_hint(name)));
+    }
     say(format_args!("results: {}", path.display()));
     if results.failures.is_empty() { Ok(()) } else { Err(results.failures.join("; ")) }
 }
@@ -179,6 +186,8 @@ fn measure(arguments: &RunArguments) -> Result<(), String> {
 impl Part {
     fn play(self, stage: &Stage, results: &mut Results) -> Result<(), String> {
         match self {
+            Self::Headline => headline::run(stage, results),
+            Self::Types => data_types::run(stage, results),
             Self::Compare => compare::run(stage, results),
             Self::Echo => compare::echo(stage, results),
             Self::Replicated => replicated::run(stage, results),

@@ -48,8 +48,26 @@ pub(super) fn own_cpu() -> Duration {
     Duration::new(spent.tv_sec.unsigned_abs(), spent.tv_nsec as u32)
 }
 
-/// What a process has spent, in user and system mode, of all its threads: in nanoseconds, as the scheduler counts.
+/// The user and system time of a process and its children, such as those that Redis forks to rewrite its append-only file.
 pub(super) fn cpu_of(pid: u32) -> Result<Duration, String> {
+    let running = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let running: Duration = running.split_whitespace().filter_map(|child| cpu_of(child.parse().ok()?).ok()).sum();
+    Ok(cpu_of_threads(pid)? + running + cpu_of_exited_children(pid)?)
+}
+
+fn cpu_of_exited_children(pid: u32) -> Result<Duration, String> {
+    /// The unit of times in /proc.
+    const TICK: Duration = Duration::from_millis(10);
+    let path = format!("/proc/{pid}/stat");
+    let text = fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
+    // cutime and cstime are the 14th and 15th fields after the name, which may contain spaces.
+    let fields = text.rsplit(')').next().unwrap_or_default().split_whitespace().skip(13).take(2);
+    let ticks: Result<u32, _> = fields.map(str::parse::<u32>).sum();
+    ticks.map(|ticks| TICK * ticks).map_err(|error| format!("{path}: {error}"))
+}
+
+/// The time of a process's running threads, in nanoseconds as the scheduler counts them.
+fn cpu_of_threads(pid: u32) -> Result<Duration, String> {
     let tasks = format!("/proc/{pid}/task");
     let failed = |error| format!("{tasks}: {error}");
     let mut sum = Duration::ZERO;

@@ -3,85 +3,75 @@
 use std::path::Path;
 
 use plotters::prelude::*;
+use plotters::style::text_anchor::{HPos, Pos, VPos};
 
+use super::report::distinct;
 use super::results::Spread;
 
-/// Bars that stand beside each other.
+/// Bars that share a label.
 pub(super) struct Group {
     pub(super) label: String,
-    /// Whose, and how long.
+    /// The name of each bar's series, and its length.
     pub(super) bars: Vec<(String, Spread)>,
 }
 
-/// Readable on light and dark pages.
 const COLOURS: [RGBColor; 4] =
     [RGBColor(38, 110, 190), RGBColor(214, 96, 60), RGBColor(120, 150, 60), RGBColor(140, 110, 170)];
 
-/// Draws bars with their medians as length and their ends as lines.
+/// Sizes in pixels.
+const WIDTH: u32 = 860;
+const GROUP_HEIGHT: u32 = 44;
+const FRAME_HEIGHT: u32 = 100;
+const LABEL_WIDTH: u32 = 240;
+
+/// Draws horizontal bars from top to bottom. A bar's length is its median, and a line shows its range.
 pub(super) fn bars(path: &Path, title: &str, unit: &str, groups: &[Group]) -> Result<(), String> {
     draw(path, title, unit, groups).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 fn draw(path: &Path, title: &str, unit: &str, groups: &[Group]) -> Result<(), Box<dyn std::error::Error>> {
-    let names = names(groups);
-    let tallest = groups.iter().flat_map(|group| &group.bars).map(|(_, bar)| bar.most).fold(0.0, f64::max);
-    let area = SVGBackend::new(path, (860, 400)).into_drawing_area();
+    let all_bars = || groups.iter().flat_map(|group| &group.bars);
+    let series = distinct(all_bars().map(|(name, _)| name));
+    let longest = all_bars().map(|(_, bar)| bar.most).fold(0.0, f64::max);
+    let area = SVGBackend::new(path, (WIDTH, FRAME_HEIGHT + GROUP_HEIGHT * groups.len() as u32)).into_drawing_area();
     area.fill(&WHITE)?;
+    // Group i lies between -i and -(i + 1). The room to the right of the bars is for the legend.
     let mut chart = ChartBuilder::on(&area)
-        .caption(title, ("sans-serif", 18))
+        .caption(title, ("sans-serif", 20))
         .margin(10)
-        .x_label_area_size(30)
-        .y_label_area_size(70)
-        .build_cartesian_2d(0.0..groups.len() as f64, 0.0..tallest * 1.1)?;
-    let label = |x: &f64| {
-        // Labels stand under the middle of their group.
-        let place = x.floor() as usize;
-        let is_middle = (x - x.floor() - 0.5).abs() < 0.01;
-        groups.get(place).filter(|_| is_middle).map_or(String::new(), |group| group.label.clone())
-    };
-    chart
-        .configure_mesh()
-        .disable_x_mesh()
-        .x_labels(groups.len() * 2 + 1)
-        .x_label_formatter(&label)
-        .y_desc(unit)
-        .draw()?;
-    for (place, name) in names.iter().enumerate() {
-        let colour = COLOURS[place % COLOURS.len()];
-        let width = 0.8 / names.len() as f64;
-        let of = |(number, group): (usize, &Group)| {
-            let bar = group.bars.iter().find(|(whose, _)| whose == name)?.1;
-            let left = number as f64 + 0.1 + width * place as f64;
-            Some((left, bar))
+        .margin_left(LABEL_WIDTH)
+        .x_label_area_size(40)
+        .build_cartesian_2d(0.0..longest * 1.3, -(groups.len() as f64)..0.0)?;
+    chart.configure_mesh().disable_y_mesh().max_light_lines(0).label_style(("sans-serif", 15)).x_desc(unit).draw()?;
+    let label_style = TextStyle::from(("sans-serif", 15)).pos(Pos::new(HPos::Right, VPos::Center));
+    for (index, group) in groups.iter().enumerate() {
+        let (x, y) = chart.backend_coord(&(0.0, -0.5 - index as f64));
+        area.draw_text(&group.label, &label_style, (x - 8, y))?;
+    }
+    let thickness = 0.8 / series.len() as f64;
+    for (position, name) in series.into_iter().enumerate() {
+        let colour = COLOURS[position % COLOURS.len()];
+        let place = |(index, group): (usize, &Group)| {
+            let bar = group.bars.iter().find(|(of, _)| of == name)?.1;
+            Some((-0.1 - index as f64 - thickness * position as f64, bar))
         };
-        let all: Vec<(f64, Spread)> = groups.iter().enumerate().filter_map(of).collect();
-        let rectangle = |(left, bar): &(f64, Spread)| {
-            Rectangle::new([(*left, 0.0), (left + width * 0.95, bar.median)], colour.filled())
-        };
+        let placed: Vec<(f64, Spread)> = groups.iter().enumerate().filter_map(place).collect();
+        let rectangle =
+            |(top, bar): &(f64, Spread)| Rectangle::new([(0.0, *top), (bar.median, top - thickness)], colour.filled());
         chart
-            .draw_series(all.iter().map(rectangle))?
+            .draw_series(placed.iter().map(rectangle))?
             .label(name)
             .legend(move |(x, y)| Rectangle::new([(x, y - 5), (x + 12, y + 5)], colour.filled()));
-        let ends = |(left, bar): &(f64, Spread)| {
-            let middle = left + width * 0.475;
-            PathElement::new(vec![(middle, bar.least), (middle, bar.most)], BLACK)
+        let range = |(top, bar): &(f64, Spread)| {
+            let middle = top - thickness / 2.0;
+            PathElement::new(vec![(bar.least, middle), (bar.most, middle)], BLACK)
         };
-        chart.draw_series(all.iter().map(ends))?;
+        chart.draw_series(placed.iter().map(range))?;
     }
-    chart.configure_series_labels().background_style(WHITE.mix(0.8)).border_style(BLACK.mix(0.3)).draw()?;
+    let mut legend = chart.configure_series_labels();
+    legend.position(SeriesLabelPosition::UpperRight).label_font(("sans-serif", 15)).background_style(WHITE).draw()?;
     area.present()?;
     Ok(())
-}
-
-/// In the order in which they come first.
-fn names(groups: &[Group]) -> Vec<String> {
-    let mut names: Vec<String> = Vec::new();
-    for (name, _) in groups.iter().flat_map(|group| &group.bars) {
-        if !names.contains(name) {
-            names.push(name.clone());
-        }
-    }
-    names
 }
 
 #[cfg(test)]
@@ -89,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bars_are_drawn_under_their_names() {
+    fn a_chart_has_its_title_series_and_labels() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("bars.svg");
         let bar = |median| Spread { median, least: median - 1.0, most: median + 1.0 };

@@ -35,6 +35,13 @@ pub(super) struct Results {
     pub(super) failures: Vec<String>,
 }
 
+impl Results {
+    /// The cases of one part.
+    pub(super) fn cases_of(&self, part: &str) -> impl Iterator<Item = &Case> {
+        self.cases.iter().filter(move |case| case.part == part)
+    }
+}
+
 /// The median of several rounds, and their ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Spread {
@@ -52,12 +59,21 @@ impl Spread {
             if figures.len().is_multiple_of(2) { (figures[half - 1] + figures[half]) / 2.0 } else { figures[half] };
         Self { median, least: figures[0], most: figures[last] }
     }
+
+    pub(super) fn divided_by(self, divisor: f64) -> Self {
+        Self { median: self.median / divisor, least: self.least / divisor, most: self.most / divisor }
+    }
+
+    /// `dividend` over each figure.
+    pub(super) fn inverse(self, dividend: f64) -> Self {
+        Self { median: dividend / self.median, least: dividend / self.most, most: dividend / self.least }
+    }
 }
 
 /// One load, and how each peer bore it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Case {
-    /// compare, echo, replicated, archive.
+    /// headline, types, compare, echo, replicated, archive.
     pub(super) part: String,
     /// What is done, as in "GET".
     pub(super) what: String,
@@ -70,6 +86,12 @@ pub(super) struct Case {
     pub(super) peers: BTreeMap<String, Figures>,
     /// keyval's figure over the peer's, round by round.
     pub(super) ratios: BTreeMap<String, Ratios>,
+    /// The number of commands in a round, if rounds are not timed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) commands: Option<u32>,
+    /// The error reply of each server that does not support the case.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) refused: BTreeMap<String, String>,
 }
 
 impl Case {
@@ -177,13 +199,36 @@ pub(super) struct Move {
     pub(super) p99_before_us: f64,
 }
 
-/// A node is killed.
+/// One failure of a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Failover {
     /// The longest time in which no write of one key was acknowledged.
     pub(super) gap_s: f64,
-    /// Until all was well again.
+    /// From the failure until the mesh had settled with the node back, including its downtime.
     pub(super) well_after_s: f64,
+    #[serde(default)]
+    pub(super) fault: Fault,
+    /// Absent in results of release 0.1.0.
+    pub(super) role: Option<Role>,
+}
+
+/// How a node fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Fault {
+    /// SIGKILL, which closes its connections.
+    #[default]
+    Kill,
+    /// SIGSTOP, which leaves them open.
+    Freeze,
+}
+
+/// Which node fails.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Role {
+    Commander,
+    Drone,
 }
 
 #[cfg(test)]

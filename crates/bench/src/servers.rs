@@ -114,6 +114,7 @@ impl Drop for Others {
 pub(super) struct Mesh {
     pub(super) nodes: Vec<Node>,
     pub(super) described: Vec<NodeInfo>,
+    copies: u8,
     running: Ours,
 }
 
@@ -133,13 +134,22 @@ impl Mesh {
         let settings = [&[("archive.mode", "off")], settings].concat();
         nodes.iter_mut().for_each(|node| node.settings = settings.iter().map(own).collect());
         let running = on(&cores.server, || nodes::start(&nodes[..first], Some(copies)))?;
-        let mut mesh = Self { described: running.described(), nodes, running: Ours(Box::new(running)) };
+        let mut mesh = Self { described: running.described(), nodes, copies, running: Ours(Box::new(running)) };
         mesh.until_ready()?;
         Ok(mesh)
     }
 
-    /// Waits until all that run see each other and serve all ranges, and nothing is on its way any more.
-    pub(super) fn until_ready(&mut self) -> Result<(), String> {
+    /// Restarts the nodes whose processes have exited.
+    pub(super) fn restart_exited(&mut self) -> Result<(), String> {
+        let running = &mut self.running.0;
+        running.ended();
+        running.start_again(&self.nodes, Some(self.copies))?;
+        running.number(&mut self.described);
+        Ok(())
+    }
+
+    /// Waits until the running nodes see each other and serve all ranges, and no range moves. Returns when the last change was seen.
+    pub(super) fn until_ready(&mut self) -> Result<Instant, String> {
         let log = self.nodes[0].log.display().to_string();
         let (mut version, mut since) = (0, Instant::now());
         until(READY, || {
@@ -158,7 +168,8 @@ impl Mesh {
                 Err("ranges are still moving".into())
             }
         })
-        .map_err(|why| format!("the mesh is not ready after {} s: {why}; {log}", READY.as_secs()))
+        .map_err(|why| format!("the mesh is not ready after {} s: {why}; {log}", READY.as_secs()))?;
+        Ok(since)
     }
 
     pub(super) fn cpu(&self) -> Cpu {
@@ -191,15 +202,39 @@ pub(super) fn of_mesh(mesh: Mesh, doors: Vec<String>) -> Peer {
     }
 }
 
-/// With how this binary was built, where that was not by `make build`.
-fn own_version() -> String {
+/// This binary's version, and how it was built unless it is a plain release build.
+pub(super) fn own_version() -> String {
     let version = env!("CARGO_PKG_VERSION");
-    option_env!("KEYVAL_BUILT_BY").map_or(version.into(), |target| format!("{version} ({target})"))
+    let build = option_env!("KEYVAL_BUILT_BY").or(cfg!(debug_assertions).then_some("debug build"));
+    build.map_or(version.into(), |build| format!("{version} ({build})"))
+}
+
+/// The server of "redis" or "valkey": the program that `KEYVAL_REDIS` or `KEYVAL_VALKEY` names, or else the one on the `PATH`.
+pub(super) fn find_server(name: &str) -> Result<Option<PathBuf>, String> {
+    let variable = format!("KEYVAL_{}", name.to_uppercase());
+    let Some(named) = std::env::var_os(&variable).filter(|named| !named.is_empty()).map(PathBuf::from) else {
+        return Ok(machine::find(&format!("{name}-server")));
+    };
+    let found = if named.is_file() { Some(named.clone()) } else { named.to_str().and_then(machine::find) };
+    found.map(Some).ok_or_else(|| format!("{variable} names {}, which is not a program", named.display()))
+}
+
+/// How to install a program that is missing.
+pub(super) fn install_hint(program: &str) -> String {
+    let (name, version) = match program {
+        "valkey-server" => ("valkey", "9.1"),
+        "redis-server" => ("redis", "8.8"),
+        _ => return "Install it on the PATH".to_owned(),
+    };
+    format!(
+        "Run `micromamba create -p $PWD/target/{name} -c conda-forge {program}={version}` and set KEYVAL_{}=$PWD/target/{name}/bin/{program}",
+        name.to_uppercase()
+    )
 }
 
 /// Redis, or what has grown from it, without persistence; none where it is not installed.
 pub(super) fn redis(name: &str, folder: &Folder, more: &[&str], cores: &Cores) -> Result<Option<Peer>, String> {
-    let Some(program) = machine::find(&format!("{name}-server")) else { return Ok(None) };
+    let Some(program) = find_server(name)? else { return Ok(None) };
     let port = free_port()?;
     let dir = folder.path().join(format!("{name}-{port}"));
     fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;

@@ -9,6 +9,7 @@ mod connection;
 pub(super) mod etcd;
 pub(super) mod order;
 pub(super) mod protocol;
+pub(super) mod template;
 mod thread;
 
 use std::sync::Barrier;
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 
 use super::machine::{self, Cores};
-use super::servers::Cpu;
+use super::servers::{Cpu, Peer};
 use order::Order;
 use protocol::Dialect;
 use thread::Thread;
@@ -100,6 +101,11 @@ impl Phase {
 }
 
 impl Load {
+    /// A load on the first address of `peer`.
+    pub(super) fn at(peer: &Peer, order: Order, dialect: Dialect, pipeline: usize, connections: usize) -> Self {
+        Self { aims: vec![Aim { door: peer.doors[0].clone(), order }], dialect, connections, pipeline, probe: None }
+    }
+
     /// Runs for a span of time, beside the servers whose time is counted.
     pub(super) fn run(&self, span: Span, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
         self.play(Until::Over(span), servers, cores)
@@ -123,25 +129,31 @@ impl Load {
     fn play(&self, until: Until<'_>, servers: &Cpu, cores: &Cores) -> Result<Seen, String> {
         let threads = cores.client.len().min(self.connections).max(1);
         let phase = Phase(AtomicU8::new(if matches!(until, Until::Over(_)) { WARM_UP } else { MEASURED }));
-        let ready = Barrier::new(threads + 1);
+        let (ready, go) = (Barrier::new(threads + 1), Barrier::new(threads + 1));
         std::thread::scope(|scope| {
             let start = |place: usize| {
-                let (phase, ready) = (&phase, &ready);
+                let (phase, ready, go) = (&phase, &ready, &go);
                 scope.spawn(move || {
                     // Connecting is not measured, and no thread begins before the others.
                     let thread = machine::pin(&cores.client).and_then(|()| Thread::new(self, place, threads));
                     ready.wait();
+                    go.wait();
                     thread?.play(phase)
                 })
             };
             let workers: Vec<_> = (0..threads).map(start).collect();
             ready.wait();
+            let counters = || servers.spent().map(|spent| (Instant::now(), spent, machine::own_cpu()));
+            // Without a warm-up every command counts, so the counters are read before the first one is sent.
+            let mut start = counters();
+            go.wait();
             let ended = || workers.iter().any(std::thread::ScopedJoinHandle::is_finished);
             if let Until::Over(span) = until {
                 pass(span.warm_up, ended);
+                phase.0.store(MEASURED, Ordering::Relaxed);
+                start = counters();
             }
-            phase.0.store(MEASURED, Ordering::Relaxed);
-            let (began, before, mine) = (Instant::now(), servers.spent()?, machine::own_cpu());
+            let (began, before, mine) = start?;
             match until {
                 Until::Over(span) => pass(span.measured, ended),
                 Until::Stopped(going) => pass(Duration::MAX, || ended() || !going.load(Ordering::Relaxed)),

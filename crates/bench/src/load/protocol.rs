@@ -45,6 +45,8 @@ pub(crate) enum Dialect {
         /// So long is each reply.
         reply: usize,
     },
+    /// Any commands of the Redis protocol. The verb of an operation is ignored.
+    Template(super::template::Template),
     /// The JSON gateway of etcd.
     Etcd(super::etcd::Etcd),
 }
@@ -83,6 +85,7 @@ impl Dialect {
         match self {
             Self::Resp(resp) => resp.say(op, place, output),
             Self::Fixed { request, .. } => output.extend_from_slice(request),
+            Self::Template(template) => template.encode(op.key, output),
             Self::Etcd(etcd) => etcd.say(op, output),
         }
     }
@@ -92,6 +95,7 @@ impl Dialect {
         match self {
             Self::Resp(resp) => resp.hear(op, place, input),
             Self::Fixed { reply, .. } => Ok((input.len() >= *reply).then_some(*reply)),
+            Self::Template(template) => template.check(input),
             Self::Etcd(etcd) => etcd.hear(input),
         }
     }
@@ -227,7 +231,7 @@ fn hear_integer(input: &[u8]) -> Result<Option<(u64, usize)>, String> {
     digits.map(|number| Some((number, end + 1))).ok_or_else(|| unexpected(b":", input))
 }
 
-fn unexpected(wanted: &[u8], input: &[u8]) -> String {
+pub(super) fn unexpected(wanted: &[u8], input: &[u8]) -> String {
     let excerpt = String::from_utf8_lossy(&input[..input.len().min(80)]).replace("\r\n", " ");
     format!("received {excerpt:?} instead of {:?}", String::from_utf8_lossy(wanted))
 }

@@ -1,0 +1,146 @@
+//! The common commands of every data type, a transaction and a script, on one node without persistence.
+//!
+//! A round is a fixed number of commands, so that a growing collection has the same size on every server.
+
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::compare;
+use super::contest::{case, contest_by};
+use super::load::order::Order;
+use super::load::protocol::{Dialect, Op, Verb};
+use super::load::template::{Step, Template};
+use super::load::{Load, Seen};
+use super::machine::Cores;
+use super::results::{Case, Results};
+use super::servers::{self, Folder, Peer};
+use super::stage::Stage;
+
+/// The name of this part in results files.
+pub(super) const PART: &str = "types";
+
+/// The names of the two cases that are not single commands.
+pub(super) const TRANSACTION: &str = "MULTI, INCR, EXPIRE, EXEC";
+pub(super) const SCRIPT: &str = "EVALSHA with INCR and EXPIRE";
+
+const SCRIPT_SOURCE: &str =
+    "local count = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 3600) return count";
+
+/// Pipeline, connections, and the length of [`VALUE`].
+const SHAPE: compare::Shape = (16, 50, 5);
+
+const OK: &str = "+OK\r\n";
+const QUEUED: &str = "+QUEUED\r\n";
+const INTEGER: &str = ":";
+const VALUE: &str = "$5\r\nvalue\r\n";
+const TEN: &str = "*10\r\n";
+
+const SET: Step<'_> = ("SET key:<n> value", OK);
+const HSET_SMALL: Step<'_> = ("HSET user:<n> name value", INTEGER);
+const HSET_LARGE: Step<'_> = ("HSET hash field:<n> value", INTEGER);
+const LPUSH: Step<'_> = ("LPUSH list value", INTEGER);
+const SADD: Step<'_> = ("SADD set member:<n>", INTEGER);
+const ZADD: Step<'_> = ("ZADD zset <m> member:<n>", INTEGER);
+const XADD: Step<'_> = ("XADD stream * field value", "$");
+
+/// Each command, and what it needs to exist.
+const COMMANDS: [(Step<'_>, Setup); 20] = [
+    (SET, Setup::Itself),
+    (("GET key:<n>", VALUE), Setup::PerKey(SET)),
+    (("INCR counter:<n>", INTEGER), Setup::Itself),
+    (HSET_SMALL, Setup::Itself),
+    (("HGET user:<n> name", VALUE), Setup::PerKey(HSET_SMALL)),
+    (HSET_LARGE, Setup::Itself),
+    (("HGET hash field:<n>", VALUE), Setup::PerKey(HSET_LARGE)),
+    (LPUSH, Setup::Itself),
+    (("LRANGE list 0 9", TEN), Setup::PerKey(LPUSH)),
+    (("RPOP list", VALUE), Setup::PerCommand(LPUSH)),
+    (SADD, Setup::Itself),
+    (("SISMEMBER set member:<n>", ":1\r\n"), Setup::PerKey(SADD)),
+    (ZADD, Setup::Itself),
+    (("ZSCORE zset member:<n>", "$"), Setup::PerKey(ZADD)),
+    (("ZRANGE zset 0 9", TEN), Setup::PerKey(ZADD)),
+    (XADD, Setup::Itself),
+    (("XRANGE stream - + COUNT 10", TEN), Setup::PerKey(XADD)),
+    (("SETBIT bits:<n> 7 1", INTEGER), Setup::Itself),
+    (("PFADD visitors <n>", INTEGER), Setup::Itself),
+    (("GEOADD places 13.3 38.1 place:<n>", INTEGER), Setup::Itself),
+];
+
+/// What runs before a case is measured.
+#[derive(Clone, Copy)]
+enum Setup {
+    /// The case itself, once for each key.
+    Itself,
+    /// This command, once for each key.
+    PerKey(Step<'static>),
+    /// This command, once for each measured command.
+    PerCommand(Step<'static>),
+}
+
+/// The servers and the size of the cases.
+struct Bench<'a> {
+    stage: &'a Stage,
+    peers: Vec<Peer>,
+    cores: Cores,
+    keys: u32,
+    commands_per_round: u32,
+}
+
+pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
+    let (cores, folder) = (results.cores.clone(), Folder::new()?);
+    let peers = compare::start(&folder, 1, &cores, results)?;
+    let (keys, commands_per_round) = if stage.quick { (5_000, 20_000) } else { (100_000, 300_000) };
+    let bench = Bench { stage, peers, cores, keys, commands_per_round };
+    for (step, setup) in COMMANDS {
+        let name = step.0.replace("<n>", "N").replace("<m>", "M");
+        results.cases.extend(bench.measure(&name, &[step], setup)?);
+    }
+    let transaction = [("MULTI", OK), ("INCR hits:<n>", QUEUED), ("EXPIRE hits:<n> 3600", QUEUED), ("EXEC", "*2\r\n:")];
+    results.cases.extend(bench.measure(TRANSACTION, &transaction, Setup::Itself)?);
+    let call = format!("EVALSHA {} 1 calls:<n>", bench.load_script()?);
+    results.cases.extend(bench.measure(SCRIPT, &[(&call, INTEGER)], Setup::Itself)?);
+    Ok(())
+}
+
+impl Bench<'_> {
+    /// Loads the script into every server, and returns its SHA-1.
+    fn load_script(&self) -> Result<String, String> {
+        let mut sha = String::new();
+        for peer in &self.peers {
+            sha = servers::text(servers::ask(&peer.doors[0], &["SCRIPT", "LOAD", SCRIPT_SOURCE])?);
+        }
+        Ok(sha)
+    }
+
+    fn measure(&self, name: &str, steps: &[Step<'_>], setup: Setup) -> Result<Option<Case>, String> {
+        let case = Case { commands: Some(self.commands_per_round), ..case(PART, name, SHAPE) };
+        if !self.stage.wants(&case.title()) {
+            return Ok(None);
+        }
+        self.prepare(steps, setup).map_err(|why| format!("preparing {name}: {why}"))?;
+        let names: Vec<&str> = self.peers.iter().map(|peer| peer.name.as_str()).collect();
+        let measure = |index: usize, round: usize| self.send(&self.peers[index], steps, self.random_order(round));
+        contest_by(self.stage, &names, self.stage.rounds, case, measure).map(Some)
+    }
+
+    fn prepare(&self, steps: &[Step<'_>], setup: Setup) -> Result<(), String> {
+        let (steps, count) = match setup {
+            Setup::Itself => (steps.to_vec(), self.keys),
+            Setup::PerKey(step) => (vec![step], self.keys),
+            Setup::PerCommand(step) => (vec![step], self.commands_per_round * self.stage.rounds as u32),
+        };
+        let order = Order::Each { verb: Verb::Set, first: 0, count, step: 1 };
+        self.peers.iter().try_for_each(|peer| self.send(peer, &steps, order.clone()).map(drop))
+    }
+
+    fn random_order(&self, round: usize) -> Order {
+        let mut random = ChaCha8Rng::seed_from_u64(round as u64);
+        Order::Listed((0..self.commands_per_round).map(|_| Op { verb: Verb::Set, key: random.r#gen() }).collect())
+    }
+
+    fn send(&self, peer: &Peer, steps: &[Step<'_>], order: Order) -> Result<Seen, String> {
+        let dialect = Dialect::Template(Template::new(steps, self.keys));
+        Load::at(peer, order, dialect, SHAPE.0, SHAPE.1).run_through(&peer.cpu, &self.cores)
+    }
+}

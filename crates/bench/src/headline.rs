@@ -1,0 +1,193 @@
+//! The set-up that users run: three nodes with two copies and the default archive, and a client that knows one client port.
+//!
+//! Valkey and Redis each have one replica, and both of their processes write an append-only file. All servers share one core.
+
+use std::time::{Duration, Instant};
+
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+
+use super::compare::{KEYS, fill, load};
+use super::contest::{Entry, case, contest, contest_by};
+use super::load::order::Order;
+use super::load::protocol::{Dialect, KEY, Op, Verb, key_name};
+use super::load::template::Template;
+use super::load::{Load, Seen};
+use super::machine::Cores;
+use super::results::{Case, Results};
+use super::servers::{self, Cpu, Folder, Mesh, Peer};
+use super::stage::Stage;
+use keyval_client::{Client, ClientError, ConnectOptions, SlotMap};
+use keyval_messages::client::Reply;
+use keyval_types::Slot;
+
+/// The name of this part in results files.
+pub(super) const PART: &str = "headline";
+
+/// The names of the cases besides `GET` and `SET` on 50 connections.
+pub(super) const SET_LATENCY: &str = "replicated SET";
+pub(super) const TRANSACTION_LATENCY: &str = "MULTI/EXEC of two SETs on different nodes";
+pub(super) const LOADING: &str = "load new keys";
+
+const CONNECTIONS: usize = 50;
+const VALUE: usize = 64;
+const LOADED_VALUE: usize = 100;
+
+/// Loading takes far longer than a timed round, so it has at most this many.
+const LOADING_ROUNDS: usize = 3;
+
+/// Transactions use the first keys only, so that two key numbers fit into one operation.
+const TRANSACTION_KEYS: u32 = 10_000;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn run(stage: &Stage, results: &mut Results) -> Result<(), String> {
+    let (cores, folder) = (results.cores.clone(), Folder::new()?);
+    let (peers, cluster_ports) = start(stage, &folder, results)?;
+    for peer in &peers {
+        fill(stage, peer, VALUE, &cores)?;
+    }
+    let timed = [
+        ("SET", Verb::Set, 1, CONNECTIONS),
+        ("GET", Verb::Get, 1, CONNECTIONS),
+        ("SET", Verb::Set, 16, CONNECTIONS),
+        ("GET", Verb::Get, 16, CONNECTIONS),
+        (SET_LATENCY, Verb::Set, 1, 1),
+    ];
+    for (what, verb, pipeline, connections) in timed {
+        let shape = (pipeline, connections, VALUE);
+        let case = case(PART, what, shape);
+        if stage.wants(&case.title()) {
+            wait_until_idle(&peers)?;
+            let entry = |peer| Entry::of(peer, load(peer, Order::even(verb, KEYS), shape));
+            results.cases.push(contest(stage, &peers.iter().map(entry).collect::<Vec<_>>(), case, &cores)?);
+        }
+    }
+    results.cases.extend(transaction_latency(stage, &peers, cluster_ports, &cores)?);
+    results.cases.extend(loading(stage, &peers, &cores)?);
+    Ok(())
+}
+
+/// Starts the mesh and the installed peers. Also returns the mesh's cluster ports.
+fn start(stage: &Stage, folder: &Folder, results: &mut Results) -> Result<(Vec<Peer>, Vec<String>), String> {
+    stage.progress("starting three nodes, and each peer with a replica")?;
+    let settings = [("node.workers", "1"), ("archive.mode", "behind")];
+    let mesh = Mesh::start(folder, (3, 3), 2, &settings, &results.cores)?;
+    let cluster_ports = mesh.described.iter().map(|node| node.cluster.clone()).collect();
+    let client_port = mesh.described[0].client.clone();
+    let mut peers = vec![servers::of_mesh(mesh, vec![client_port])];
+    for name in ["valkey", "redis"] {
+        match with_replica(name, folder, &results.cores)? {
+            Some(peer) => peers.push(peer),
+            None => results.lacks(&format!("{name}-server")),
+        }
+    }
+    peers.iter().for_each(|peer| results.met(peer));
+    Ok((peers, cluster_ports))
+}
+
+/// A primary and its replica, or `None` if the server is not installed.
+fn with_replica(name: &str, folder: &Folder, cores: &Cores) -> Result<Option<Peer>, String> {
+    let options = ["--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
+    let Some(primary) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
+    let (host, port) = primary.doors[0].rsplit_once(':').expect("an address has a port");
+    let options = [&options[..], &["--replicaof", host, port]].concat();
+    let Some(replica) = servers::redis(name, folder, &options, cores)? else { return Ok(None) };
+    let mut client = Client::connect(&primary.doors[0], None, TIMEOUT).map_err(|error| error.to_string())?;
+    servers::until(TIMEOUT, || match client.call(&["FLUSHALL"]).and_then(|_| client.call(&["WAIT", "1", "1000"])) {
+        Ok(Reply::Integer(1)) => Ok(()),
+        other => Err(format!("the replica of {name} does not acknowledge writes: {other:?}")),
+    })?;
+    Ok(Some(servers::together(name, vec![primary, replica])))
+}
+
+/// Measures the transaction on each server that accepts it, and records the error of the others.
+fn transaction_latency(
+    stage: &Stage,
+    peers: &[Peer],
+    cluster_ports: Vec<String>,
+    cores: &Cores,
+) -> Result<Option<Case>, String> {
+    let mut case = case(PART, TRANSACTION_LATENCY, (1, 1, VALUE));
+    if !stage.wants(&case.title()) {
+        return Ok(None);
+    }
+    let set = |number: &str| format!("SET key:{number} key:{number}{}", "x".repeat(VALUE - KEY));
+    let (first, second, queued) = (set("<n>"), set("<m>"), "+QUEUED\r\n");
+    let steps = [("MULTI", "+OK\r\n"), (&first, queued), (&second, queued), ("EXEC", "*2\r\n+OK\r\n+OK\r\n")];
+    let template = Template::new(&steps, TRANSACTION_KEYS);
+    let pairs = pairs_on_different_nodes(cluster_ports)?;
+    let mut request = Vec::new();
+    template.encode(pairs[0].key, &mut request);
+    let mut entries = Vec::new();
+    for peer in peers {
+        if let Some(error) = first_error(peer, &request, steps.len()).map_err(|error| error.to_string())? {
+            case.refused.insert(peer.name.clone(), error);
+            continue;
+        }
+        let (order, dialect) = (Order::Drawn(pairs.clone()), Dialect::Template(template.clone()));
+        entries.push(Entry::of(peer, Load::at(peer, order, dialect, 1, 1)));
+    }
+    contest(stage, &entries, case, cores).map(Some)
+}
+
+/// Random pairs of keys whose ranges have different heads, as operations for a [`Template`].
+fn pairs_on_different_nodes(cluster_ports: Vec<String>) -> Result<Vec<Op>, String> {
+    let slots = SlotMap::new(cluster_ports, ConnectOptions { password: None, patience: TIMEOUT });
+    slots.refresh(0, None);
+    let head = |key| slots.door(Slot::of_key(&key_name(key)).0).1;
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    let pairs: Vec<Op> = (0..TRANSACTION_KEYS)
+        .map(|n| (n, random.gen_range(0..TRANSACTION_KEYS)))
+        .filter(|(n, m)| head(*n) != head(*m))
+        .map(|(n, m)| Op { verb: Verb::Set, key: n + m * TRANSACTION_KEYS })
+        .collect();
+    if pairs.is_empty() { Err("all keys have the same head".to_owned()) } else { Ok(pairs) }
+}
+
+/// Sends `request` once, and returns the first error among its replies.
+fn first_error(peer: &Peer, request: &[u8], replies: usize) -> Result<Option<String>, ClientError> {
+    let mut client = Client::connect(&peer.doors[0], None, TIMEOUT)?;
+    client.send(request)?;
+    for _ in 0..replies {
+        if let Reply::Error(error) = client.receive()? {
+            return Ok(Some(error.to_string()));
+        }
+    }
+    Ok(None)
+}
+
+/// Each round adds new keys. Its CPU time includes the work that a server leaves for after its last reply.
+fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>, String> {
+    let count = if stage.quick { 50_000 } else { 1_000_000 };
+    let shape = (64, CONNECTIONS, LOADED_VALUE);
+    let case = Case { commands: Some(count), ..case(PART, LOADING, shape) };
+    if !stage.wants(&case.title()) {
+        return Ok(None);
+    }
+    wait_until_idle(peers)?;
+    let names: Vec<&str> = peers.iter().map(|peer| peer.name.as_str()).collect();
+    let measure = |index: usize, round: usize| {
+        let peer = &peers[index];
+        let order = Order::Each { verb: Verb::Set, first: KEYS + round as u32 * count, count, step: 1 };
+        let before = peer.cpu.spent()?;
+        let seen = load(peer, order, shape).run_through(&peer.cpu, cores)?;
+        wait_until_idle(std::slice::from_ref(peer))?;
+        Ok(Seen { server_cpu: peer.cpu.spent()?.saturating_sub(before), ..seen })
+    };
+    contest_by(stage, &names, stage.rounds.min(LOADING_ROUNDS), case, measure).map(Some)
+}
+
+/// Waits until the servers together use less than a tenth of a core, or for [`TIMEOUT`] at most.
+fn wait_until_idle(peers: &[Peer]) -> Result<(), String> {
+    const INTERVAL: Duration = Duration::from_millis(300);
+    let cpu = Cpu(peers.iter().flat_map(|peer| peer.cpu.0.clone()).collect());
+    let began = Instant::now();
+    loop {
+        let before = cpu.spent()?;
+        std::thread::sleep(INTERVAL); // between looks
+        if cpu.spent()?.saturating_sub(before) < INTERVAL / 10 || began.elapsed() > TIMEOUT {
+            return Ok(());
+        }
+    }
+}

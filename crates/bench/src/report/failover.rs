@@ -1,0 +1,43 @@
+//! The pauses of writes during a failover, with the project's targets.
+
+use super::format::{short, spread, table, verdict};
+use super::{NOT_MEASURED, Section};
+use crate::failover::{CASES, title};
+use crate::results::{Fault, Results, Role, Spread};
+
+/// The longest pause that the project aims for, in seconds.
+fn target(fault: Fault) -> f64 {
+    match fault {
+        Fault::Kill => 0.5,
+        Fault::Freeze => 0.85,
+    }
+}
+
+/// The section on failover. `results` is the newest run that has one.
+pub(super) fn section(results: Option<&Results>) -> Section {
+    let heading = "## Failover\n\n";
+    let Some(results) = results else { return Section::text(format!("{heading}{NOT_MEASURED}")) };
+    // Results of release 0.1.0 do not say which node was killed.
+    let cases = CASES.map(|(fault, role)| (fault, Some(role))).into_iter().chain([(Fault::Kill, None)]);
+    let row = |(fault, role): (Fault, Option<Role>)| {
+        let pauses = pauses(results, |of, at| (of, at) == (fault, role))?;
+        Some(vec![title(fault, role), spread(&pauses), verdict(pauses.most, target(fault))])
+    };
+    let table = table(&["Fault", "Pause of writes, s", "Target for the longest"], cases.filter_map(row));
+    Section::text(format!("{heading}Three nodes with two copies and default settings.\n\n{table}"))
+}
+
+/// One sentence for the README.
+pub(super) fn summary(results: &Results) -> Option<String> {
+    let median = |fault| Some(short(pauses(results, |of, _| of == fault)?.median));
+    let (killed, frozen) = (median(Fault::Kill)?, median(Fault::Freeze)?);
+    Some(format!(
+        "Writes typically pause for {killed} s when a node is killed, and for {frozen} s when it freezes.\n\n"
+    ))
+}
+
+fn pauses(results: &Results, is_wanted: impl Fn(Fault, Option<Role>) -> bool) -> Option<Spread> {
+    let wanted = results.failovers.iter().filter(|failover| is_wanted(failover.fault, failover.role));
+    let pauses: Vec<f64> = wanted.map(|failover| failover.gap_s).collect();
+    (!pauses.is_empty()).then(|| Spread::of(pauses))
+}

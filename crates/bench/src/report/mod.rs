@@ -1,0 +1,202 @@
+//! `keyval bench report`: turns results files into the tables and charts of docs/performance.md, and the summary in the README.
+//!
+//! Only the text between two marks of a page is replaced.
+
+mod comparison;
+mod failover;
+mod format;
+mod other_parts;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use super::plot::{self, Group};
+use super::results::Results;
+use super::{data_types, headline};
+use keyval_os::output::say;
+
+pub(crate) use other_parts::distinct;
+
+const BEGIN: &str = "<!-- results: written by keyval bench report -->";
+const END: &str = "<!-- end of results -->";
+
+const NOT_MEASURED: &str = "Not measured yet. `make bench` fills this in.\n\n";
+
+/// The results files, and the pages to update.
+#[derive(Debug, Args)]
+pub(super) struct Arguments {
+    /// Results files. Each part is taken from the newest run that has it.
+    #[arg(required = true)]
+    files: Vec<PathBuf>,
+    /// The folder that holds performance.md. Charts go to its subfolder performance.
+    #[arg(long, value_name = "DIR", default_value = "docs")]
+    into: PathBuf,
+    /// Also write the headline figures between the marks of this file.
+    #[arg(long, value_name = "FILE")]
+    readme: Option<PathBuf>,
+}
+
+/// A section of the page.
+struct Section {
+    text: String,
+    chart: Option<Chart>,
+}
+
+impl Section {
+    fn text(text: String) -> Self {
+        Self { text, chart: None }
+    }
+}
+
+struct Chart {
+    file: &'static str,
+    title: &'static str,
+    unit: &'static str,
+    groups: Vec<Group>,
+}
+
+impl Chart {
+    /// `None` if there is nothing to draw.
+    fn new(file: &'static str, title: &'static str, unit: &'static str, groups: Vec<Group>) -> Option<Self> {
+        groups.iter().any(|group| !group.bars.is_empty()).then_some(Self { file, title, unit, groups })
+    }
+
+    fn link(&self) -> String {
+        format!("![{}](performance/{})\n\n", self.title, self.file)
+    }
+
+    fn draw(&self, folder: &Path) -> Result<(), String> {
+        fs::create_dir_all(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        plot::bars(&folder.join(self.file), self.title, self.unit, &self.groups)
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
+    let mut runs = arguments.files.iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+    runs.sort_by_key(|run| run.at);
+    let sections = sections(&runs);
+    let text: String = sections.iter().map(|section| section.text.as_str()).collect();
+    update(&arguments.into.join("performance.md"), &text)?;
+    for chart in sections.iter().filter_map(|section| section.chart.as_ref()) {
+        chart.draw(&arguments.into.join("performance"))?;
+    }
+    arguments.readme.as_ref().map_or(Ok(()), |readme| update(readme, &summary(&runs)))
+}
+
+fn sections(runs: &[Results]) -> Vec<Section> {
+    let (headline, data_types) = (newest_with(runs, headline::PART), newest_with(runs, data_types::PART));
+    vec![
+        comparison::headline(headline),
+        comparison::shortfalls(headline, data_types),
+        comparison::data_types(data_types),
+        failover::section(newest(runs, |run| !run.failovers.is_empty())),
+        Section::text(other_parts::sections(runs)),
+        Section::text(other_parts::hardware(runs)),
+    ]
+}
+
+fn summary(runs: &[Results]) -> String {
+    let headline = newest_with(runs, headline::PART).map_or(NOT_MEASURED.to_owned(), comparison::headline_summary);
+    let failover = newest(runs, |run| !run.failovers.is_empty()).and_then(failover::summary);
+    format!("{headline}{}", failover.unwrap_or_default())
+}
+
+/// The last of `runs`, which are sorted by time, that `is_wanted` accepts.
+fn newest(runs: &[Results], is_wanted: impl Fn(&Results) -> bool) -> Option<&Results> {
+    runs.iter().rfind(|run| is_wanted(run))
+}
+
+fn newest_with<'a>(runs: &'a [Results], part: &str) -> Option<&'a Results> {
+    newest(runs, |run| run.cases_of(part).next().is_some())
+}
+
+fn read(path: &Path) -> Result<Results, String> {
+    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+fn update(path: &Path, text: &str) -> Result<(), String> {
+    let failed = |error| format!("{}: {error}", path.display());
+    let page = fs::read_to_string(path).map_err(failed)?;
+    let page = between(&page, text).ok_or_else(|| format!("{}: has no marks {BEGIN} and {END}", path.display()))?;
+    fs::write(path, page).map_err(failed)?;
+    say(format_args!("updated {}", path.display()));
+    Ok(())
+}
+
+/// `page` with `text` between its marks.
+fn between(page: &str, text: &str) -> Option<String> {
+    let (before, rest) = page.split_once(BEGIN)?;
+    let (_, after) = rest.split_once(END)?;
+    Some(format!("{before}{BEGIN}\n\n{text}{END}{after}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::contest::case;
+    use crate::results::{Case, Figures, Ratios, Spread};
+
+    fn run_with(cases: &[Case], failovers: &Value) -> Results {
+        let run = json!({
+            "at": 1, "date": "", "commit": "", "quick": false, "rounds": 1, "seconds": 1.0, "cores": {"server": [1], "client": [0]},
+            "machine": {"cpu": "", "cores": 2, "memory_gib": 1.0, "kernel": "", "load": ""}, "versions": {"valkey": "9.1.0"},
+            "missing": [], "cases": cases, "idle": [], "memory": [], "stalls": [], "failures": [], "moves": [], "failovers": failovers,
+        });
+        serde_json::from_value(run).unwrap()
+    }
+
+    /// A case in which Valkey takes 1 µs of CPU, and keyval `ratio` times as much.
+    fn measured(part: &str, what: &str, pipeline: usize, ratio: f64) -> Case {
+        let figures = |cpu_ns| Figures { cpu_ns: Spread::of(vec![cpu_ns]), ..Figures::default() };
+        Case {
+            peers: [("keyval".into(), figures(ratio * 1e3)), ("valkey".into(), figures(1e3))].into(),
+            ratios: [("valkey".into(), Ratios { cpu: Spread::of(vec![ratio]), ..Ratios::default() })].into(),
+            ..case(part, what, (pipeline, 50, 64))
+        }
+    }
+
+    fn assert_page_has(runs: &[Results], expected: &[&str]) {
+        let page: String = sections(runs).into_iter().map(|section| section.text).collect();
+        expected.iter().for_each(|text| assert!(page.contains(text), "{text} is not in:\n{page}"));
+    }
+
+    #[test]
+    fn only_the_text_between_the_marks_is_replaced() {
+        let page = format!("before {BEGIN}old{END} after");
+        let new = between(&page, "new\n").unwrap();
+        assert_eq!(new, format!("before {BEGIN}\n\nnew\n{END} after"));
+        assert_eq!(between(&new, "new\n").unwrap(), new);
+        assert!(between("none", "new").is_none());
+    }
+
+    #[test]
+    fn each_part_comes_from_the_newest_run_that_has_it() {
+        let old = run_with(&[measured("headline", "SET", 1, 2.0)], &json!([{"gap_s": 0.6, "well_after_s": 1.0}]));
+        let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
+        let expected = [
+            "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) | ≤ 1.5: met |",
+            "Three nodes take more CPU than Valkey 9.1: `SET`, no pipeline.",
+            "| any node killed | 0.60 (0.60 to 0.60) | ≤ 0.5: **missed** |",
+        ];
+        assert_page_has(&[old, new], &expected);
+    }
+
+    #[test]
+    fn the_target_for_the_geometric_mean_covers_single_commands() {
+        let cases = [("GET key:N", 0.125), ("SET key:N value", 2.0), (data_types::SCRIPT, 4.0)];
+        let run = run_with(&cases.map(|(what, ratio)| measured("types", what, 16, ratio)), &json!([]));
+        assert_page_has(&[run], &["is 0.50 (target ≤ 0.7: met)", "the script it is 1.00", "≤ 1: **missed**"]);
+    }
+
+    #[test]
+    fn a_refused_case_is_reported_with_its_error() {
+        let mut refused = case("headline", headline::TRANSACTION_LATENCY, (1, 1, 64));
+        refused.refused.insert("keyval".into(), "CROSSSLOT no".into());
+        assert_page_has(&[run_with(&[refused], &json!([]))], &["| refused | – |", ": `CROSSSLOT no`"]);
+    }
+}

@@ -1,0 +1,50 @@
+//! `keyval bench` runs a few cases of each main part against keyval alone, and reports them. No test asserts a speed.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+/// Runs `keyval bench` in `folder`, where it finds no Redis, and only the given Valkey.
+fn bench(folder: &Path, valkey: &str, arguments: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_keyval"));
+    command.current_dir(folder).envs([("PATH", ""), ("KEYVAL_REDIS", ""), ("KEYVAL_VALKEY", valkey)]);
+    command.env("KEYVAL__MESH__RANGES", "16").arg("bench").args(arguments).output().unwrap()
+}
+
+/// What a quick run of one part prints, followed by the page with its results.
+fn measure(part: &str, filter: &str) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let page = folder.path().join("performance.md");
+    fs::write(&page, include_str!("../docs/performance.md")).unwrap();
+    let run = ["run", part, "--quick", "--rounds", "1", "--seconds", "1", "--filter", filter, "--out", "run.json"];
+    let mut text = String::new();
+    for arguments in [&run[..], &["report", "run.json", "--into", "."]] {
+        let output = bench(folder.path(), "", arguments);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        text += &String::from_utf8_lossy(&output.stdout);
+    }
+    text + &fs::read_to_string(page).unwrap()
+}
+
+fn assert_has(text: &str, expected: &[&str]) {
+    expected.iter().for_each(|part| assert!(text.contains(part), "{part} is not in:\n{text}"));
+}
+
+#[test]
+fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
+    let text = measure("types", "RPOP,ZSCORE,EXEC,EVALSHA");
+    assert_has(&text, &["| `RPOP list` |", "| `ZSCORE zset member:N` |", "| EVALSHA with", "valkey-server=9.1"]);
+}
+
+#[test]
+fn the_pause_after_a_freeze_is_measured() {
+    assert_has(&measure("failover", "drone frozen"), &["| drone frozen |"]);
+}
+
+#[test]
+fn a_peer_variable_that_names_no_program_is_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let output = bench(folder.path(), "/no/such/server", &["run", "types", "--quick", "--out", "run.json"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert_has(&String::from_utf8_lossy(&output.stderr), &["KEYVAL_VALKEY names /no/such/server"]);
+}
