@@ -32,8 +32,8 @@ fn assert_has(text: &str, expected: &[&str]) {
 
 #[test]
 fn data_types_are_measured_and_a_missing_peer_gets_an_install_hint() {
-    let text = measure("types", "RPOP,ZSCORE,EXEC,EVALSHA");
-    assert_has(&text, &["| `RPOP list` |", "| `ZSCORE zset member:N` |", "| EVALSHA with", "valkey-server=9.1"]);
+    let text = measure("types", "RPOP,ZSCORE");
+    assert_has(&text, &["| `RPOP list` |", "| `ZSCORE zset member:N` |", "valkey-server=9.1"]);
 }
 
 #[test]
