@@ -11,6 +11,7 @@
 
 mod client;
 mod disk;
+mod forwarding;
 mod history;
 mod nemesis;
 mod network;

@@ -78,7 +78,7 @@ fn one_seed_is_one_run() {
 }
 
 /// A mesh of the usual kind that is whole, with clients at work; then the scenario.
-fn scenario(plan: Plan, tell: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
+pub(super) fn scenario(plan: Plan, tell: impl AsyncFnOnce(&mut World) -> Result<(), String>) {
     let told = play(
         7,
         |_| plan,
@@ -148,7 +148,7 @@ fn nodes_that_are_told_to_end_hand_over_and_end_in_order() {
 }
 
 /// A node ends in order, and another build takes its place.
-async fn replace(world: &mut World, index: usize, versions: (u16, u16)) -> Result<(), String> {
+pub(super) async fn replace(world: &mut World, index: usize, versions: (u16, u16)) -> Result<(), String> {
     world.servers[index].versions = versions;
     world.servers[index].terminate();
     world.until("it has ended", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
@@ -194,7 +194,7 @@ fn full_mailboxes_lose_nothing() {
 }
 
 /// A key of such a range that the node of this name heads.
-async fn key_headed_by(world: &World, name: &str, is_meant: impl Fn(RangeId) -> bool) -> String {
+pub(super) async fn key_headed_by(world: &World, name: &str, is_meant: impl Fn(RangeId) -> bool) -> String {
     for key in (0..100).map(|number| format!("key:{number}")) {
         let told = world.ask(0, &["MESH".into(), "LOCATE".into(), key.clone()]).await;
         let Told::Reply(Reply::Bulk(text)) = told else { panic!("{told:?}") };
@@ -389,7 +389,7 @@ fn pipelines(plan: Plan) -> Vec<Told> {
 fn pipelines_are_told_the_same_however_many_workers_and_copies_there_are() {
     let alone = pipelines(Plan { servers: 1, copies: 1, workers: 1, ..Plan::USUAL });
     assert!(alone.iter().all(|told| matches!(told, Told::Reply(_))));
-    for (servers, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true)] {
+    for (servers, copies, read_any) in [(1, 1, false), (2, 2, false), (2, 2, true), (3, 2, true)] {
         let told = pipelines(Plan { servers, copies, workers: 3, read_any, ..Plan::USUAL });
         let other = alone.iter().zip(&told).position(|(alone, told)| alone != told);
         assert_eq!(other.map(|at| (at, &alone[at], &told[at])), None, "{servers} nodes, read_any {read_any}");

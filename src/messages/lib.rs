@@ -14,6 +14,8 @@ pub mod cross_range;
 pub mod election;
 pub mod events;
 pub mod follow;
+#[doc(hidden)]
+pub mod forwarding;
 pub mod heartbeat;
 pub mod joining;
 pub mod monitoring;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::ChainFrame;
 use crate::client::RelayMessage;
 use crate::election::ElectionMessage;
+use crate::forwarding::BatchMessage;
 use crate::heartbeat::HeartbeatMessage;
 use crate::monitoring::MonitoringMessage;
 use crate::ownership::OwnershipMessage;
@@ -47,6 +48,8 @@ pub enum PeerMessage {
     PubSub(PubSubMessage),
     /// Events and reports for operators.
     Monitoring(MonitoringMessage),
+    /// Clients' commands and their replies as RESP bytes.
+    Batch(BatchMessage),
 }
 
 impl PeerMessage {
@@ -56,7 +59,7 @@ impl PeerMessage {
             Self::Election(message) if message.is_bulk() => Lane::Bulk,
             Self::Election(_) | Self::Heartbeat(_) | Self::Ownership(_) | Self::Monitoring(_) => Lane::Control,
             Self::Chain(frame) if frame.is_bulk() => Lane::Bulk,
-            Self::Chain(_) | Self::Relay(_) | Self::PubSub(_) => Lane::Data,
+            Self::Chain(_) | Self::Relay(_) | Self::Batch(_) | Self::PubSub(_) => Lane::Data,
         }
     }
 }

@@ -22,6 +22,7 @@ mod disks;
 mod events;
 mod failover;
 mod fixture;
+mod forwarding;
 mod front_door;
 mod growth;
 mod import;

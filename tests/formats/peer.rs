@@ -7,6 +7,7 @@ use keyval::messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counte
 use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
 use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
 use keyval::messages::events::EventKind;
+use keyval::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
 use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
 use keyval::messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval::messages::ownership::{Order, OwnershipMessage};
@@ -73,8 +74,38 @@ fn envelopes_keep_their_bytes() {
         Relay(RelayMessage::Carry { id: 1, requests: Vec::new() }),
         PubSub(PubSubMessage::Confirmed { version: 7 }),
         Monitoring(MonitoringMessage::Request { id: 9, request: ReportRequest::Activity }),
+        Batch(BatchMessage::Replies(BatchReplies::default())),
     );
     check_frames("envelope.txt", cases);
+}
+
+#[test]
+fn forwarded_batches_keep_their_bytes() {
+    let commands = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".into();
+    let replies = BatchReplies {
+        id: 900,
+        positions: vec![0, 2, 255].into(),
+        replies: vec![
+            ReplyInfo { length: 5, ..ReplyInfo::default() },
+            ReplyInfo { length: 4, nanos: 70_000, lookups: (1, 2) },
+        ],
+        encoded: "+OK\r\n:1\r\n".into(),
+        values: Vec::new(),
+    };
+    let with_value = BatchReplies {
+        id: 900,
+        replies: vec![ReplyInfo::default()],
+        values: vec![Reply::error("ERR no")],
+        ..BatchReplies::default()
+    };
+    let cases = variants!(BatchMessage:
+        Commands(CommandBatch { id: 900, database: 3, is_resp3: true, counts_lookups: false, commands }),
+        Replies(replies),
+    );
+    check_frames(
+        "batch.txt",
+        wrap([cases, case("values", BatchMessage::Replies(with_value))].concat(), PeerMessage::Batch),
+    );
 }
 
 #[test]

@@ -28,7 +28,13 @@ pub mod store;
 
 /// Lets a session execute commands on a store between its steps.
 pub mod direct {
-    pub use crate::store::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS, locate};
+    pub use crate::store::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS};
+}
+
+/// The router's timeout and errors, which also apply to commands that are forwarded in batches.
+pub mod forwarding {
+    pub use crate::door::deadlines::GRACE;
+    pub use crate::door::refusals::{life_ended, link_broke, overtaken, unanswered};
 }
 
 /// What every machine is.

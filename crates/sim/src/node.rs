@@ -443,6 +443,7 @@ impl Node {
                 Mail::Election(election::Input::Observed { from: peer, observations })
             }
             PeerMessage::Monitoring(_) => unreachable!("simulated nodes ask for no reports"),
+            PeerMessage::Batch(_) => unreachable!("simulated nodes forward through their routers"),
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
                 self.ask_stores(Asker::Peer { node: peer, connection, id }, requests);

@@ -1,9 +1,10 @@
-//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`), and the two of each chunk of a copy, read and written
+//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`, `batch`), and the two of each chunk of a copy, read and written
 //! without the detour over every type that they consist of.
 //!
 //! The bytes are those of [`codec`](super::codec), which reads and writes all others, and these too where they have another form than
 //! nearly always. Where writes come one by one, a twentieth of a node's processor time went into reading them there.
 
+mod batch;
 mod relay;
 
 use std::ops::Range;
@@ -23,6 +24,9 @@ const BYTES: u8 = 0x40;
 
 /// A list; of how many follows.
 const LIST: u8 = 0x80;
+
+const FALSE: u8 = 0xf4;
+const TRUE: u8 = 0xf5;
 
 /// Nothing, where there may be something.
 const NONE: u8 = 0xf6;
@@ -46,6 +50,9 @@ const RECEIVED: u8 = 6;
 pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
     if frame.starts_with(relay::RELAY) {
         return relay::read(frame).map(PeerMessage::Relay);
+    }
+    if frame.starts_with(batch::BATCH) {
+        return batch::read(frame).map(PeerMessage::Batch);
     }
     let mut reader = Reader { bytes: frame, place: 0 };
     reader.expect(CHAIN)?;
@@ -78,6 +85,7 @@ pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
     match message {
         PeerMessage::Chain(frame) => write_chain(frame, buffer),
         PeerMessage::Relay(message) => relay::write(message, buffer),
+        PeerMessage::Batch(message) => batch::write(message, buffer),
         _ => false,
     }
 }
@@ -160,6 +168,7 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
 }
 
 /// A number in the fewest bytes, and what it is the number of.
+#[inline]
 fn put_number(buffer: &mut BytesMut, kind: u8, number: u64) {
     let bytes = number.to_be_bytes();
     match number {
@@ -253,6 +262,10 @@ impl Reader<'_> {
         are_there
     }
 
+    fn boolean(&mut self) -> Option<bool> {
+        self.byte().filter(|byte| [FALSE, TRUE].contains(byte)).map(|byte| byte == TRUE)
+    }
+
     fn byte(&mut self) -> Option<u8> {
         let byte = *self.bytes.get(self.place)?;
         self.place += 1;
@@ -264,6 +277,7 @@ impl Reader<'_> {
         self.takes(bytes).then_some(())
     }
 
+    #[inline]
     fn number(&mut self, kind: u8) -> Option<u64> {
         let first = self.byte()? ^ kind;
         if first < 24 {
@@ -289,6 +303,7 @@ mod tests {
     use crate::codec;
     use keyval_messages::chain::{Change, Write};
     use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
+    use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
     use keyval_messages::writes::{WriteRef, put_write};
 
     fn any_number() -> impl Strategy<Value = u64> {
@@ -312,7 +327,23 @@ mod tests {
     }
 
     fn any_message() -> impl Strategy<Value = PeerMessage> {
-        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(PeerMessage::Relay)]
+        prop_oneof![any_frame(), any_relay(usual_outcome()).prop_map(PeerMessage::Relay), any_batch()]
+    }
+
+    fn any_batch() -> impl Strategy<Value = PeerMessage> {
+        let bytes = || vec(any::<u8>(), 0..40).prop_map(Bytes::from);
+        let cost = prop_oneof![Just((0, (0, 0))), (any_number(), (0..300_u32, 0..300_u32))];
+        let info = (any::<u32>(), cost).prop_map(|(length, (nanos, lookups))| ReplyInfo { length, nanos, lookups });
+        let commands = (any_number(), any::<(u8, bool, bool)>(), bytes()).prop_map(
+            |(id, (database, is_resp3, counts_lookups), commands)| {
+                BatchMessage::Commands(CommandBatch { id, database, is_resp3, counts_lookups, commands })
+            },
+        );
+        let replies =
+            (any_number(), bytes(), vec(info, 0..30), bytes()).prop_map(|(id, positions, replies, encoded)| {
+                BatchMessage::Replies(BatchReplies { id, positions, replies, encoded, values: Vec::new() })
+            });
+        prop_oneof![commands, replies].prop_map(PeerMessage::Batch)
     }
 
     fn usual_outcome() -> impl Strategy<Value = Outcome> {

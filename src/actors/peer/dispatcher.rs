@@ -16,13 +16,16 @@ use crate::actors::state::outbox::Outbox;
 use crate::actors::store::actor::PeerFrames;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::split;
+use crate::actors::store::forwarded::{BatchEvent, sender_of};
+use crate::actors::store::peer_bundles;
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
 use crate::machines::{door, store};
 use crate::messages::chain::ChainFrame;
 use crate::messages::client::{NotApplied, Outcome, RelayMessage};
+use crate::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
 use crate::messages::peer::PeerMessage;
-use crate::types::Instant;
+use crate::types::{Instant, NodeId};
 
 const MAILBOX_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -51,6 +54,14 @@ impl Dispatcher {
         }
     }
 
+    /// Reports what became of a worker's forwarded bundles, on the same path as their replies so that the order is kept.
+    pub fn notify_sender(&self, sender: usize, event: BatchEvent) {
+        match Worker::beside(&self.node, self.worker, sender) {
+            Some(worker) => worker.on_batch_event(event),
+            None => deliver(&self.stores[sender], event),
+        }
+    }
+
     pub fn node(&self) -> &Node {
         &self.node
     }
@@ -71,6 +82,8 @@ impl Dispatcher {
             }
             PeerMessage::Chain(frame) => self.deliver_frames(from, &mut vec![frame]).await,
             PeerMessage::Relay(message) => self.on_relay(from, message, replies).await,
+            PeerMessage::Batch(BatchMessage::Commands(batch)) => self.on_commands(&batch, replies).await,
+            PeerMessage::Batch(BatchMessage::Replies(replies)) => self.on_replies(from.node, replies).await,
             PeerMessage::PubSub(message) => {
                 self.node.pubsub.on_peer(self.now(), (from.node, from.incarnation), message, replies);
                 true
@@ -100,6 +113,38 @@ impl Dispatcher {
             }
         }
         true
+    }
+
+    async fn on_commands(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> bool {
+        for (store, bundle) in self.bundles_of(batch, replies) {
+            if let Some(worker) = Worker::beside(&self.node, self.worker, store) {
+                bundle.execute(&worker, self.node.now());
+                continue;
+            }
+            if !send_or_wait(&self.node, &self.stores[store], bundle).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Divides a batch among the stores, or declines it.
+    fn bundles_of(&self, batch: &CommandBatch, replies: &Arc<Outbox>) -> peer_bundles::Parts {
+        let key_map = |database| Worker::find(&self.node, self.worker?)?.store().key_map(database);
+        peer_bundles::divide(batch, replies, self.node.workers, key_map).unwrap_or_else(|| {
+            peer_bundles::decline(batch.id, replies);
+            peer_bundles::Parts::new()
+        })
+    }
+
+    async fn on_replies(&self, peer: NodeId, replies: BatchReplies) -> bool {
+        let sender = sender_of(replies.id, self.node.workers);
+        let event = BatchEvent::Replies(peer, replies);
+        if let Some(worker) = Worker::beside(&self.node, self.worker, sender) {
+            worker.on_batch_event(event);
+            return true;
+        }
+        send_or_wait(&self.node, &self.stores[sender], event).await
     }
 
     async fn on_relay(&self, from: Remote, message: RelayMessage, replies: &Arc<Outbox>) -> bool {

@@ -23,6 +23,7 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
+use crate::actors::store::forwarded::{BatchEvent, sender_of};
 use crate::machines::{door, election, heartbeat, store};
 use crate::messages::peer::Lane;
 use crate::types::{FeatureLevel, NodeId};
@@ -286,13 +287,19 @@ impl LinkTask {
         }
     }
 
-    /// Returns unsent commands to their routers, which reroute or park them.
+    /// Returns unsent commands to their routers and sessions, which reroute or park them.
     fn return_to_routers(&self, frames: Vec<FrameKind>) {
         let workers = self.node.workers as u64;
         for kind in frames {
-            if let FrameKind::Forward(number) = kind {
-                let router = &self.node.actors().routers[(number % workers) as usize];
-                deliver(router, door::Input::NotSent { peer: self.peer, id: number / workers });
+            match kind {
+                FrameKind::Forward(number) => {
+                    let router = &self.node.actors().routers[(number % workers) as usize];
+                    deliver(router, door::Input::NotSent { peer: self.peer, id: number / workers });
+                }
+                FrameKind::Batch(id) => {
+                    self.dispatcher.notify_sender(sender_of(id, self.node.workers), BatchEvent::NotSent(id));
+                }
+                FrameKind::Control | FrameKind::Reply | FrameKind::Chain => {}
             }
         }
     }
@@ -331,6 +338,9 @@ impl LinkTask {
             self.node.pubsub.link_down(self.peer);
             for router in &self.node.actors().routers {
                 deliver(router, door::Input::LinkDown(self.peer));
+            }
+            for worker in 0..self.node.workers {
+                self.dispatcher.notify_sender(worker, BatchEvent::LinkDown(self.peer));
             }
         }
         self.dispatcher.notify_stores(|| store::Input::LinkDown(self.peer));

@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
 use crate::messages::client::RelayMessage;
+use crate::messages::forwarding::BatchMessage;
 use crate::messages::peer::{Lane, PeerMessage};
 use crate::types::{Incarnation, Instant, NodeId};
 use crate::wire::frame;
@@ -195,7 +196,10 @@ fn kind(message: &PeerMessage) -> FrameKind {
         | PeerMessage::Ownership(_)
         | PeerMessage::Monitoring(_) => FrameKind::Control,
         PeerMessage::Relay(RelayMessage::Carry { id, .. }) => FrameKind::Forward(*id),
-        PeerMessage::Relay(RelayMessage::Carried { .. }) => FrameKind::Reply,
+        PeerMessage::Batch(BatchMessage::Commands(batch)) => FrameKind::Batch(batch.id),
+        PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Batch(BatchMessage::Replies(_)) => {
+            FrameKind::Reply
+        }
         // Like a chain frame, a broker's message is valid on one connection and must not be lost unnoticed.
         PeerMessage::Chain(_) | PeerMessage::PubSub(_) => FrameKind::Chain,
     }

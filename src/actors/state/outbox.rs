@@ -86,6 +86,8 @@ pub enum FrameKind {
     Control,
     /// Forwarded client commands, with the id of their batch.
     Forward(u64),
+    /// A session's bundle, with its id.
+    Batch(u64),
     /// The outcomes of forwarded commands.
     Reply,
     Chain,
@@ -144,8 +146,9 @@ impl State {
         match self.link {
             _ if self.broken => false,
             LinkState::Up | LinkState::Idle => true,
-            // Chain frames are valid only on the connection over which the replicas synchronised.
-            LinkState::Dialling => !matches!(kind, FrameKind::Chain | FrameKind::Reply),
+            // Chain frames are valid only on the connection over which the replicas synchronised. A bundle does not wait
+            // for a connection, because only a router can reroute its commands meanwhile.
+            LinkState::Dialling => !matches!(kind, FrameKind::Chain | FrameKind::Reply | FrameKind::Batch(_)),
             LinkState::Down => false,
         }
     }
@@ -239,7 +242,7 @@ impl Outbox {
         let mut state = self.lock();
         if state.broken {
             // Forwarded commands stay queued, to be returned to their routers.
-            state.queued.move_to(buffer, |kind| !matches!(kind, FrameKind::Forward(_)));
+            state.queued.move_to(buffer, |kind| !matches!(kind, FrameKind::Forward(_) | FrameKind::Batch(_)));
             return Some(if buffer.frames.is_empty() { Taken::Broken } else { Taken::Frames });
         }
         if state.queued.frames.is_empty() {

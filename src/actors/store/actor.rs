@@ -1,7 +1,7 @@
 //! The store actor. Each worker thread has one, for the ranges whose number modulo the worker count is its own.
 //!
 //! It takes batches of requests from this node's routers and from other nodes, and answers each in parts as outcomes become certain. It also
-//! executes the bundles of sessions on other threads, and owns the store machine's timer.
+//! executes the bundles of sessions on other threads and nodes, and owns the store machine's timer.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::bundle::Bundle;
+use crate::actors::store::forwarded::{BatchEvent, CHECK_INTERVAL, WatchForwarded};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
 use crate::machines::store::{self, Effect, Input};
@@ -99,6 +100,27 @@ impl Handler<Bundle> for Store {
     fn handle(&mut self, bundle: Bundle, context: &mut Context<Self>) {
         bundle.execute(&self.shared, self.node.now());
         self.yield_if_busy(context);
+    }
+}
+
+impl Handler<BatchEvent> for Store {
+    type Result = ();
+
+    fn handle(&mut self, event: BatchEvent, context: &mut Context<Self>) {
+        self.shared.on_batch_event(event);
+        self.yield_if_busy(context);
+    }
+}
+
+impl Handler<WatchForwarded> for Store {
+    type Result = ();
+
+    fn handle(&mut self, _: WatchForwarded, context: &mut Context<Self>) {
+        context.run_later(CHECK_INTERVAL, |store, context| {
+            if store.shared.check_forwarded() {
+                store.handle(WatchForwarded, context);
+            }
+        });
     }
 }
 

@@ -1,50 +1,62 @@
-//! Commands that a session hands to another worker as raw bytes, and their replies on the way back.
+//! Commands that a session hands to another worker or node as raw bytes, and their replies on the way back.
 //!
-//! The worker executes them directly, like a session of its own thread. The first command that its store declines goes back untouched,
-//! with all that follow it. A bundle returns once, when none of its replies waits for replication any more.
+//! The receiving worker executes them directly, like a session of its own thread. It stops at the first command that its store
+//! declines. A bundle returns once, when none of its replies waits for replication any more.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use actix::{Message, Recipient};
-use bytes::{Buf, BytesMut};
+use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::tally::Lookups;
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
 
 use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
+use crate::actors::store::peer_bundles::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerOrigin};
 use crate::actors::store::worker::Worker;
 use crate::machines::store::{GROUP, Store};
 use crate::messages::chain::COPIED;
 use crate::messages::client::Reply;
+use crate::messages::forwarding::MAX_BATCH_COMMANDS;
 use crate::resp::Protocol;
 use crate::types::{Database, Now};
 
-/// A session's commands for one worker, and their replies.
+/// A session's commands for one worker or node, and their replies.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Bundle {
-    /// The session.
-    pub sender: Sender,
-    /// Its index among the bundles of its round.
-    pub index: usize,
-    /// The commands that have not run. Each is complete and qualifies for direct execution.
-    pub commands: BytesMut,
-    /// One for each command that has run.
-    pub answers: VecDeque<Answer>,
-    /// One for each of `answers`.
-    pub costs: VecDeque<Cost>,
-    /// The replies of [`Answer::Encoded`], concatenated.
+    pub origin: Origin,
+    pub client: ClientState,
+    /// The commands, until they are executed or forwarded.
+    pub commands: Bytes,
+    /// In the order of the commands. Those beyond the last answer were declined.
+    pub answers: VecDeque<(Answer, Cost)>,
+    /// The replies of [`Answer::Encoded`].
     pub encoded: BytesMut,
+    /// Set if the bundle was forwarded, and some of its answers will never arrive.
+    pub loss: Option<Box<Loss>>,
 }
 
-/// A session, as it was when it sent a round of bundles.
-#[derive(Clone, Debug)]
-pub struct Sender {
-    /// Where the bundles return to.
-    pub session: Arc<Recipient<Bundle>>,
-    /// Identifies the round, so that a bundle of an abandoned round is ignored.
-    pub round: u32,
+/// Where a bundle returns to.
+#[derive(Debug)]
+pub enum Origin {
+    /// A session of this node.
+    Session {
+        session: Arc<Recipient<Bundle>>,
+        /// Identifies the round, so that a bundle of an abandoned round is ignored.
+        round: u32,
+        /// The bundle's index in its round.
+        index: usize,
+    },
+    Peer(PeerOrigin),
+}
+
+/// The state of the client's connection when the bundle was sent.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientState {
     /// The protocol of the replies.
     pub protocol: Protocol,
     /// Whether the client accepts a read from a replica that is not the head.
@@ -56,12 +68,14 @@ pub struct Sender {
 /// The reply to one command of a bundle.
 #[derive(Debug)]
 pub enum Answer {
-    /// The next so many bytes of [`Bundle::encoded`].
-    Encoded(usize),
+    /// These bytes of [`Bundle::encoded`].
+    Encoded(Range<usize>),
     /// An error, a value shared with the keyspace, or a reply that had to wait.
     Value(Reply),
-    /// The write is being replicated.
+    /// The write is being replicated, or the peer has not replied. In a bundle that has returned, the outcome is unknown.
     Waiting,
+    /// The command has not run.
+    Declined,
 }
 
 /// What the worker measured of one command. The session counts it, unless it discards the reply and runs the command again.
@@ -69,73 +83,99 @@ pub enum Answer {
 pub struct Cost {
     /// Zero for a cheap command.
     pub nanos: u64,
+    /// Zero if the head of a forwarded command has counted them.
     pub lookups: Lookups,
+}
+
+/// What to do with the commands of a forwarded bundle whose outcome is unknown.
+#[derive(Debug)]
+pub struct Loss {
+    /// The reply to a write.
+    pub uncertain: Reply,
+    /// False if the reads have waited long enough.
+    pub may_resend_reads: bool,
 }
 
 impl Bundle {
     /// A bundle with room for `count` replies of `bytes` in total.
-    pub fn new(sender: Sender, index: usize, commands: BytesMut, (count, bytes): (usize, usize)) -> Self {
-        Self {
-            sender,
-            index,
-            commands,
-            answers: VecDeque::with_capacity(count),
-            costs: VecDeque::with_capacity(count),
-            encoded: BytesMut::with_capacity(bytes),
+    pub fn new(origin: Origin, client: ClientState, commands: Bytes, (count, bytes): (usize, usize)) -> Self {
+        let (answers, encoded) = (VecDeque::with_capacity(count), BytesMut::with_capacity(bytes));
+        Self { origin, client, commands, answers, encoded, loss: None }
+    }
+
+    /// Executes the bundle on the worker of this thread, and sends it back. `now` was read after it arrived.
+    pub fn execute(self, worker: &Worker, now: Now) {
+        if let Some(bundle) = self.run(worker, now) {
+            bundle.send_back(&worker.node);
         }
     }
 
-    /// Executes the bundle on the worker of this thread. `now` was read after it arrived.
-    pub fn execute(mut self, worker: &Worker, now: Now) {
+    /// Like [`Bundle::execute`], but returns the bundle to the caller if it need not wait.
+    pub fn run(mut self, worker: &Worker, now: Now) -> Option<Self> {
+        // A peer that does not read its replies gets no more.
+        if matches!(&self.origin, Origin::Peer(peer) if !peer.outbox.has_room()) {
+            return Some(self);
+        }
         let ticket = worker.waiting.next_ticket();
         self.execute_all(worker, now, ticket);
-        match self.answers.iter().filter(|answer| matches!(answer, Answer::Waiting)).count() {
-            0 => self.send_back(),
-            waiting => worker.waiting.enter_bundle(ticket, self, waiting),
-        }
         if worker.store().is_unsettled() {
             worker.settle_soon();
         }
+        match self.answers.iter().filter(|(answer, _)| matches!(answer, Answer::Waiting)).count() {
+            0 => return Some(self),
+            waiting => worker.waiting.enter_bundle(ticket, self, waiting),
+        }
+        None
     }
 
-    /// Returns the bundle to its session.
-    pub fn send_back(self) {
-        // Bounded: a session has one bundle per worker, apart from abandoned rounds.
-        deliver(&*self.sender.session.clone(), self);
+    /// Returns the bundle to its origin.
+    pub fn send_back(self, node: &Node) {
+        match self.origin {
+            // Bounded: a session has one bundle per destination, apart from abandoned rounds.
+            Origin::Session { ref session, .. } => deliver(&*session.clone(), self),
+            Origin::Peer(peer) => peer.reply(self.answers.into_iter(), self.encoded, (self.client.protocol, node)),
+        }
     }
 
     fn execute_all(&mut self, worker: &Worker, now: Now, ticket: u64) {
         let (store, clock) = (&mut *worker.store(), &worker.node.environment);
         worker.collect_tally(store);
-        let mut commands = std::mem::take(&mut self.commands);
+        let (commands, is_forwarded) = (std::mem::take(&mut self.commands), matches!(self.origin, Origin::Peer(_)));
+        let returns_lookups = !matches!(&self.origin, Origin::Peer(peer) if !peer.counts_lookups);
         let (mut lookahead, mut consumed) = (Lookahead::default(), 0);
-        'commands: while lookahead.fill(&commands[consumed..], store, self.sender.database, GROUP) > 0 {
+        let (waiting_before, mut value_bytes) = (store.waiting_reply_bytes(), 0);
+        'commands: while lookahead.fill(&commands[consumed..], store, self.client.database, GROUP) > 0 {
             lookahead.prefetch(store);
             for (call, length) in lookahead.calls() {
+                let reply_bytes = self.encoded.len() + value_bytes + store.waiting_reply_bytes() - waiting_before;
+                if is_forwarded && (reply_bytes > MAX_REPLY_BYTES || self.answers.len() == MAX_BATCH_COMMANDS) {
+                    break 'commands;
+                }
                 let is_cheap = worker.metered(call.call.command, call.call.args.len()).is_cheap;
                 let start = (!is_cheap).then(|| clock.instant());
                 let Some(answer) = self.execute_one(&call, store, now, ticket) else { break 'commands };
                 let nanos = start.map_or(0, |start| clock.instant().0.saturating_sub(start.0));
-                self.answers.push_back(answer);
-                self.costs.push_back(Cost { nanos, lookups: store.tally().take_lookups() });
+                if let Answer::Value(reply) = &answer {
+                    value_bytes += reply.weight().max(reply.footprint());
+                }
+                let lookups = if returns_lookups { store.tally().take_lookups() } else { Lookups::default() };
+                self.answers.push_back((answer, Cost { nanos, lookups }));
                 consumed += length;
             }
         }
-        drop(lookahead);
         worker.collect_tally(store);
-        commands.advance(consumed);
-        self.commands = commands;
     }
 
     /// None if the store declines the command.
     #[inline]
     fn execute_one(&mut self, call: &DirectCall<'_>, store: &mut Store, now: Now, ticket: u64) -> Option<Answer> {
-        let client = Client { replica_reads: self.sender.replica_reads, ticket, place: self.answers.len() as u32 };
+        let client = Client { replica_reads: self.client.replica_reads, ticket, place: self.answers.len() as u32 };
+        let max_copied = if matches!(self.origin, Origin::Peer(_)) { MAX_ENCODED_BYTES } else { COPIED };
         let start = self.encoded.len();
-        let mut reply = ReplyWriter::encoding(&mut self.encoded, self.sender.protocol, COPIED);
+        let mut reply = ReplyWriter::encoding(&mut self.encoded, self.client.protocol, max_copied);
         match call.execute(store, now, client, &mut reply) {
             Execution::Replied => {
-                Some(reply.take_value().map_or_else(|| Answer::Encoded(self.encoded.len() - start), Answer::Value))
+                Some(reply.take_value().map_or_else(|| Answer::Encoded(start..self.encoded.len()), Answer::Value))
             }
             Execution::Waiting => Some(Answer::Waiting),
             Execution::Declined => None,

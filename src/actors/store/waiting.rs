@@ -143,7 +143,7 @@ impl Waiting {
         match waiter {
             Waiter::Session(reply_inbox) => reply_inbox.put(runs),
             Waiter::Bundle(bundle) => {
-                deliver_write_replies(runs, |place, reply| bundle.answers[place] = Answer::Value(reply))
+                deliver_write_replies(runs, |place, reply| bundle.answers[place].0 = Answer::Value(reply))
             }
             Waiter::Requester(asker, None) => asker.answer(runs),
             Waiter::Requester(asker, Some(places)) => {
@@ -153,7 +153,7 @@ impl Waiting {
         if *left == 0
             && let Waiter::Bundle(bundle) = entry.remove().waiter
         {
-            bundle.send_back();
+            bundle.send_back(node);
         }
     }
 }
@@ -213,6 +213,10 @@ impl Requester {
     }
 }
 
+pub(super) fn reply_too_long() -> Reply {
+    Reply::error("ERR the reply is too long to forward between nodes; send the command to the head of the key")
+}
+
 /// Sends outcomes to a peer, split over several messages if they are too long for one.
 fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 };
@@ -225,8 +229,7 @@ fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let PeerMessage::Relay(RelayMessage::Carried { mut outcomes, .. }) = message else { return };
     let half = outcomes.len() / 2;
     if half == 0 {
-        let error = "ERR the reply is too long to forward between nodes; send the command to the head of the key";
-        outcomes = vec![Outcome::Replied(Reply::Error(error.into()))];
+        outcomes = vec![Outcome::Replied(reply_too_long())];
     }
     let rest = outcomes.split_off(half.max(1));
     pass_back(back, id, from, outcomes);

@@ -25,8 +25,10 @@ use crate::actors::state::scripts::script_clock;
 use crate::actors::store::actor::{Batch, Settle};
 use crate::actors::store::addresses::Stores;
 use crate::actors::store::counters::Counted;
+use crate::actors::store::forwarded::Forwarded;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
+use crate::actors::store::routes::Routes;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, door, heartbeat, ownership};
@@ -49,6 +51,9 @@ pub struct Worker {
     pub waiting: Waiting,
     /// The stores of all workers.
     pub stores: Stores,
+    /// Where sessions send their bundles.
+    pub routes: RefCell<Routes>,
+    pub(super) forwarded: Forwarded,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// Kept between steps so that a step allocates nothing for them.
@@ -121,6 +126,8 @@ impl Worker {
             number,
             waiting: Waiting::default(),
             stores,
+            routes: RefCell::new(Routes::new(node.me.id, node.workers)),
+            forwarded: Forwarded::default(),
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),

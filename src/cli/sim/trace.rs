@@ -138,9 +138,11 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
         PeerMessage::Chain(frame) => {
             matches!(&frame.message, ChainMessage::Forward { writes, .. } if writes.is_empty())
         }
-        PeerMessage::Ownership(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) | PeerMessage::Monitoring(_) => {
-            false
-        }
+        PeerMessage::Ownership(_)
+        | PeerMessage::Relay(_)
+        | PeerMessage::Batch(_)
+        | PeerMessage::PubSub(_)
+        | PeerMessage::Monitoring(_) => false,
     };
     if routine && !all {
         return None;
@@ -169,6 +171,7 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
         }
         PeerMessage::Relay(message) => first_word(message),
         PeerMessage::Monitoring(message) => first_word(message),
+        PeerMessage::Batch(message) => first_word(message),
         PeerMessage::PubSub(message) => first_word(message),
     })
 }

@@ -14,14 +14,14 @@ use crate::pinned::{ask, connect, plan, start};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Three nodes whose ranges have stopped moving.
-fn settled_mesh() -> Mesh {
+pub fn settled_mesh() -> Mesh {
     let mesh = start(plan(3, 2));
     mesh.until_spread(0, PATIENCE);
     mesh
 }
 
 /// Sends the commands in one write, as RESP arrays, so that they qualify for the direct and bundled routes.
-fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
+pub fn pipeline(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<Reply> {
     let encode = |line: String| {
         let arguments: Vec<String> = line.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
         format!("*{}\r\n{}", arguments.len(), arguments.concat())
@@ -44,7 +44,7 @@ fn number(info: &BTreeMap<String, String>, line: &str, field: &str) -> u64 {
 }
 
 /// Keys that a node heads, across its workers.
-fn keys_headed_by(mesh: &Mesh, node: usize) -> Vec<String> {
+pub fn keys_headed_by(mesh: &Mesh, node: usize) -> Vec<String> {
     let mut client = connect(&mesh.nodes[node].cluster, 0);
     let keys = (0..120).map(|number| format!("k{number}"));
     keys.filter(|key| !ask(&mut client, &format!("OBJECT REFCOUNT {key}")).starts_with("-MOVED")).collect()

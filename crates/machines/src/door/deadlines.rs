@@ -10,7 +10,7 @@ use keyval_messages::ownership::Standing;
 use keyval_types::{Instant, RangeId};
 
 /// The head may hold a command for `client.park`. After that, a broken link or a stopped process has this long to be noticed.
-pub(super) const GRACE: Duration = Duration::from_secs(1);
+pub const GRACE: Duration = Duration::from_secs(1);
 
 /// How often suspended deadlines are checked.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -29,11 +29,11 @@ use keyval_messages::client::{Outcome, Reply, Request};
 use keyval_messages::cross_range::{Overdue, Report};
 use keyval_types::{Incarnation, Instant, NodeId, Now, RangeId};
 
-mod deadlines;
+pub(crate) mod deadlines;
 mod lessons;
 mod outcomes;
 mod parking;
-mod refusals;
+pub(crate) mod refusals;
 mod resending;
 #[cfg(test)]
 mod tests;

@@ -32,19 +32,22 @@ pub(super) fn overfull() -> Reply {
     Reply::error("TRYAGAIN too many commands are held at this node; nothing was applied")
 }
 
-pub(super) fn overtaken() -> Reply {
+/// The refusal of a command that may not be sent again, because a later one may have been applied.
+pub fn overtaken() -> Reply {
     Reply::error(
         "TRYAGAIN the range moved and a later command of this connection was executed first; nothing was applied",
     )
 }
 
-pub(super) fn link_broke(name: &str) -> Reply {
+/// The reply to a write that was sent on a connection that then broke.
+pub fn link_broke(name: &str) -> Reply {
     Reply::error(format!(
         "UNCERTAIN the link to {name} broke before it replied; the command may or may not have been applied"
     ))
 }
 
-pub(super) fn unanswered(name: &str) -> Reply {
+/// The reply to a write that timed out.
+pub fn unanswered(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} did not reply in time; the command may or may not have been applied"))
 }
 
@@ -54,7 +57,8 @@ pub(super) fn unconfirmed() -> Reply {
     )
 }
 
-pub(super) fn life_ended(name: &str) -> Reply {
+/// The reply to a write whose head was declared dead.
+pub fn life_ended(name: &str) -> Reply {
     Reply::error(format!("UNCERTAIN {name} was lost before it replied; the command may or may not have been applied"))
 }
 

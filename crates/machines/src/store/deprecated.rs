@@ -8,7 +8,7 @@ use keyval_engine::keyspace::Entry;
 use keyval_messages::client::Reply;
 use keyval_types::Now;
 
-use super::direct::{Client, DirectCall, Execution, locate};
+use super::direct::{Client, DirectCall, Execution};
 use super::{GROUP, Store, Way};
 
 /// The reply to a write, or to a request for a [`Fact`].
@@ -106,9 +106,13 @@ impl Store {
     }
 
     /// The worker that probably can run a command on this key. `here` is as for [`Store::get_at_once`].
-    #[deprecated(note = "use `keyval_machines::direct::locate`")]
+    #[deprecated(note = "look the key's range up in the dictionary")]
     pub fn worker_for(&self, key: &[u8], here: bool) -> Option<usize> {
-        locate(self, self.key_map(keyval_types::Database::ZERO)?, key, here).map(|(_, worker)| worker)
+        let (range, dictionary) = (self.key_map(keyval_types::Database::ZERO)?.range_of(key), self.dictionary()?);
+        let candidates = if here && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
+        let mut replicas = dictionary.chains.get(usize::from(range.0))?.holders.iter().take(candidates);
+        let is_local = replicas.any(|holder| holder.node == self.config.me && holder.state.serves());
+        is_local.then(|| range.worker(self.config.workers))
     }
 
     fn execute_brief(

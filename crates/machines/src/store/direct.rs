@@ -5,14 +5,16 @@
 //! and must step the store afterwards if [`Store::is_unsettled`].
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyval_engine::commands::{Args, Call, DataCommand, KeyMap, ReplyWriter};
+use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
 use keyval_engine::resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
+use crate::dictionary::Dictionary;
 use crate::store::{GROUP, Store, Way, held};
 
 /// A command with more arguments is sent as a request, so that other clients are served in between.
@@ -149,18 +151,21 @@ impl<'a> Lookahead<'a> {
     }
 }
 
-/// The range of a key and its worker, if this node heads the range or, with `replica_reads`, may be read for it. This is a guess from
-/// the dictionary: that worker's store decides.
-#[inline]
-pub fn locate(store: &Store, map: KeyMap, key: &[u8], replica_reads: bool) -> Option<(RangeId, usize)> {
-    let (range, dictionary) = (map.range_of(key), store.around.dictionary.as_ref()?);
-    let candidates = if replica_reads && dictionary.settings.read_any.is_some() { usize::MAX } else { 1 };
-    let mut replicas = dictionary.chains.get(usize::from(range.0))?.holders.iter().take(candidates);
-    let is_local = replicas.any(|holder| holder.node == store.config.me && holder.state.serves());
-    is_local.then(|| (range, range.worker(store.config.workers)))
-}
-
 impl Store {
+    /// The adopted dictionary.
+    #[doc(hidden)]
+    #[inline]
+    pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
+        self.around.dictionary.as_ref()
+    }
+
+    /// A counter that grows with each direct call by the size of its reply, if that has to wait. A step resets it.
+    #[doc(hidden)]
+    #[inline]
+    pub fn waiting_reply_bytes(&self) -> usize {
+        self.around.read_bytes + self.around.copied_bytes
+    }
+
     /// The longest time from the commit of a write to its outcome.
     pub fn patience(&self) -> Duration {
         self.around.patience()

@@ -212,7 +212,11 @@ impl Node {
             PeerMessage::Monitoring(MonitoringMessage::Observed(observations)) => {
                 Mail::Election(election::Input::Observed { from: me, observations })
             }
-            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) | PeerMessage::Monitoring(_) => {
+            PeerMessage::Chain(_)
+            | PeerMessage::Relay(_)
+            | PeerMessage::Batch(_)
+            | PeerMessage::PubSub(_)
+            | PeerMessage::Monitoring(_) => {
                 panic!("{me:?} forwards to itself: {message:?}")
             }
         };

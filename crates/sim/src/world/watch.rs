@@ -106,6 +106,7 @@ fn word_of(message: &PeerMessage) -> (String, Option<RangeId>) {
         },
         PeerMessage::Relay(message) => (first_word(message), None),
         PeerMessage::Monitoring(message) => (first_word(message), None),
+        PeerMessage::Batch(message) => (first_word(message), None),
         PeerMessage::PubSub(message) => (first_word(message), None),
     }
 }

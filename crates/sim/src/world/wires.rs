@@ -43,9 +43,10 @@ impl World {
             | PeerMessage::Ownership(_)
             | PeerMessage::Monitoring(_) => Kind::Word,
             PeerMessage::Relay(RelayMessage::Carry { id, .. }) => Kind::Carry(*id),
-            PeerMessage::Relay(RelayMessage::Carried { .. }) | PeerMessage::Chain(_) | PeerMessage::PubSub(_) => {
-                Kind::InOrder
-            }
+            PeerMessage::Relay(RelayMessage::Carried { .. })
+            | PeerMessage::Batch(_)
+            | PeerMessage::Chain(_)
+            | PeerMessage::PubSub(_) => Kind::InOrder,
         };
         let frame = (self.parcel(message), kind);
         match self.host_of(from, to) {

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{FIELDS, LIST, Reader, put_bytes, put_number};
+use super::{FALSE, FIELDS, LIST, Reader, TRUE, put_bytes, put_number};
 use crate::codec;
 use keyval_messages::client::{Outcome, RelayMessage, Reply, Request, WordList};
 use keyval_types::RangeId;
@@ -13,9 +13,6 @@ pub(super) const RELAY: &[u8] = b"\xa1\x65Relay\xa1";
 /// Their numbers.
 const CARRY: u8 = 0;
 const CARRIED: u8 = 1;
-
-const FALSE: u8 = 0xf4;
-const TRUE: u8 = 0xf5;
 
 /// How the outcome of a command that was carried out begins, and the replies that most have.
 const REPLIED: &[u8] = b"\xa1\x67Replied";
@@ -119,7 +116,7 @@ impl Reader<'_> {
             words.push(self.slice()?);
         }
         self.expect(&[2])?;
-        let write = self.byte().filter(|byte| [FALSE, TRUE].contains(byte))? == TRUE;
+        let write = self.boolean()?;
         self.expect(&[3])?;
         Some(Request { range, words: words.into(), write, session: self.number(0)? })
     }

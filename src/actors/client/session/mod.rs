@@ -22,6 +22,7 @@ mod pubsub;
 mod read_ahead;
 mod reading;
 mod reply_cache;
+mod round;
 mod scripting;
 mod server;
 mod statistics;
@@ -71,7 +72,7 @@ pub use topology::Announce;
 use topology::Notices;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
-const MAX_BATCH_COMMANDS: usize = 256;
+const MAX_BATCH_COMMANDS: usize = crate::messages::forwarding::MAX_BATCH_COMMANDS;
 
 /// No more commands are executed while this much output waits.
 const MAX_UNREAD_BYTES: usize = 256 << 10;
@@ -450,6 +451,8 @@ impl ActorFuture<Session> for Settling {
         let numbered = session.reply_inbox.take(task.waker(), |place, reply| {
             session.batch.answer_later(place, reply);
         });
+        // During a round, these replies wait to be written together with those of the bundles.
+        let numbered = numbered && session.bundles.is_none();
         if numbered | std::mem::take(&mut session.answered) | std::mem::take(&mut session.write_deferred) {
             session.settle(context);
         }

@@ -1,9 +1,9 @@
 //! Takes the commands of one read, in order, and starts each on the cheapest of three routes.
 //!
 //! 1. *Direct* (`direct`): a data command for a range of this worker runs from the input buffer, and replies in place.
-//! 2. *Bundled* (`bundles`): data commands for the node's other workers travel there as raw bytes, and run directly there.
-//! 3. *Parsed* (`dispatch`): a connection command is answered by the session. Anything else becomes requests for the router: a key of
-//!    another node, keys in several slots, a very large command, or a command that a store declined.
+//! 2. *Bundled* (`round`, `bundles`): data commands for other workers and other nodes travel there as raw bytes, and run directly there.
+//! 3. *Parsed* (`dispatch`): a connection command is answered by the session. Anything else becomes requests for the router: keys in
+//!    several slots, a very large command, or a command that a store declined.
 //!
 //! The route is chosen per command. The one ordering rule is that a command never overtakes a request of its session for the same range.
 
@@ -89,7 +89,7 @@ impl Session {
             return 0;
         }
         let mut consumed = self.execute_direct(input, turn);
-        if consumed < input.len() && self.node.workers > 1 && turn.commands >= turn.unbundled_until && self.has_room() {
+        if consumed < input.len() && turn.commands >= turn.unbundled_until && self.has_room() {
             consumed += self.send_bundles(&input[consumed..], turn, context);
         }
         if consumed > 0 {

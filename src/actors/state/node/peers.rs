@@ -41,7 +41,7 @@ impl Node {
                 offer(&self.actors().ownership, ownership::Input::Peer { from, incarnation, message })
             }
             PeerMessage::Monitoring(message) => self.offer_monitoring(from, message),
-            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::PubSub(_) => {
+            PeerMessage::Chain(_) | PeerMessage::Relay(_) | PeerMessage::Batch(_) | PeerMessage::PubSub(_) => {
                 unreachable!("not a control plane message")
             }
         }

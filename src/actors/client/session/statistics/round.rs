@@ -38,13 +38,19 @@ impl RoundTimes {
         first_write: Option<u32>,
     ) -> Self {
         let latency_ns = nanos_between(start, end);
-        let measured: u64 = returned.iter().flatten().flat_map(|bundle| &bundle.costs).map(|cost| cost.nanos).sum();
+        let answers = returned.iter().flatten().flat_map(|bundle| &bundle.answers);
+        let measured = answers.fold(0_u64, |sum, (_, cost)| sum.saturating_add(cost.nanos));
         Self {
             input,
             latency_ns,
             culprit: first_write.unwrap_or(0),
             unexplained_ns: latency_ns.saturating_sub(measured),
         }
+    }
+
+    /// The commands of the round.
+    pub fn input(&self) -> &[u8] {
+        &self.input
     }
 }
 
@@ -53,7 +59,8 @@ impl Session {
     #[inline]
     pub(in super::super) fn record_bundled(&self, round: &RoundTimes, sent: Sent, reply: Summary, cost: Cost) {
         self.worker.activity().count_lookups(cost.lookups);
-        let blame_ns = Some(cost.nanos + if sent.start == round.culprit { round.unexplained_ns } else { 0 });
+        let blame_ns =
+            Some(cost.nanos.saturating_add(if sent.start == round.culprit { round.unexplained_ns } else { 0 }));
         let (command, request_bytes) = (sent.command, sent.length as usize);
         self.record(Measurement { command, request_bytes, reply, latency_ns: round.latency_ns, blame_ns }, || {
             let mut arguments = ArgList::new();

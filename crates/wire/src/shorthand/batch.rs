@@ -1,0 +1,120 @@
+//! Batches of forwarded commands, and their replies if all of them are encoded.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{FALSE, FIELDS, LIST, Reader, TRUE, put_bytes, put_number};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+
+/// How both messages begin.
+pub(super) const BATCH: &[u8] = b"\xa1\x65Batch\xa1";
+
+/// The name of each variant, and the start of its first field.
+const COMMANDS: &[u8] = b"\x68Commands\xa5\x00";
+const REPLIES: &[u8] = b"\x67Replies\xa5\x00";
+
+/// The fields of most replies after their length: no time, and no lookups.
+const NO_COST: &[u8] = &[1, 0, 2, LIST + 2, 0, 0];
+
+/// The last field of the replies, without any values.
+const NO_VALUES: &[u8] = &[4, LIST];
+
+/// Reads a frame that begins with [`BATCH`]. The message shares the frame's memory.
+pub(super) fn read(frame: &Bytes) -> Option<BatchMessage> {
+    let mut reader = Reader { bytes: frame, place: BATCH.len() };
+    let message = match reader.takes(COMMANDS) {
+        true => BatchMessage::Commands(reader.command_batch()?),
+        false => BatchMessage::Replies(reader.batch_replies()?),
+    };
+    reader.is_at_end().then_some(message)
+}
+
+/// Appends a message, unless it has replies that are not encoded.
+pub(super) fn write(message: &BatchMessage, buffer: &mut BytesMut) -> bool {
+    match message {
+        BatchMessage::Commands(batch) => put_command_batch(buffer, batch),
+        BatchMessage::Replies(replies) if replies.values.is_empty() => put_batch_replies(buffer, replies),
+        BatchMessage::Replies(_) => return false,
+    }
+    true
+}
+
+fn put_command_batch(buffer: &mut BytesMut, batch: &CommandBatch) {
+    let boolean = |value| if value { TRUE } else { FALSE };
+    buffer.put_slice(BATCH);
+    buffer.put_slice(COMMANDS);
+    put_number(buffer, 0, batch.id);
+    buffer.put_u8(1);
+    put_number(buffer, 0, batch.database.into());
+    buffer.put_slice(&[2, boolean(batch.is_resp3), 3, boolean(batch.counts_lookups), 4]);
+    put_bytes(buffer, &batch.commands);
+}
+
+fn put_batch_replies(buffer: &mut BytesMut, batch: &BatchReplies) {
+    buffer.put_slice(BATCH);
+    buffer.put_slice(REPLIES);
+    put_number(buffer, 0, batch.id);
+    buffer.put_u8(1);
+    put_bytes(buffer, &batch.positions);
+    buffer.put_u8(2);
+    put_number(buffer, LIST, batch.replies.len() as u64);
+    batch.replies.iter().for_each(|info| put_reply_info(buffer, *info));
+    buffer.put_u8(3);
+    put_bytes(buffer, &batch.encoded);
+    buffer.put_slice(NO_VALUES);
+}
+
+fn put_reply_info(buffer: &mut BytesMut, ReplyInfo { length, nanos, lookups: (hits, misses) }: ReplyInfo) {
+    buffer.put_slice(&[FIELDS + 3, 0]);
+    put_number(buffer, 0, length.into());
+    if (nanos, hits, misses) == (0, 0, 0) {
+        return buffer.put_slice(NO_COST);
+    }
+    buffer.put_u8(1);
+    put_number(buffer, 0, nanos);
+    buffer.put_slice(&[2, LIST + 2]);
+    put_number(buffer, 0, hits.into());
+    put_number(buffer, 0, misses.into());
+}
+
+impl Reader<'_> {
+    fn command_batch(&mut self) -> Option<CommandBatch> {
+        let id = self.number(0)?;
+        self.expect(&[1])?;
+        let database = u8::try_from(self.number(0)?).ok()?;
+        self.expect(&[2])?;
+        let is_resp3 = self.boolean()?;
+        self.expect(&[3])?;
+        let counts_lookups = self.boolean()?;
+        self.expect(&[4])?;
+        Some(CommandBatch { id, database, is_resp3, counts_lookups, commands: self.slice()? })
+    }
+
+    fn batch_replies(&mut self) -> Option<BatchReplies> {
+        self.expect(REPLIES)?;
+        let id = self.number(0)?;
+        self.expect(&[1])?;
+        let positions = self.slice()?;
+        self.expect(&[2])?;
+        let replies = self.list(Self::reply_info)?;
+        self.expect(&[3])?;
+        let encoded = self.slice()?;
+        self.expect(NO_VALUES)?;
+        Some(BatchReplies { id, positions, replies, encoded, values: Vec::new() })
+    }
+
+    fn reply_info(&mut self) -> Option<ReplyInfo> {
+        self.expect(&[FIELDS + 3, 0])?;
+        let length = self.small_number()?;
+        if self.takes(NO_COST) {
+            return Some(ReplyInfo { length, ..ReplyInfo::default() });
+        }
+        self.expect(&[1])?;
+        let nanos = self.number(0)?;
+        self.expect(&[2, LIST + 2])?;
+        Some(ReplyInfo { length, nanos, lookups: (self.small_number()?, self.small_number()?) })
+    }
+
+    fn small_number(&mut self) -> Option<u32> {
+        u32::try_from(self.number(0)?).ok()
+    }
+}

@@ -1,0 +1,170 @@
+//! Commands that are forwarded in batches, and faults while a batch is in flight.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::{JoinHandle, spawn_local};
+
+use super::client::Connection;
+use super::tests::{key_headed_by, replace, scenario};
+use super::world::{Plan, WELL_WITHIN, World, play};
+use crate::actors::runtime::faults::{Fault, Target};
+use crate::messages::client::Reply;
+use crate::messages::peer::PROTOCOL;
+use crate::settings::OnTerm;
+use crate::sim::network::Host;
+use crate::sim::world::Told;
+use crate::types::FeatureLevel;
+
+const IDLE: Plan = Plan { clients: 0, ..Plan::USUAL };
+
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Long enough for heads to be spread over the nodes.
+const SPREADING: Duration = Duration::from_secs(5);
+
+/// Long enough for a batch to be sent, and too short for anyone to be suspected.
+const MOMENT: Duration = Duration::from_millis(40);
+
+fn commands(lines: &[String]) -> Vec<Vec<Bytes>> {
+    lines.iter().map(|line| line.split(' ').map(|it| Bytes::from(it.to_owned())).collect()).collect()
+}
+
+/// A value, or the code of an error.
+fn shown(told: &Told) -> String {
+    match told {
+        Told::Reply(Reply::Error(text)) => text.split(' ').next().unwrap_or_default().to_owned(),
+        Told::Reply(Reply::Bulk(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+        Told::Reply(Reply::Integer(number)) => number.to_string(),
+        other => format!("{other:?}"),
+    }
+}
+
+async fn connect(world: &World) -> Connection {
+    Connection::to(&world.network, 0, world.servers[0].settings.client.listen).await.expect("it listens")
+}
+
+/// Sends a pipeline to the first node, and does not wait for the replies.
+async fn send(world: &World, lines: &[String]) -> JoinHandle<Vec<String>> {
+    let (mut connection, commands) = (connect(world).await, commands(lines));
+    spawn_local(async move { connection.ask(commands, PATIENCE).await.iter().map(shown).collect() })
+}
+
+async fn replies(world: &mut World, pipeline: JoinHandle<Vec<String>>) -> Result<Vec<String>, String> {
+    world.until("the pipeline is answered", WELL_WITHIN, |_| pipeline.is_finished()).await?;
+    pipeline.await.map_err(|error| error.to_string())
+}
+
+async fn ask(world: &mut World, lines: &[String]) -> Result<Vec<String>, String> {
+    let pipeline = send(world, lines).await;
+    replies(world, pipeline).await
+}
+
+/// A key with the value 1 on each of the three nodes.
+async fn counters(world: &mut World) -> Result<[String; 3], String> {
+    world.pass(SPREADING).await?;
+    let mut keys = [const { String::new() }; 3];
+    for (index, key) in keys.iter_mut().enumerate() {
+        *key = key_headed_by(world, &format!("n{}", index + 1), |_| true).await;
+        assert_eq!(ask(world, &[format!("INCR {key}")]).await?, ["1"]);
+    }
+    Ok(keys)
+}
+
+/// Whether a read of another node's key is answered while the router stands still.
+async fn bypasses_the_router(world: &mut World) -> Result<bool, String> {
+    world.pass(SPREADING).await?;
+    let key = key_headed_by(world, "n2", |_| true).await;
+    world.servers[0].node().expect("it runs").faults.inject(Target::Router, Fault::Stall(MOMENT * 10));
+    world.pass(MOMENT).await?;
+    let read = send(world, &[format!("GET {key}")]).await;
+    world.pass(MOMENT * 2).await?;
+    let is_answered = read.is_finished();
+    assert_eq!(replies(world, read).await?, ["Reply(Null)"]);
+    Ok(is_answered)
+}
+
+#[test]
+fn batches_are_used_once_the_last_node_supports_them() {
+    let older = (PROTOCOL.0, FeatureLevel::BATCHED_FORWARDING.protocol_version() - 1);
+    let upgrade = async |world: &mut World| {
+        world.servers.iter_mut().for_each(|server| server.versions = older);
+        world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await?;
+        for index in 0..3 {
+            assert!(!bypasses_the_router(world).await?, "{index} of 3 nodes are upgraded");
+            replace(world, index, PROTOCOL).await?;
+            world.until("the mesh is whole again", WELL_WITHIN, World::is_whole).await?;
+        }
+        assert!(bypasses_the_router(world).await?);
+        world.recover().await
+    };
+    play(7, |_| Plan { workers: 1, ..IDLE }, upgrade).unwrap_or_else(|why| panic!("{why}"));
+}
+
+#[test]
+fn a_killed_head_makes_only_its_own_writes_uncertain() {
+    scenario(IDLE, async |world| {
+        let [local, healthy, doomed] = counters(world).await?;
+        world.servers[2].pause(true);
+        let lines = [("GET", &doomed), ("GET", &local), ("INCR", &doomed), ("GET", &healthy), ("GET", &doomed)];
+        let pipeline = send(world, &lines.map(|(name, key)| format!("{name} {key}"))).await;
+        world.pass(MOMENT).await?;
+        world.servers[2].kill();
+        // The first read cannot be sent again: it might see the write after it.
+        assert_eq!(replies(world, pipeline).await?, ["TRYAGAIN", "1", "UNCERTAIN", "1", "1"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_with_the_link_is_not_sent_again() {
+    scenario(IDLE, async |world| {
+        let [_, _, key] = counters(world).await?;
+        world.network.cut(Host(2), Host(0));
+        let pipeline = send(world, &[format!("INCR {key}"), format!("GET {key}")]).await;
+        world.pass(MOMENT).await?;
+        world.network.break_some(Host(2), 4);
+        world.network.heal();
+        assert_eq!(replies(world, pipeline).await?, ["UNCERTAIN", "2"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn reads_at_a_frozen_head_follow_the_failover() {
+    scenario(IDLE, async |world| {
+        let keys = counters(world).await?;
+        world.servers[2].pause(true);
+        let reads = [format!("GET {}", keys[2]), format!("GET {}", keys[1]), format!("EXISTS {}", keys[2])];
+        assert_eq!(ask(world, &reads).await?, ["1", "1", "1"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn pipelines_keep_their_order_while_ranges_move() {
+    const KEYS: usize = 32;
+    scenario(Plan { servers: 4, on_term: OnTerm::Leave, ..IDLE }, async |world| {
+        world.pass(SPREADING).await?;
+        let (mut connection, is_done) = (connect(world).await, Rc::new(Cell::new(false)));
+        let lines: Vec<String> = (0..2 * KEYS).map(|number| format!("INCR moving:{}", number % KEYS)).collect();
+        let stop = is_done.clone();
+        let client = spawn_local(async move {
+            let mut counts = [0; KEYS];
+            while !stop.get() {
+                for (number, told) in connection.ask(commands(&lines), PATIENCE).await.iter().enumerate() {
+                    counts[number % KEYS] += 1;
+                    assert_eq!(*told, Told::Reply(Reply::Integer(counts[number % KEYS])));
+                }
+            }
+            counts.map(|count| count.to_string()).to_vec()
+        });
+        world.servers[3].terminate();
+        world.until("it has left", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
+        is_done.set(true);
+        assert_ne!(replies(world, client).await?[0], "0");
+        Ok(())
+    });
+}

@@ -1,0 +1,99 @@
+//! Finds where a session sends the bundled commands of a range: to a worker of this node, or to another node.
+//!
+//! A route is a guess from the dictionary. The store that receives the command decides whether it may run it.
+
+use crate::machines::dictionary::Dictionary;
+use crate::messages::ownership::Holder;
+use crate::types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
+
+/// The receiver of a bundle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// A worker of this node.
+    Worker(usize),
+    Peer(Peer),
+}
+
+/// Another node, in the incarnation that the dictionary lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+}
+
+/// Where the commands of one range can run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Route {
+    /// The index of the head in [`Routes::destinations`]. None if no bundle can reach it.
+    pub head: Option<u16>,
+    /// The index of a worker of this node whose replica is not the head, and may serve reads.
+    pub replica: Option<u16>,
+}
+
+/// The routes of one dictionary version, each computed on first use. They take far less of the CPU cache than the chains.
+pub struct Routes {
+    me: NodeId,
+    workers: usize,
+    version: Version,
+    by_range: Vec<Option<Route>>,
+    /// This node's workers by their numbers, then the peers that a route names.
+    destinations: Vec<Destination>,
+}
+
+impl Routes {
+    pub fn new(me: NodeId, workers: usize) -> Self {
+        let destinations = (0..workers).map(Destination::Worker).collect();
+        Self { me, workers, version: Version(0), by_range: Vec::new(), destinations }
+    }
+
+    /// Forgets the routes of any other dictionary.
+    #[inline]
+    pub fn adopt(&mut self, dictionary: &Dictionary) {
+        if self.version != dictionary.version {
+            self.version = dictionary.version;
+            self.by_range.clear();
+            self.by_range.resize(dictionary.chains.len(), None);
+            self.destinations.truncate(self.workers);
+        }
+    }
+
+    /// The route of a range in the adopted dictionary.
+    #[inline]
+    pub fn of(&mut self, range: RangeId, dictionary: &Dictionary) -> Route {
+        match self.by_range.get(usize::from(range.0)) {
+            Some(Some(route)) => *route,
+            Some(None) => self.compute(range, dictionary),
+            None => Route::default(),
+        }
+    }
+
+    #[inline]
+    pub fn destination(&self, index: u16) -> Destination {
+        self.destinations[usize::from(index)]
+    }
+
+    #[cold]
+    fn compute(&mut self, range: RangeId, dictionary: &Dictionary) -> Route {
+        let (chain, worker) = (dictionary.chain(range), range.worker(self.workers) as u16);
+        let serves_here = |holder: &Holder| holder.node == self.me && holder.state.serves();
+        let is_readable = dictionary.settings.read_any.is_some() && chain.holders.iter().skip(1).any(serves_here);
+        let head = chain.head().and_then(|head| match head.node == self.me {
+            true => Some(worker),
+            false => self.index_of_peer(head, dictionary),
+        });
+        *self.by_range[usize::from(range.0)].insert(Route { head, replica: is_readable.then_some(worker) })
+    }
+
+    fn index_of_peer(&mut self, head: &Holder, dictionary: &Dictionary) -> Option<u16> {
+        let Holder { node, incarnation, .. } = *head;
+        if dictionary.feature_level() < FeatureLevel::BATCHED_FORWARDING || dictionary.is_dead(node, incarnation) {
+            return None;
+        }
+        let peer = Destination::Peer(Peer { node, incarnation });
+        let index = self.destinations.iter().position(|known| *known == peer).unwrap_or_else(|| {
+            self.destinations.push(peer);
+            self.destinations.len() - 1
+        });
+        u16::try_from(index).ok()
+    }
+}
