@@ -28,7 +28,7 @@ use crate::actors::runtime::read_batching;
 use crate::io::clock;
 use crate::io::streams::Stream;
 use crate::messages::peer::PROTOCOL;
-use crate::types::{Instant, Now};
+use crate::types::{FeatureLevel, Instant, Now};
 
 /// The world in which a node runs.
 #[derive(Clone)]
@@ -140,6 +140,11 @@ impl Environment {
             #[cfg(test)]
             Self::Simulated(simulated) => simulated.versions(),
         }
+    }
+
+    /// The highest feature level that this build supports.
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel::of_protocol_version(self.versions().1).min(FeatureLevel::HIGHEST)
     }
 
     pub fn signals(&self) -> io::Result<Signals> {

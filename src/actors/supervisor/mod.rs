@@ -85,7 +85,8 @@ impl Supervisor {
             );
         }
         let mesh = MeshId(u128::from_be_bytes(node.environment.random()));
-        let mut dictionary = Dictionary::found(mesh, node.settings.mesh_settings(), node.me.clone());
+        let level = node.environment.feature_level();
+        let mut dictionary = Dictionary::found_at(level, mesh, node.settings.mesh_settings(), node.me.clone());
         dictionary.peer_key = Some(PeerKey(node.environment.random()));
         let journal = self.journal();
         let first = election::founding(&dictionary);

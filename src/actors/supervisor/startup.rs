@@ -98,6 +98,7 @@ pub fn start_election(node: &Arc<Node>, control: &Thread, journal: Journal, reco
         // Set before the first publication, because the links that it starts report to this address.
         shared.set_election(context.address().recipient());
         let machine = election::Election::new(config, recovered, shared.now()).with_incarnation(shared.me.incarnation);
+        let machine = machine.with_feature_level(shared.environment.feature_level());
         Election::new(shared, machine, journal, context.address())
     });
     #[cfg(test)]
