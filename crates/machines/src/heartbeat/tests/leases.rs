@@ -16,7 +16,7 @@ fn a_member_grants_to_the_listed_head_alone_and_remembers_its_promise() {
 
     // The chain goes to two alone; the promise to one is told with the version that takes it away.
     let adopted = adoption(&node.publish(published(2, &[chain(&[TWO], 2), chain(&[THREE], 1)], None, TWO)));
-    assert_eq!(adopted.promises, BTreeMap::from([(ONE, ms(10_525))]));
+    assert_eq!(adopted.promises, BTreeMap::from([(ONE, ms(10_000) + Duration::from_micros(472_500))]));
     node.until(ms(10_600));
     let adopted = adoption(&node.publish(published(3, &[chain(&[TWO], 2), chain(&[THREE], 3)], None, TWO)));
     assert_eq!(adopted.promises, BTreeMap::new(), "it has run out");
@@ -182,4 +182,11 @@ fn silent_after_follows_the_commander_that_was_heard() {
 
     let next = with_give_up(published(2, &[chain(&[ONE, TWO], 1)], Some(ONE), TWO), None);
     assert_eq!(leases(&node.publish(next)).expect("told").silent_after, None, "the setting may change");
+}
+
+#[test]
+fn a_grantor_waits_out_a_full_failure_timeout_while_older_nodes_may_hold_its_lease() {
+    let level = keyval_types::FeatureLevel::OBSERVABILITY;
+    let dictionary = Dictionary::found_at(level, MeshId(7), MeshSettings::default(), member(ONE).node);
+    assert_eq!(promise_length(&dictionary), Duration::from_millis(525));
 }
