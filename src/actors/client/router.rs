@@ -10,6 +10,7 @@ use std::sync::Arc;
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_messages::cross_range::Report;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::client::session::Session;
@@ -68,6 +69,11 @@ pub struct Query {
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Answers(pub Vec<(u32, Reply)>);
+
+/// The cost of a cross-range transaction. It precedes the reply to the request at this position.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Coordinated(pub u32, pub Report);
 
 /// A request of a blocking command, which names its router session itself.
 #[derive(Debug, Message)]
@@ -145,6 +151,13 @@ impl Router {
         match self.answers.last_mut() {
             Some((last, answers)) if *last == ticket => answers.push((place, reply)),
             _ => self.answers.push((ticket, vec![(place, reply)])),
+        }
+    }
+
+    fn on_coordinated(&self, ticket: u64, place: u32, report: Report) {
+        self.node.activity.transactions.record(report);
+        if let Some(PendingBatch { reply_to: ReplyTo::Session(session), .. }) = self.pending.get(&ticket) {
+            deliver(session, Coordinated(place, report));
         }
     }
 
@@ -295,7 +308,7 @@ impl MachineActor for Router {
                 }
             }
             Effect::Answer { ticket, place, reply } => self.buffer_reply(ticket, place, reply),
-            Effect::Coordinated { .. } => {}
+            Effect::Coordinated { ticket, place, report } => self.on_coordinated(ticket, place, report),
             Effect::CreateRange(range) => {
                 offer(&self.node.actors().ownership, ownership::Input::CreateRange(range));
             }

@@ -6,6 +6,7 @@
 mod counters;
 mod hot_keys;
 mod logs;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -19,11 +20,13 @@ use crate::commands::statistics::{CommandId, CommandStats, Config, Histogram, Lo
 use crate::messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
 pub use counters::WorkerActivity;
 pub use logs::Logs;
+pub use transactions::TransactionCounters;
 
 pub struct NodeActivity {
     /// One per worker.
     pub workers: Vec<WorkerActivity>,
     pub logs: Logs,
+    pub transactions: TransactionCounters,
     /// Denied logins and commands, by the reason in `ACL LOG`.
     pub acl_denials: Mutex<BTreeMap<&'static str, u64>>,
     pub key_counts: Mutex<KeyCounts>,
@@ -36,6 +39,7 @@ impl NodeActivity {
         Self {
             workers: (0..workers).map(|_| WorkerActivity::default()).collect(),
             logs: Logs::new(config),
+            transactions: TransactionCounters::default(),
             acl_denials: Mutex::default(),
             key_counts: Mutex::default(),
             peak_bytes: AtomicU64::new(0),

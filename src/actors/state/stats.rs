@@ -23,6 +23,8 @@ pub struct WorkerStats {
     pub held_keys: AtomicU64,
     pub expired: AtomicU64,
     pub evicted: AtomicU64,
+    /// Commands that have waited for a cross-range transaction.
+    pub lock_waits: AtomicU64,
     /// Bytes of changes that are not archived yet.
     pub unarchived: AtomicU64,
     /// The number of those changes.

@@ -27,6 +27,7 @@ impl Worker {
     /// Called at each health check.
     pub fn count_if_due(&self) {
         self.count_transfers();
+        self.node.stats[self.number].lock_waits.store(self.store().lock_waits(), Ordering::Relaxed);
         self.count_if_older_than(MAX_AGE);
     }
 

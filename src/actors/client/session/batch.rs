@@ -318,6 +318,11 @@ impl Batch {
         Some(std::mem::replace(&mut self.requests, rest))
     }
 
+    /// The place of the command that a request belongs to, by the request's place among those submitted last.
+    pub fn command_of(&self, place: u32) -> Option<u32> {
+        self.places[self.submitted.clone()].get(place as usize).map(|(command, _)| *command)
+    }
+
     /// The answer to a request, by its place among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };

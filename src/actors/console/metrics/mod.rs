@@ -6,6 +6,7 @@ mod commands;
 mod mesh;
 mod output;
 mod process;
+mod transactions;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ impl Collector for NodeCollector {
         let (node, facts, out) = (&*self.0, facts(&self.0), &mut Output(encoder));
         process::encode(out, node, &facts)?;
         commands::encode(out, node, &facts)?;
+        transactions::encode(out, node)?;
         mesh::encode(out, node, &facts)
     }
 }

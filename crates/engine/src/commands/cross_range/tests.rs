@@ -1,1 +1,258 @@
-//! Tests.
+//! Compares transactions over several keyspaces with the same commands on one.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use keyval_messages::client::{WordList, Words};
+use keyval_types::{Database, KeyspaceEvents, Now};
+use proptest::prelude::*;
+
+use super::*;
+use crate::commands::scripting::Scripting;
+use crate::commands::transaction::exec_call;
+use crate::commands::{Args, ChangeLog, Options, ReplyWriter, Txn, arg_list};
+use crate::keyspace::{Amount, Keyspace, Ledger};
+
+const RANGES: usize = 4;
+const LAYOUT: Layout = Layout { sharded: RANGES, total: RANGES + 2, pin_zero: false, events: KeyspaceEvents::NONE };
+const NOW: Now = Now { instant: keyval_types::Instant(0), wall_ms: 1_000 };
+
+/// The ranges of a mesh, without locks or failures.
+#[derive(Default)]
+struct Mesh {
+    keyspaces: RefCell<BTreeMap<RangeId, Keyspace>>,
+    drafts: RefCell<BTreeMap<RangeId, Draft>>,
+    rounds: RefCell<usize>,
+}
+
+/// What other clients and the head may do between two steps: they take collection ids, and free some.
+fn disturb(keyspace: &mut Keyspace, round: usize) {
+    let (long, mut log) = ("x".repeat(2_000), ChangeLog::default());
+    let command: [&[u8]; 3] = [if round % 3 == 0 { b"DEL" } else { b"RPUSH" }, b"other", long.as_bytes()];
+    Txn::new(keyspace, &mut log, NOW).call(Args(&command));
+    log.commit_to(keyspace);
+    keyspace.sweep(Amount { keys: 100, bytes: usize::MAX }).iter().for_each(|change| keyspace.apply(change));
+}
+
+impl Ranges for Mesh {
+    fn run(&self, steps: Vec<(RangeId, Vec<Step>)>) -> Result<Vec<Vec<StepResult>>, Failure> {
+        let (mut keyspaces, mut drafts) = (self.keyspaces.borrow_mut(), self.drafts.borrow_mut());
+        let round = self.rounds.replace_with(|rounds| *rounds + 1);
+        let run = |(range, steps): (RangeId, Vec<Step>)| {
+            let (keyspace, draft) = (keyspaces.entry(range).or_default(), drafts.entry(range).or_default());
+            draft.lock(draft.missing(locks_of(&steps)), keyspace);
+            let (options, before) = (Options::default(), (keyspace.digest(), keyspace.record_count()));
+            let is_unchanged = &|_: &[u8], _| true;
+            let environment = Environment {
+                now: NOW,
+                options,
+                counts_reads: false,
+                audience: None,
+                out_of_memory: None,
+                is_unchanged,
+            };
+            let results = draft.run(&steps, (keyspace, &mut ChangeLog::default()), environment);
+            assert_eq!((keyspace.digest(), keyspace.record_count()), before, "a draft changed the keyspace");
+            if !draft.has_locked(b"other") {
+                disturb(keyspace, round);
+            }
+            results.map_err(Failure::Refused)
+        };
+        steps.into_iter().map(run).collect()
+    }
+
+    fn pause(&self) -> Result<(), Failure> {
+        self.rounds.replace_with(|rounds| *rounds + 1);
+        Ok(())
+    }
+}
+
+impl Mesh {
+    fn transact(&self, words: &[Bytes]) -> Reply {
+        let scripting = Scripting::on_coordinator(Arc::default(), None, false);
+        let result = execute((Args(&arg_list(words)), Database::ZERO), (LAYOUT, NOW), &scripting, self);
+        for (range, draft) in self.drafts.take().into_iter().filter(|_| result.is_ok()) {
+            let (mut keyspaces, mut log) = (self.keyspaces.borrow_mut(), ChangeLog::default());
+            let keyspace = keyspaces.entry(range).or_default();
+            apply(&draft.changes, &[], keyspace, &mut log);
+            log.commit_to(keyspace);
+        }
+        match result {
+            Ok(reply) | Err(Failure::Refused(reply)) => reply,
+            Err(failure) => panic!("{failure:?}"),
+        }
+    }
+
+    fn exec(&self, lines: &[impl AsRef<str>]) -> Reply {
+        self.transact(&exec(lines))
+    }
+}
+
+/// `LONG` stands for a value that makes a collection large.
+fn exec(lines: &[impl AsRef<str>]) -> Words {
+    let word = |word: &str| Bytes::from(word.replace("LONG", &"v".repeat(600)).replace('~', " "));
+    let command = |line: &str| line.split(' ').map(word).collect::<WordList>();
+    exec_request(Vec::new(), lines.iter().map(|line| command(line.as_ref())).collect())
+}
+
+fn exec_alone(keyspace: &mut Keyspace, lines: &[impl AsRef<str>]) -> Reply {
+    let (words, mut log, mut reply) = (exec(lines), ChangeLog::default(), ReplyWriter::building());
+    let mut txn = Txn::new(keyspace, &mut log, NOW);
+    txn.configure(Options { pinned: Some(Database::ZERO), ..Options::default() });
+    exec_call(Args(&arg_list(&words))).expect("an EXEC").run(&mut txn, &mut reply).expect("it is admitted");
+    log.commit_to(keyspace);
+    reply.take_value().expect("a reply")
+}
+
+const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "{a}f"];
+
+/// Each `K` is a key, and each `N` a digit.
+const TEMPLATES: &[&str] = &[
+    "SET K N",
+    "INCR K",
+    "APPEND K LONG",
+    "DEL K K",
+    "MSET K N K LONG",
+    "MSET K N K",
+    "MSETNX K N K N",
+    "MGET K K K",
+    "EXISTS K K",
+    "EXPIRE K 1N",
+    "RENAME K K",
+    "RENAMENX K K",
+    "COPY K K",
+    "COPY K K REPLACE",
+    "LCS K K",
+    "BITOP OR K K K",
+    "RPUSH K N N",
+    "RPUSH K NLONG NLONG N",
+    "LPOP K 9",
+    "LMOVE K K LEFT RIGHT",
+    "BLMOVE K K RIGHT LEFT 0",
+    "RPOPLPUSH K K",
+    "LMOVE K K UP LEFT",
+    "BLPOP K K K 0",
+    "BRPOP K K x",
+    "LMPOP 2 K K RIGHT COUNT 2",
+    "LMPOP 3 K K LEFT",
+    "SADD K N N",
+    "SADD K NLONG NLONG N",
+    "SMOVE K K N",
+    "SINTERSTORE K K K",
+    "SUNIONSTORE K K K",
+    "SDIFF K K",
+    "SINTERCARD 2 K K",
+    "ZADD K N N N NLONG N NLONG",
+    "ZUNIONSTORE K 2 K K",
+    "ZINTER 2 K K WITHSCORES",
+    "BZPOPMIN K K 0",
+    "ZMPOP 2 K K MAX",
+    "ZRANGESTORE K K 0 -1",
+    "HSET K N LONG NN LONG",
+    "HEXPIRE K 100 FIELDS 1 N",
+    "PFADD K N",
+    "PFMERGE K K K",
+    "PFCOUNT K K",
+    "RPUSH K a b c",
+    "SORT K BY * ALPHA GET * GET #",
+    "SORT K ALPHA STORE K",
+    "XADD K 1-* f LONG",
+    "XGROUP CREATE K g 0 MKSTREAM",
+    "XREAD COUNT 2 STREAMS K K 0 0",
+    "XREADGROUP GROUP g c STREAMS K K > >",
+    "EVAL redis.call('lpush',KEYS[1],'LONG')~return~redis.pcall('lmove',KEYS[1],ARGV[1],'left','left') 1 K K",
+];
+
+fn any_command() -> impl Strategy<Value = String> {
+    (prop::sample::select(TEMPLATES), prop::collection::vec(0..60_usize, 12)).prop_map(|(template, choices)| {
+        let mut choices = choices.into_iter().cycle();
+        let mut next = || choices.next().expect("it cycles");
+        let word = |word: &str| match word {
+            "K" => KEYS[next() % KEYS.len()].to_owned(),
+            "N" | "NN" | "1N" | "NLONG" => word.replacen('N', &(next() % 4).to_string(), 1),
+            other => other.to_owned(),
+        };
+        template.split(' ').map(word).collect::<Vec<_>>().join(" ")
+    })
+}
+
+fn contents() -> Vec<String> {
+    KEYS.iter().flat_map(|key| [format!("DUMP {key}"), format!("PTTL {key}")]).collect()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 96, rng_seed: proptest::test_runner::RngSeed::Fixed(8), ..ProptestConfig::default() })]
+
+    #[test]
+    fn transactions_over_several_ranges_behave_as_on_one_keyspace(
+        transactions in prop::collection::vec(prop::collection::vec(any_command(), 1..12), 1..12),
+    ) {
+        let (mesh, mut single) = (Mesh::default(), Keyspace::new());
+        for commands in transactions {
+            prop_assert_eq!(mesh.exec(&commands), exec_alone(&mut single, &commands), "{:?}", commands);
+            prop_assert_eq!(mesh.exec(&contents()), exec_alone(&mut single, &contents()), "{:?}", commands);
+        }
+    }
+}
+
+#[test]
+fn a_script_with_many_writes_to_one_range_goes_on_in_a_private_copy() {
+    let script = "for~i=1,300~do~redis.call('rpush','a',i..'LONG')~redis.call('sadd','{a}'..i%7,i..'LONG')~\
+                  if~i%50==0~then~redis.call('rename','{a}1','{a}f')~redis.call('lpop','b')~end~end";
+    let commands =
+        ["RPUSH a LONG LONG".to_owned(), "RPUSH b LONG LONG 1 2 3 4 5".to_owned(), format!("EVAL {script} 0")];
+    let (mesh, mut single) = (Mesh::default(), Keyspace::new());
+    for commands in [&commands[..2], &commands[2..], &contents()] {
+        assert_eq!(mesh.exec(commands), exec_alone(&mut single, commands));
+    }
+}
+
+#[test]
+fn a_long_computation_pauses() {
+    let mesh = Mesh::default();
+    let reply = mesh.exec(&["EVAL local~n=0~for~i=1,2000000~do~n=n+1~end~return~n 0"]);
+    assert_eq!(reply, Reply::Array(vec![Reply::Integer(2_000_000)]));
+    assert!(*mesh.rounds.borrow() >= 4, "{:?} pauses", mesh.rounds);
+}
+
+#[test]
+fn collections_keep_their_elements_across_a_flush_and_between_databases() {
+    let mesh = Mesh::default();
+    mesh.exec(&["RPUSH a LONG LONG 1", "SELECT 1", "SADD s LONG1 LONG2", "SELECT 2", "HSET h f LONG g LONG"]);
+    mesh.exec(&[
+        "MOVE a 1",
+        "SWAPDB 1 2",
+        "SELECT 2",
+        "COPY a b DB 0",
+        "RPUSH c LONG LONG",
+        "SELECT 1",
+        "SADD t LONG1 LONG2",
+    ]);
+    let sizes = mesh.exec(&[
+        "EXISTS a", "LLEN b", "SELECT 1", "HLEN h", "SCARD t", "EXISTS s", "SELECT 2", "LLEN a", "SCARD s", "LLEN c",
+    ]);
+    assert_eq!(sizes, Reply::Array([0, 3, 2, 2, 0, 3, 2, 2].map(Reply::Integer).into()));
+}
+
+#[test]
+fn a_flush_keeps_the_ledger() {
+    let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
+    log.put_ledger(Ledger::Decisions, b"id", b"value");
+    log.commit_to(&mut keyspace);
+    exec_alone(&mut keyspace, &["SET a 1", "FLUSHDB"]);
+    assert_eq!((keyspace.len(), keyspace.orphan_count()), (0, 0));
+    assert_eq!(keyspace.ledger_get(Ledger::Decisions, b"id"), Some(&b"value"[..]));
+}
+
+#[test]
+fn a_script_is_confined_only_after_a_run_and_never_after_an_escape() {
+    let (confinement, script) = (Confinement::default(), Args(&[b"EVALSHA", b"abc", b"0"]));
+    assert!(!confinement.is_confined(script));
+    confinement.record(Args(&[b"EVALSHA", b"abc@7", b"0"]), &Reply::ok());
+    assert!(confinement.is_confined(script));
+    confinement.record(script, &Reply::error(ESCAPE));
+    confinement.record(script, &Reply::ok());
+    assert!(!confinement.is_confined(script));
+}

@@ -2,6 +2,8 @@
 //!
 //! If some are not cheap, only those share it. `EXEC` itself is logged if it is slow and no share is.
 
+use bytes::Bytes;
+
 use super::{Measurement, Session, Summary};
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
@@ -24,15 +26,19 @@ impl Queued {
         });
         commands.collect()
     }
+
+    pub fn to_logged(&self, excerpts: &[u8]) -> Vec<Bytes> {
+        self.excerpt.to_logged(excerpts)
+    }
 }
 
 impl Session {
-    /// Counts the commands that `EXEC` has run. Returns the blame of `EXEC`.
+    /// Counts the commands that `EXEC` has run, and shares the blame among them if there is any. Returns the blame of `EXEC`.
     pub(super) fn record_queued(
         &self,
         queued: &[Queued],
         replies: &[Reply],
-        (latency_ns, blame_ns): (u64, u64),
+        (latency_ns, blame_ns): (u64, Option<u64>),
         excerpts: &[u8],
     ) -> Option<u64> {
         let costly = queued.iter().filter(|queued| !queued.command.is_cheap).count();
@@ -47,10 +53,10 @@ impl Session {
                 request_bytes: *request_bytes,
                 reply: Summary::of(reply),
                 latency_ns: share(latency_ns),
-                blame_ns: Some(share(blame_ns)),
+                blame_ns: blame_ns.map(share),
             };
             self.record(measurement, || excerpt.to_logged(excerpts));
         }
-        (!self.node.activity.logs.is_slow(blame_ns / sharers)).then_some(blame_ns)
+        blame_ns.filter(|blame_ns| !self.node.activity.logs.is_slow(blame_ns / sharers))
     }
 }

@@ -7,10 +7,13 @@
 
 use std::cell::RefCell;
 
+use actix::{Context, Handler};
 use bytes::Bytes;
+use keyval_messages::cross_range::Report;
 
 use super::exec::Queued;
 use super::{Measurement, Session, Summary, nanos_between};
+use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::batch::Known;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
@@ -55,6 +58,8 @@ struct Command {
     own_ns: u64,
     /// The commands of its transaction, if it is `EXEC`.
     queued: Option<Box<[Queued]>>,
+    /// Present if it ran as a cross-range transaction.
+    report: Option<Box<Report>>,
 }
 
 struct Current {
@@ -95,7 +100,16 @@ impl Session {
     ) {
         let in_flight = self.in_flight();
         let (excerpt, started) = (Excerpt::new(arguments, &mut in_flight.excerpts), Some(started));
-        in_flight.waiting.push(Command { metered, request_bytes, excerpt, place, started, own_ns, queued: None });
+        in_flight.waiting.push(Command {
+            metered,
+            request_bytes,
+            excerpt,
+            place,
+            started,
+            own_ns,
+            queued: None,
+            report: None,
+        });
         in_flight.submitted = None;
     }
 
@@ -114,6 +128,7 @@ impl Session {
             started: (!is_queued).then(|| self.node.environment.instant()),
             own_ns: 0,
             queued: is_exec.then(|| Queued::all(&self.transaction, &self.worker, excerpts)),
+            report: None,
         };
         let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
         self.in_flight().current = Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
@@ -245,7 +260,10 @@ impl Session {
     fn record_command(&self, command: &Command, reply: Known<'_>, (latency_ns, blame_ns): (u64, u64), excerpts: &[u8]) {
         let blame_ns = match (&command.queued, reply) {
             (Some(queued), Known::Value(Reply::Array(replies))) => {
-                self.record_queued(queued, replies, (latency_ns, blame_ns), excerpts)
+                // A cross-range transaction is slow as a whole, so the log shows its `EXEC`.
+                let shared_ns = Some(blame_ns).filter(|_| command.report.is_none());
+                self.record_queued(queued, replies, (latency_ns, shared_ns), excerpts)
+                    .or(command.report.as_ref().map(|_| blame_ns))
             }
             (Some(_), Known::Value(Reply::Error(text))) if text.starts_with("EXECABORT ") => None,
             _ => Some(blame_ns),
@@ -256,6 +274,31 @@ impl Session {
         };
         let measurement =
             Measurement { command: command.metered, request_bytes: command.request_bytes, reply, latency_ns, blame_ns };
-        self.record(measurement, || command.excerpt.to_logged(excerpts));
+        self.record(measurement, || {
+            let mut arguments = command.excerpt.to_logged(excerpts);
+            if let Some(report) = &command.report {
+                arguments.extend(command.queued.iter().flatten().take(1).flat_map(|first| first.to_logged(excerpts)));
+                arguments.push(describe(report));
+            }
+            arguments
+        });
+    }
+}
+
+/// The last argument of a cross-range transaction in the logs.
+fn describe(Report { ranges, restarts, waits, waited, .. }: &Report) -> Bytes {
+    format!("(cross-range: ranges={ranges} restarts={restarts} lock_waits={waits} waited_us={})", waited.as_micros())
+        .into()
+}
+
+impl Handler<Coordinated> for Session {
+    type Result = ();
+
+    fn handle(&mut self, Coordinated(place, report): Coordinated, _: &mut Context<Self>) {
+        let place = self.batch.command_of(place);
+        let mut waiting = self.in_flight.iter_mut().flat_map(|in_flight| &mut in_flight.waiting);
+        if let Some(command) = waiting.find(|command| Some(command.place) == place) {
+            command.report = Some(Box::new(report));
+        }
     }
 }
