@@ -177,7 +177,8 @@ fn every_command_is_found_by_its_name_and_has_a_handler() {
         let reply = execute(&mut Keyspace::new(), at(0), &arguments).reply;
         // Many commands of the data types need a keyword or an existing key. A missing handler panics either way.
         let needs_stored_script = matches!(command.name, "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro");
-        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script;
+        let needs_coordinator = command.work.level == FeatureLevel::CROSS_RANGE;
+        let may_refuse = command.work.level == FeatureLevel::DATA_TYPES || needs_stored_script || needs_coordinator;
         assert!(may_refuse || !matches!(reply, Reply::Error(_)), "{}: {reply:?}", command.name);
     }
 }

@@ -12,7 +12,8 @@ use keyval_types::RangeId;
 use super::Failure;
 use super::executor::{Command, Executor, malformed};
 use super::parts::{owned, with_keys};
-use crate::commands::{Join, KeyMap, errors};
+use crate::commands::{Join, KeyMap, errors, execute};
+use crate::keyspace::Keyspace;
 
 fn is_error(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(_))
@@ -51,7 +52,11 @@ impl Executor<'_> {
 
     /// `BLPOP`, `LMPOP` and their like: the same command for one key after the other, until one has an element.
     pub(super) fn pop_first(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
-        let mut reply = Reply::NullArray;
+        // Without data the command finds nothing, or reports its malformed arguments.
+        let mut reply = execute(&mut Keyspace::new(), self.now, &owned(&command.call.args)).reply;
+        if is_error(&reply) {
+            return Ok(reply);
+        }
         for (number, key) in command.call.keys().enumerate() {
             reply = self.reply(map.range_of(key), command.step(with_keys(command.call, &[number])))?;
             if !is_null(&reply) {

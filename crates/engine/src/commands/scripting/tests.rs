@@ -39,10 +39,11 @@ fn writes_stay_after_an_error_and_are_rolled_back_after_a_stop() {
 }
 
 #[test]
-fn an_undeclared_key_must_be_in_the_range_of_the_script() {
+fn a_script_that_leaves_its_range_is_rolled_back_even_in_pcall() {
     let rules =
         CallRules { scope: KeyScope::Shard { range: RangeId::of_key(b"a", 16), ranges: 16 }, ..CallRules::default() };
-    assert_fails(rules, "redis.call('set', '{a}1', 1) redis.call('set', 'b', 1)", "CROSSSLOT Script attempted", 1);
+    assert_fails(rules, "redis.call('set', '{a}1', 1) redis.pcall('set', 'b', 1)", "CROSSSLOT Script attempted", 0);
+    assert_fails(rules, "redis.call('set', '{a}1', 1) redis.call('select', 1)", "CROSSSLOT Script attempted", 0);
 }
 
 #[test]
