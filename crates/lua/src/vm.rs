@@ -22,6 +22,9 @@ const MAX_IDLE_BYTES: usize = 64 << 20;
 /// The caches of compiled scripts and of libraries are emptied when they reach this many entries.
 const MAX_COMPILED: usize = 4096;
 
+/// What a string in a table takes in the Lua heap besides its bytes.
+const STRING_OVERHEAD_BYTES: usize = 41;
+
 /// The code to run.
 #[derive(Clone, Copy, Debug)]
 pub enum Program<'a> {
@@ -133,7 +136,7 @@ impl Vm {
                 Some((chunk, line)) => format!("{text} script: on @{chunk}:{line}."),
                 None => text,
             })?;
-            Ok(convert::to_reply(&vm.state, &value)?)
+            Ok(vm.without_memory_limit(|| convert::to_reply(&vm.state, &value))?)
         })
     }
 
@@ -187,14 +190,27 @@ impl Vm {
         state.resp3.set(false);
         state.random.set(invocation.seed);
         state.json.take();
-        let (keys, arguments) = (self.strings(invocation.keys)?, self.strings(invocation.arguments)?);
+        let inputs = invocation.keys.iter().chain(invocation.arguments);
+        state.meter.allow_bytes(inputs.map(|input| STRING_OVERHEAD_BYTES + input.len()).sum())?;
         self.lua.scope(|scope| {
-            let serve = scope.create_function_mut(|_, executes| state.exchange.serve(host, &state.meter, executes))?;
+            let (serve, keys, arguments) = self.without_memory_limit(|| {
+                let serve = scope.create_function_mut(|_, executes| state.exchange.serve(host, &state.meter, executes));
+                Ok((serve?, self.strings(invocation.keys)?, self.strings(invocation.arguments)?))
+            })?;
             state.exchange.host.replace(Some(serve));
             let result = runner.call((code, keys, arguments));
             state.exchange.host.take();
             result
         })
+    }
+
+    /// Does work that runs no Lua code and whose allocations are bounded otherwise. Under a memory limit, `mlua` wraps each operation
+    /// that may allocate in a protected call, which costs several times as much as the operation.
+    fn without_memory_limit<T>(&self, work: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+        let limit = self.lua.set_memory_limit(0)?;
+        let result = work();
+        self.lua.set_memory_limit(limit)?;
+        result
     }
 
     fn strings(&self, strings: &[&[u8]]) -> mlua::Result<Table> {
