@@ -4,7 +4,7 @@ use bytes::Bytes;
 use keyval_messages::chain::Change;
 
 use super::collection::{CollectionId, Stored};
-use super::{Amount, Collection, Element, Entry, Keyspace, Kind};
+use super::{Amount, Collection, Element, ElementPrefetch, Entry, Hint, Keyspace, Kind};
 
 impl Keyspace {
     /// The collection that an entry of this keyspace holds. None for a plain string. It includes fields that have expired.
@@ -22,6 +22,15 @@ impl Keyspace {
     pub fn element(&self, element_key: &[u8]) -> Option<Element<'_>> {
         let (id, subkey) = CollectionId::split(element_key)?;
         self.large.get(id)?.get(subkey)
+    }
+
+    /// Begins to prefetch an element. None unless the key holds a large collection.
+    #[inline]
+    pub fn prefetch_element<'a>(&'a self, hint: Hint, key: &[u8], subkey: &'a [u8]) -> Option<ElementPrefetch<'a>> {
+        if self.large.is_empty() {
+            return None;
+        }
+        Some(self.large.get(self.peek_at(hint, key)?.collection_id()?)?.prefetch(subkey))
     }
 
     /// The number of elements in large collections, including orphans, receipts and the ledger.

@@ -45,7 +45,7 @@ use access::Access;
 pub use approach::{Approach, Hint};
 use branch::Branch;
 use collection::LargeTable;
-pub use collection::{Collection, Element, Elements, Kind};
+pub use collection::{Collection, Element, ElementPrefetch, Elements, Kind};
 pub use entry::Entry;
 pub use ledger::Ledger;
 use page::Page;

@@ -1,14 +1,27 @@
 //! The replies and errors that several stream commands share.
 
-use std::io::{Cursor, Write};
-
 use crate::commands::{CommandError, ReplyWriter};
 use crate::values::stream::{Stream, StreamEntry, StreamId};
 
 pub(super) fn id(reply: &mut ReplyWriter<'_>, id: StreamId) {
-    let mut text = Cursor::new([0; 41]);
-    write!(text, "{id}").expect("two 64-bit numbers and a hyphen fit");
-    reply.bulk(&text.get_ref()[..text.position() as usize]);
+    // Two numbers of up to 20 digits, and a hyphen.
+    let mut text = [b'-'; 41];
+    let hyphen = put_digits(&mut text, id.seq) - 1;
+    let start = put_digits(&mut text[..hyphen], id.ms);
+    reply.bulk(&text[start..]);
+}
+
+/// Writes a number at the end of `text`, and returns where it starts.
+fn put_digits(text: &mut [u8], mut number: u64) -> usize {
+    let mut start = text.len();
+    loop {
+        start -= 1;
+        text[start] = b'0' + (number % 10) as u8;
+        number /= 10;
+        if number == 0 {
+            return start;
+        }
+    }
 }
 
 pub(super) fn ids(reply: &mut ReplyWriter<'_>, ids: &[StreamId]) {

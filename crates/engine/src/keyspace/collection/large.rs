@@ -6,7 +6,7 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::DataRef;
 use twox_hash::XxHash3_64;
 
-use super::tree::{NewRecord, Position, Record, Records, Tree};
+use super::tree::{ElementPrefetch, NewRecord, Position, Record, Records, Tree};
 use super::{Element, Kind};
 
 /// A scan cursor is the upper 48 bits of a subkey's hash, so that it fits a JavaScript number.
@@ -87,6 +87,11 @@ impl Large {
     #[inline]
     pub fn get(&self, subkey: &[u8]) -> Option<Element<'_>> {
         self.elements.get(self.position(subkey)).map(Element::from)
+    }
+
+    #[inline]
+    pub fn prefetch<'a>(&'a self, subkey: &'a [u8]) -> ElementPrefetch<'a> {
+        self.elements.prefetch(self.position(subkey))
     }
 
     pub fn put(&mut self, element: Element<'_>) {

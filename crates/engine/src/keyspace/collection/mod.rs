@@ -26,6 +26,7 @@ pub(crate) use format::{CollectionId, Stored};
 use large::{Large, LargeElements};
 use packed::PackedElements;
 pub(super) use table::LargeTable;
+pub use tree::ElementPrefetch;
 
 /// One element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq)]

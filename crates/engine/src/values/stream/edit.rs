@@ -1,6 +1,6 @@
 //! Changes a stream, and keeps the owner index in step with the pending entries.
 
-use super::encoding::prefix;
+use super::encoding::{entry_key, prefix};
 use super::{Consumer, Fields, Group, Meta, Pending, Stream, StreamId};
 use crate::commands::{CommandError, Editor, Txn};
 use crate::keyspace::Kind;
@@ -99,14 +99,15 @@ impl<'t, 'a> StreamMut<'t, 'a> {
         self.set_meta(Meta { last_id: id, entries_added: meta.entries_added.wrapping_add(1), ..meta });
     }
 
+    /// Adds an entry whose ID the stream does not have.
     pub(super) fn put_entry<'f>(&mut self, id: StreamId, fields: impl Iterator<Item = (&'f [u8], &'f [u8])>) {
-        self.0.put(&prefix::entries().key_id(id), &Fields::encode(fields));
+        self.0.put_new(&entry_key(id), &Fields::encode(fields));
     }
 
     /// Deletes an entry, which stays pending wherever it is. Returns whether it existed.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let meta = self.meta();
-        let existed = self.0.remove(&prefix::entries().key_id(id));
+        let existed = self.0.remove(&entry_key(id));
         if existed && id > meta.max_deleted_id {
             self.set_meta(Meta { max_deleted_id: id, ..meta });
         }

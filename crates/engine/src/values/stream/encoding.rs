@@ -31,12 +31,17 @@ impl Encoded {
         self.name(&id.to_bytes())
     }
 
-    fn number(mut self, mut number: u64) -> Self {
+    #[inline]
+    fn push_number(&mut self, mut number: u64) {
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
             number >>= 7;
         }
         self.0.push(number as u8);
+    }
+
+    fn number(mut self, number: u64) -> Self {
+        self.push_number(number);
         self
     }
 
@@ -91,6 +96,13 @@ pub(super) mod prefix {
     }
 }
 
+/// The subkey of an entry.
+pub(super) fn entry_key(id: StreamId) -> [u8; 17] {
+    let mut subkey = [ENTRY; 17];
+    subkey[1..].copy_from_slice(&id.to_bytes());
+    subkey
+}
+
 /// The ID that a subkey ends with.
 pub(super) fn key_id(subkey: &[u8]) -> StreamId {
     subkey.last_chunk().map_or(StreamId::MIN, |bytes| StreamId::from_bytes(*bytes))
@@ -101,11 +113,12 @@ pub(super) fn key_id(subkey: &[u8]) -> StreamId {
 struct Decoder<'a>(&'a [u8]);
 
 impl<'a> Decoder<'a> {
+    #[inline]
     fn optional(&mut self) -> Option<u64> {
         let mut number = 0;
-        for shift in (0..u64::BITS).step_by(7) {
+        for index in 0..u64::BITS.div_ceil(7) {
             let byte = *self.0.split_off_first()?;
-            number |= u64::from(byte & 0x7f) << shift;
+            number |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
                 return Some(number);
             }
@@ -129,7 +142,11 @@ impl<'a> Decoder<'a> {
 
 impl Meta {
     pub(super) fn encode(self) -> Encoded {
-        Encoded::default().id(self.last_id).id(self.max_deleted_id).number(self.entries_added)
+        let (Self { last_id, max_deleted_id, entries_added }, mut encoded) = (self, Encoded::default());
+        for number in [last_id.ms, last_id.seq, max_deleted_id.ms, max_deleted_id.seq, entries_added] {
+            encoded.push_number(number);
+        }
+        encoded
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Self {
@@ -177,7 +194,12 @@ pub struct Fields<'a>(Decoder<'a>);
 
 impl<'a> Fields<'a> {
     pub(super) fn encode(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Encoded {
-        fields.fold(Encoded::default(), |encoded, (field, value)| encoded.string(field).string(value))
+        let mut encoded = Encoded::default();
+        for string in fields.flat_map(<[&[u8]; 2]>::from) {
+            encoded.push_number(string.len() as u64);
+            encoded.0.extend_from_slice(string);
+        }
+        encoded
     }
 
     pub(super) fn decode(bytes: &'a [u8]) -> Self {

@@ -151,6 +151,14 @@ impl Inner {
 
     #[inline]
     pub fn child_of(&self, position: Position<'_>) -> usize {
+        // Lists and streams are written at their ends.
+        if self.orders.first().is_none_or(|first| position.order < *first) {
+            return 0;
+        }
+        let last = self.orders.len() - 1;
+        if self.orders[last].cmp(&position.order).then_with(|| self.keys[last][..].cmp(position.key)).is_le() {
+            return last + 1;
+        }
         let low = self.orders.partition_point(|order| *order < position.order);
         if self.orders.get(low) != Some(&position.order) {
             return low;

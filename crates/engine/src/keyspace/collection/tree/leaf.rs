@@ -1,7 +1,10 @@
 //! A leaf of the counted B-tree: a run of records in two contiguous buffers.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use keyval_messages::chain::{COPIED, DataRef};
+use keyval_types::near;
 
 use super::{NewRecord, Position, Record};
 use crate::keyspace::collection::varint;
@@ -12,6 +15,8 @@ const MAX_RECORDS: usize = 96;
 const MAX_BYTES: usize = 4_096;
 /// The memory of a leaf's own node, of its separator, and of the allocator's bookkeeping.
 const OVERHEAD_BYTES: usize = 128;
+/// Enough for a typical key and a short value.
+const PREFETCHED_BYTES: usize = 48;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leaf {
@@ -26,6 +31,13 @@ struct Slot {
     order: [u8; 8],
     /// Where the record ends in `bytes`. An external record has no bytes there.
     end: u16,
+}
+
+impl Slot {
+    #[inline]
+    fn order(&self) -> u64 {
+        u64::from_be_bytes(self.order)
+    }
 }
 
 /// The records that are too long to be inline, in order.
@@ -111,23 +123,52 @@ impl Leaf {
     /// The slot of a record, or the slot at which it would be inserted.
     #[inline]
     pub fn find(&self, position: Position<'_>) -> Result<usize, usize> {
-        let order = |slot: &Slot| u64::from_be_bytes(slot.order);
-        let mut low = self.slots.partition_point(|slot| order(slot) < position.order);
+        // Lists and streams are written at their ends.
+        if self.slots.first().is_none_or(|first| position.order < first.order()) {
+            return Err(0);
+        }
+        let last = self.len() - 1;
+        match self.slots[last].order().cmp(&position.order).then_with(|| self.record(last).key.cmp(position.key)) {
+            Ordering::Less => Err(last + 1),
+            Ordering::Equal => Ok(last),
+            Ordering::Greater => self.search(position),
+        }
+    }
+
+    #[inline]
+    fn search(&self, position: Position<'_>) -> Result<usize, usize> {
+        let mut low = self.first_slot_from(position.order);
         let ties = match self.slots[low..] {
-            [first, ..] if order(&first) != position.order => 0,
-            [_, second, ..] if order(&second) != position.order => 1,
-            _ => self.slots[low..].partition_point(|slot| order(slot) == position.order),
+            [first, ..] if first.order() != position.order => 0,
+            [_, second, ..] if second.order() != position.order => 1,
+            _ => self.slots[low..].partition_point(|slot| slot.order() == position.order),
         };
         let mut high = low + ties;
         while low < high {
             let middle = low.midpoint(high);
             match self.record(middle).key.cmp(position.key) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Greater => high = middle,
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return Ok(middle),
+                Ordering::Greater => high = middle,
             }
         }
         Err(low)
+    }
+
+    #[inline]
+    fn first_slot_from(&self, order: u64) -> usize {
+        self.slots.partition_point(|slot| slot.order() < order)
+    }
+
+    #[inline]
+    pub fn prefetch_slots(&self) {
+        near::all(&self.slots[..]);
+    }
+
+    /// Prefetches the start of the first record with at least this order.
+    #[inline]
+    pub fn prefetch_record(&self, order: u64) {
+        near::front(&self.bytes[self.start(self.first_slot_from(order))..], PREFETCHED_BYTES);
     }
 
     pub fn insert(&mut self, slot: usize, record: NewRecord<'_>) {

@@ -12,11 +12,13 @@ use crate::keyspace::place::partition_point;
 
 mod inner;
 mod leaf;
+mod prefetch;
 #[cfg(test)]
 mod tests;
 
 use inner::{Inner, Node};
 use leaf::Leaf;
+pub use prefetch::ElementPrefetch;
 
 /// Where a record sorts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
