@@ -46,7 +46,11 @@ pub fn max_cheap_arguments(name: &str, flags: Flags) -> u8 {
     match name {
         "set" | "setex" | "psetex" | "del" => FEW,
         // These may copy a whole value or visit many elements, although they are flagged as fast.
-        "append" | "dbsize" | "pfadd" | "xadd" | "xautoclaim" | "xclaim" => 0,
+        "append" | "dbsize" | "xautoclaim" | "xclaim" => 0,
+        // One element.
+        "pfadd" => 3,
+        // One field, which leaves no room for trimming options.
+        "xadd" => 5,
         // A third argument is a count.
         "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => 2,
         _ if flags.has(Flags::FAST) => FEW,

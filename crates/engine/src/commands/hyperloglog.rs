@@ -45,10 +45,14 @@ fn load(string: Option<Str<'_>>) -> Result<(HyperLogLog, Option<u64>), Invalid> 
 fn pfadd(txn: &mut Txn<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Result<(), CommandError> {
     let (key, elements) = (args[1], &args[2..]);
     let old = Str::peek(txn, key)?;
-    if old.map(Stored::new).transpose()?.is_some_and(Stored::is_dense) {
-        let changed = StrMut::edit(txn, key, |string| hyperloglog::add_to_dense(string, elements))?;
+    if let Some(dense) = old.map(Stored::new).transpose()?.filter(|stored| stored.is_dense()) {
+        // Once a HyperLogLog is dense, few elements raise a register.
+        let changed = elements.iter().any(|element| dense.is_raised_by(element));
         if changed {
+            StrMut::edit(txn, key, |string| hyperloglog::add_to_dense(string, elements))?;
             txn.notify(KeyspaceEvents::STRING, "pfadd", key);
+        } else {
+            txn.get(key);
         }
         reply.integer(changed.into());
         return Ok(());

@@ -72,6 +72,13 @@ impl<'a> Stored<'a> {
         self.header[ENCODING_AT] == DENSE
     }
 
+    /// Whether adding an element would change a register. Only for the dense encoding.
+    pub fn is_raised_by(self, element: &[u8]) -> bool {
+        let ((index, rank), mut group) = (index_and_rank(element), [0; GROUP_BYTES]);
+        self.string.copy_to(group_offset(index), &mut group);
+        raise_in_group(&mut group, index, rank)
+    }
+
     /// The estimated number of distinct elements. It is the one in the header, unless that is stale.
     ///
     /// # Errors
