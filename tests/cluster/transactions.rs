@@ -58,6 +58,49 @@ fn transactions_keep_their_place_in_a_pipeline_on_every_node() {
     }
 }
 
+/// Like [`pipeline`], with each command as an array. Only in that form can a transaction run straight from the input buffer.
+fn pipeline_of_arrays(client: &mut Client, lines: &str) -> String {
+    let commands = lines.split(';').map(|line| keyval_client::command(&line.split(' ').collect::<Vec<_>>()));
+    client.raw(&commands.flatten().collect::<Vec<_>>()).expect("the node runs");
+    show(&lines.split(';').map(|_| client.reply().expect("a reply")).collect::<Vec<_>>())
+}
+
+#[test]
+fn a_transaction_that_arrives_whole_gets_the_replies_and_statistics_of_a_queued_one() {
+    let cases = [
+        "SET n 0;MULTI;INCR n;EXPIRE n 100;EXEC;multi;INCR n;LPOP n;GET n;exec;INCR n;MULTI;GET n;EXEC;MULTI;EXEC",
+        "MULTI;HSET {n}h a 1 b 2 c 3 d 4 e 5;HLEN {n}h;DEL n {n}h;EXEC;MULTI;BLPOP n 0;EXEC",
+        "MULTI;SET a 1;SET b 1;EXEC;MULTI;SET a 1;GET;EXEC;MULTI;SET a 1;DISCARD;EXISTS a b",
+        "WATCH n;SET n 1;MULTI;INCR n;EXEC;MULTI;INCR n;EXEC",
+        "SELECT 1;SET a 0;MULTI;INCR a;SET b 2;EXEC;MULTI;DEL a b;EXEC;SELECT 0",
+        "ACL SETUSER u on nopass ~* +@all -exec;AUTH u p;MULTI;SET a 1;EXEC;RESET;GET a",
+    ];
+    for (nodes, copies) in [(1, 1), (2, 2)] {
+        let mesh = Mesh::of(Plan::of(nodes, copies).with("KEYVAL__NODE__WORKERS", "1"));
+        mesh.until_well(0, nodes, PATIENCE);
+        for node in &mesh.nodes {
+            let [queued, whole] = [pipeline, pipeline_of_arrays].map(|send| {
+                let client = &mut connect(&node.client);
+                let before = transaction_calls(client);
+                let replies = cases.map(|lines| send(client, lines));
+                let calls = transaction_calls(client).into_iter().zip(before).map(|(after, before)| after - before);
+                (replies, calls.collect::<Vec<_>>())
+            });
+            assert_eq!(whole, queued);
+            assert!(whole.0[0].starts_with("OK OK QUEUED QUEUED [1 1] OK QUEUED QUEUED QUEUED [2 WRONGTYPE 2] 3"));
+        }
+    }
+}
+
+/// The node's counts of calls of `MULTI`, `EXEC` and `INCR`.
+fn transaction_calls(client: &mut Client) -> [u64; 3] {
+    let statistics = pipeline(client, "INFO commandstats");
+    ["multi", "exec", "incr"].map(|name| {
+        let rest = statistics.split_once(&format!("cmdstat_{name}:calls=")).map_or("0", |(_, rest)| rest);
+        rest.split(',').next().and_then(|calls| calls.parse().ok()).expect("a count")
+    })
+}
+
 #[test]
 fn a_pinned_database_takes_any_keys_and_whole_database_commands_on_both_ports() {
     let mesh = settled();

@@ -28,7 +28,9 @@ pub mod store;
 
 /// Lets a session execute commands on a store between its steps.
 pub mod direct {
-    pub use crate::store::direct::{Client, DirectCall, Execution, Lookahead, MAX_ARGUMENTS};
+    pub use crate::store::direct::{
+        Client, DirectCall, DirectTransaction, Execution, Lookahead, MAX_ARGUMENTS, TransactionLookahead,
+    };
 }
 
 /// The router's timeout and errors, which also apply to commands that are forwarded in batches.

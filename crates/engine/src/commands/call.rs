@@ -5,7 +5,10 @@ use keyval_messages::chain::Change;
 use keyval_messages::client::Reply;
 use keyval_types::{Now, SLOTS, Slot};
 
-use super::{Args, ChangeLog, CommandError, DataCommand, KeyMap, Options, ReplyWriter, Txn, arg_list, errors, resolve};
+use super::{
+    Args, ChangeLog, CommandError, DataCommand, Flags, KeyMap, KeyPlaces, Options, ReplyWriter, Txn, arg_list, errors,
+    resolve,
+};
 use crate::keyspace::Keyspace;
 
 /// A data command with arguments that fit its arity.
@@ -33,11 +36,16 @@ impl<'a> Call<'a> {
     /// The first key, if the command accesses only the keys among its arguments. None if a malformed call names no key.
     #[inline(always)]
     pub fn first_key(self) -> Option<&'a [u8]> {
-        let index = match self.command.keys.first {
-            0 => self.command.work.movable_keys?.places(self.args.0).next()?,
-            first => first as usize,
-        };
-        self.args.0.get(index).copied().filter(|_| self.command.is_keyed())
+        self.args.0.get(self.first_key_place()?).copied().filter(|_| self.command.is_keyed())
+    }
+
+    /// The index at which the first key belongs among the arguments.
+    #[inline(always)]
+    pub fn first_key_place(self) -> Option<usize> {
+        match self.command.keys.first {
+            0 => self.command.work.movable_keys?.places(self.args.0).next(),
+            first => Some(first as usize),
+        }
     }
 
     /// The first key, if the call needs no planning: its keys share one slot, it is within its limit on arguments, it cannot block,
@@ -58,6 +66,19 @@ impl<'a> Call<'a> {
         let has_one_key = self.command.keys.last == self.command.keys.first && self.command.work.movable_keys.is_none();
         let share_slot = || self.keys().skip(1).all(|key| Slot::of_key(key) == Slot::of_key(first));
         (has_one_key || map.is_pinned() || share_slot()).then_some(first)
+    }
+
+    /// The key and the field or member that the command probably looks up. This is a guess, good only for prefetching.
+    #[inline]
+    pub fn likely_element(self) -> Option<(&'a [u8], &'a [u8])> {
+        let [_, key, rest @ ..] = self.args.0 else { return None };
+        let subkey = match self.command.group {
+            "hash" | "set" => rest.first(),
+            "sorted-set" if self.command.flags.has(Flags::FAST) => rest.last(),
+            "geo" => rest.last(),
+            _ => None,
+        };
+        Some((*key, *subkey.filter(|_| self.command.keys == KeyPlaces::ONE)?))
     }
 
     /// Runs the handler. After an error the caller must roll the transaction back.

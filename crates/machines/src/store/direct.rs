@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyval_engine::commands::{Args, Call, DataCommand, ReplyWriter};
+use keyval_engine::keyspace::ElementPrefetch;
 use keyval_engine::resp;
 use keyval_types::{Database, Now, RangeId};
 use smallvec::SmallVec;
@@ -16,6 +17,10 @@ use smallvec::SmallVec;
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
 use crate::dictionary::Dictionary;
 use crate::store::{GROUP, Store, Way, held};
+
+mod transactions;
+
+pub use transactions::{DirectTransaction, TransactionLookahead};
 
 /// A command with more arguments is sent as a request, so that other clients are served in between.
 pub const MAX_ARGUMENTS: usize = 257;
@@ -59,12 +64,24 @@ impl DirectCall<'_> {
     }
 
     /// Executes the command. `now` must have been read after the command arrived.
+    #[inline]
     pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
+        self.execute_as(self.call.command.writes(), store, now, client, reply)
+    }
+
+    fn execute_as(
+        &self,
+        writes: bool,
+        store: &mut Store,
+        now: Now,
+        client: Client,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Execution {
         let range = self.way.range;
         let Some(replica) = held(&mut store.replicas, range) else { return Execution::Declined };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
-            writes: self.call.command.writes(),
+            writes,
             is_direct: true,
             replica_reads: client.replica_reads,
             reply_to: ReplyTo { ticket: client.ticket, place: client.place, since: now.instant },
@@ -127,10 +144,23 @@ impl<'a> Lookahead<'a> {
         self.commands.len()
     }
 
-    /// Prefetches the first key of each command.
+    /// Prefetches the first key of each command, and then the element that it names in a large collection.
     #[inline]
     pub fn prefetch(&mut self, store: &Store) {
         store.approach(&mut self.ways);
+        if self.commands.len() < 2 {
+            return;
+        }
+        let mut elements = SmallVec::<[ElementPrefetch<'_>; GROUP]>::new();
+        for (DirectCall { call, way }, _) in self.calls() {
+            if let Some((key, subkey)) = call.likely_element()
+                && let Some(replica) = store.replica(way.range)
+                && let Some(element) = replica.keyspace().prefetch_element(way.hint, key, subkey)
+            {
+                elements.push(element);
+            }
+        }
+        ElementPrefetch::run(&mut elements);
     }
 
     /// The commands, each with its length in the input.

@@ -1,7 +1,7 @@
 //! Executes data commands on this worker's store, straight from the input buffer into the output buffer.
 
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
-use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
+use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, TransactionLookahead};
 
 use super::Session;
 use super::large_value::PIECE;
@@ -40,6 +40,12 @@ impl Session {
             if lookahead.fill(&input[consumed..], &store, self.connection.database(), turn.lookahead) == 0 {
                 match lookahead.rejected() {
                     Some((call, length)) if self.execute_per_key(call, length, &mut store, turn) => consumed += length,
+                    None if TransactionLookahead::is_next(&input[consumed..]) => {
+                        match self.execute_transactions(&input[consumed..], &mut store, turn) {
+                            0 => break,
+                            length => consumed += length,
+                        }
+                    }
                     _ => break,
                 }
                 since = None;

@@ -63,6 +63,11 @@ impl Login {
         self.restrictions.as_ref().is_none_or(|restrictions| restrictions.allows(call, database))
     }
 
+    /// Whether the user may do everything.
+    pub fn is_unrestricted(&self) -> bool {
+        self.restrictions.is_none()
+    }
+
     /// Returns whether the user still exists.
     fn refresh(&mut self, node: &Node, connection: &mut Connection) -> bool {
         // In this order, the view is at least as new as what is recorded about it.

@@ -11,6 +11,7 @@ mod bundles;
 mod census;
 mod control;
 mod direct;
+mod direct_transaction;
 mod dispatch;
 mod draining;
 mod large_reply;

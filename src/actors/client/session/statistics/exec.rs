@@ -3,6 +3,7 @@
 //! If some are not cheap, only those share it. `EXEC` itself is logged if it is slow and no share is.
 
 use bytes::Bytes;
+use keyval_machines::direct::DirectTransaction;
 
 use super::{Measurement, Session, Summary};
 use crate::actors::store::meter::Metered;
@@ -29,6 +30,15 @@ impl Queued {
 
     pub fn to_logged(&self, excerpts: &[u8]) -> Vec<Bytes> {
         self.excerpt.to_logged(excerpts)
+    }
+
+    pub fn of_direct(transaction: DirectTransaction<'_>, worker: &Worker, excerpts: &mut Vec<u8>) -> Box<[Self]> {
+        let commands = transaction.queued().map(|(call, request_bytes)| Self {
+            command: worker.metered(call.command, call.args.len()),
+            request_bytes,
+            excerpt: Excerpt::new(call.args.0, excerpts),
+        });
+        commands.collect()
     }
 }
 

@@ -6,9 +6,11 @@
 //! are cheap, and only for the time since the reply before it.
 
 use std::cell::RefCell;
+use std::sync::LazyLock;
 
 use actix::{Context, Handler};
 use bytes::Bytes;
+use keyval_machines::direct::DirectTransaction;
 use keyval_messages::cross_range::Report;
 
 use super::exec::Queued;
@@ -19,7 +21,7 @@ use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
 use crate::commands::connection::awaits_earlier_commands;
 use crate::commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
-use crate::commands::{Spec, Work};
+use crate::commands::{Spec, Work, lookup};
 use crate::messages::client::Reply;
 use crate::types::Instant;
 
@@ -132,6 +134,34 @@ impl Session {
         };
         let is_open_ended = matches!(spec.work, Work::Mesh | Work::Head(_)) || awaits_earlier_commands(spec);
         self.in_flight().current = Some(Current { command, is_open_ended, is_queued, is_refused: false, lines });
+    }
+
+    /// Counts the `MULTI` of a transaction that has run directly, and makes its `EXEC` the current command.
+    pub(in super::super) fn begin_direct_exec(
+        &mut self,
+        transaction: DirectTransaction<'_>,
+        started: Instant,
+        is_waiting: bool,
+    ) {
+        static SPECS: LazyLock<[&Spec; 2]> =
+            LazyLock::new(|| ["multi", "exec"].map(|name| lookup(name.as_bytes()).expect("it is in the table")));
+        let [multi, exec] = SPECS.map(|spec| self.worker.metered(spec, 1));
+        self.worker.activity().count(multi.id, Outcome::Succeeded, 1, 0);
+        self.in_flight();
+        let excerpts = &mut self.in_flight.as_mut().expect("it was just made").excerpts;
+        let arguments = [Bytes::from_static(b"EXEC")];
+        let command = Command {
+            metered: exec,
+            request_bytes: request_bytes(&arguments),
+            excerpt: Excerpt::new(&arguments, excerpts),
+            place: self.batch.next_place(),
+            started: Some(started),
+            own_ns: if is_waiting { nanos_between(started, self.node.environment.instant()) } else { 0 },
+            queued: Some(Queued::of_direct(transaction, &self.worker, excerpts)),
+            report: None,
+        };
+        self.in_flight().current =
+            Some(Current { command, is_open_ended: false, is_queued: false, is_refused: false, lines: Vec::new() });
     }
 
     /// The reply to the current command will be a refusal.

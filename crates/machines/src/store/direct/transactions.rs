@@ -1,0 +1,161 @@
+//! Reads whole transactions from an input buffer, for direct execution.
+//!
+//! A transaction qualifies if all of it has arrived, from `MULTI` to `EXEC`, and each queued command would qualify for direct execution
+//! with the same slot or pinned database. It becomes the call that the session's `EXEC` request would make, with borrowed arguments.
+
+use std::ops::Range;
+
+use keyval_engine::commands::transaction::exec_call;
+use keyval_engine::commands::{Args, Call, Flags, KeyMap};
+use keyval_engine::resp;
+use keyval_types::{Database, Now, Slot};
+use smallvec::SmallVec;
+
+use super::{Client, DirectCall, Execution, MAX_ARGUMENTS, Parsed, ReplyWriter};
+use crate::store::{GROUP, Store, Way};
+
+/// The most arguments of a queued command. Their number is written with two digits at most.
+const MAX_QUEUED_ARGUMENTS: usize = 99;
+
+/// The next few transactions of an input buffer, read ahead so that their keys are prefetched together.
+#[derive(Default)]
+pub struct TransactionLookahead<'a> {
+    /// The arguments of each transaction, in the form of [`exec_request`](keyval_engine::commands::transaction::exec_request).
+    arguments: SmallVec<[&'a [u8]; 12 * GROUP]>,
+    queued: SmallVec<[Parsed; 2 * GROUP]>,
+    transactions: SmallVec<[ParsedTransaction; GROUP]>,
+    ways: SmallVec<[Way; GROUP]>,
+}
+
+struct ParsedTransaction {
+    arguments: Range<usize>,
+    queued: Range<usize>,
+    writes: bool,
+    length: usize,
+}
+
+/// A transaction for a range that a store holds.
+#[derive(Clone, Copy)]
+pub struct DirectTransaction<'a> {
+    /// Its `EXEC` request.
+    pub exec: DirectCall<'a>,
+    /// Its length in the input, in bytes.
+    pub length: usize,
+    writes: bool,
+    queued: &'a [Parsed],
+    /// What the ranges of `queued` refer to.
+    arguments: &'a [&'a [u8]],
+}
+
+impl<'a> DirectTransaction<'a> {
+    /// The queued commands, each with its length in the input.
+    pub fn queued(self) -> impl ExactSizeIterator<Item = (Call<'a>, usize)> {
+        let args = move |parsed: &Parsed| Args(&self.arguments[parsed.arguments.clone()]);
+        self.queued.iter().map(move |parsed| (Call { command: parsed.command, args: args(parsed) }, parsed.length))
+    }
+
+    /// See [`DirectCall::execute`]. The reply is that to `EXEC`.
+    pub fn execute(&self, store: &mut Store, now: Now, client: Client, reply: &mut ReplyWriter<'_>) -> Execution {
+        self.exec.execute_as(self.writes, store, now, client, reply)
+    }
+}
+
+impl<'a> TransactionLookahead<'a> {
+    /// Whether the input begins with `MULTI`.
+    #[inline]
+    pub fn is_next(input: &[u8]) -> bool {
+        after_multi(input).is_some()
+    }
+
+    /// Reads up to `limit` transactions, as long as they qualify for direct execution on `store`, and prefetches their first keys.
+    pub fn fill(&mut self, mut input: &'a [u8], store: &Store, database: Database, limit: usize) {
+        let Some(map) = store.key_map(database) else { return };
+        while self.transactions.len() < limit.min(GROUP)
+            && let Some((transaction, way)) = self.read(input, store, map)
+        {
+            input = &input[transaction.length..];
+            self.transactions.push(transaction);
+            self.ways.push(way);
+        }
+        store.approach(&mut self.ways);
+    }
+
+    /// The transactions, in order.
+    pub fn transactions(&self) -> impl Iterator<Item = DirectTransaction<'_>> {
+        self.transactions.iter().zip(&self.ways).map(|(parsed, way)| {
+            let call = exec_call(Args(&self.arguments[parsed.arguments.clone()])).expect("an EXEC request");
+            DirectTransaction {
+                exec: DirectCall { call, way: *way },
+                length: parsed.length,
+                writes: parsed.writes,
+                queued: &self.queued[parsed.queued.clone()],
+                arguments: &self.arguments,
+            }
+        })
+    }
+
+    fn read(&mut self, input: &'a [u8], store: &Store, map: KeyMap) -> Option<(ParsedTransaction, Way)> {
+        let (start, first_queued) = (self.arguments.len(), self.queued.len());
+        let (mut rest, mut routing_key, mut writes) = (after_multi(input)?, None, false);
+        self.arguments.extend_from_slice(&[b"EXEC", b"", b"0"]);
+        let rest = loop {
+            if let Some(rest) = after(rest, b"*1\r\n$4\r\nEXEC\r\n") {
+                break rest;
+            }
+            let (parsed, key) = self.read_queued(rest, map)?;
+            let first = *routing_key.get_or_insert(key);
+            let is_local = map.is_pinned() || key == first || Slot::of_key(key) == Slot::of_key(first);
+            if !is_local || self.arguments.len() - start > MAX_ARGUMENTS {
+                return None;
+            }
+            writes |= parsed.command.writes();
+            rest = &rest[parsed.length..];
+            self.queued.push(parsed);
+        };
+        self.arguments[start + 1] = routing_key?;
+        let (arguments, queued) = (start..self.arguments.len(), first_queued..self.queued.len());
+        let transaction = ParsedTransaction { arguments, queued, writes, length: input.len() - rest.len() };
+        Some((transaction, store.way_by(map, routing_key?, writes)?))
+    }
+
+    /// Appends the number of a command's arguments and those arguments. Returns the command and its first key.
+    fn read_queued(&mut self, input: &'a [u8], map: KeyMap) -> Option<(Parsed, &'a [u8])> {
+        self.arguments.push(b"");
+        let first = self.arguments.len();
+        let length = resp::borrow_arguments(input, MAX_QUEUED_ARGUMENTS, &mut self.arguments)?;
+        let arguments = first..self.arguments.len();
+        self.arguments[first - 1] = decimal(arguments.len());
+        let call = Call::new(Args(&self.arguments[first..]))?;
+        let command = call.command;
+        if command.work.is_compound || command.flags.has(Flags::NO_MULTI) || call.routing_key_in(map).is_none() {
+            return None;
+        }
+        let key = self.arguments[first + call.first_key_place()?];
+        Some((Parsed { command, arguments, length }, key))
+    }
+}
+
+#[inline]
+fn after_multi(input: &[u8]) -> Option<&[u8]> {
+    after(input, b"*1\r\n$5\r\nMULTI\r\n")
+}
+
+/// The input after an encoded command, if it begins with that command in any case.
+#[inline]
+fn after<'a>(input: &'a [u8], command: &[u8]) -> Option<&'a [u8]> {
+    let (front, rest) = input.split_at_checked(command.len())?;
+    front.eq_ignore_ascii_case(command).then_some(rest)
+}
+
+/// The digits of a number up to [`MAX_QUEUED_ARGUMENTS`].
+fn decimal(number: usize) -> &'static [u8] {
+    static DIGITS: [[u8; 2]; MAX_QUEUED_ARGUMENTS + 1] = {
+        let (mut digits, mut number) = ([[0; 2]; MAX_QUEUED_ARGUMENTS + 1], 0);
+        while number < digits.len() {
+            digits[number] = [b'0' + number as u8 / 10, b'0' + number as u8 % 10];
+            number += 1;
+        }
+        digits
+    };
+    &DIGITS[number][usize::from(number < 10)..]
+}
