@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_machines::forwarding::GRACE;
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::client::Connection;
@@ -139,6 +140,18 @@ fn reads_at_a_frozen_head_follow_the_failover() {
         world.servers[2].pause(true);
         let reads = [format!("GET {}", keys[2]), format!("GET {}", keys[1]), format!("EXISTS {}", keys[2])];
         assert_eq!(ask(world, &reads).await?, ["1", "1", "1"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_write_at_a_frozen_head_is_uncertain_once_the_head_is_replaced() {
+    scenario(IDLE, async |world| {
+        let [_, _, key] = counters(world).await?;
+        world.servers[2].pause(true);
+        let timeout = world.history.now() + world.servers[0].settings.client.park + GRACE;
+        assert_eq!(ask(world, &[format!("INCR {key}"), format!("GET {key}")]).await?, ["UNCERTAIN", "1"]);
+        assert!(world.history.now() < timeout);
         Ok(())
     });
 }

@@ -30,7 +30,7 @@ use crate::types::{Database, Now};
 pub struct Bundle {
     pub origin: Origin,
     pub client: ClientState,
-    /// The commands, until they are executed or forwarded.
+    /// The commands, until they are executed.
     pub commands: Bytes,
     /// In the order of the commands. Those beyond the last answer were declined.
     pub answers: VecDeque<(Answer, Cost)>,

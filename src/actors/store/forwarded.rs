@@ -4,19 +4,22 @@
 //! again. The session turns its declined commands into requests, for which the router finds the head (G25).
 //!
 //! - A bundle of which no byte was written is declined.
-//! - A bundle is *lost* if its connection breaks, its peer is declared dead, or it times out. Its outcome is unknown.
+//! - A bundle is *lost* if its connection breaks, its peer is declared dead or is suspected and replaced, or it times out. Its
+//!   outcome is unknown.
 //! - A bundle of reads is also given up when the dictionary changes, so that it follows a failover at once.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use actix::Message;
+use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::tally::Lookups;
 use keyval_machines::forwarding::{GRACE, life_ended, link_broke, unanswered};
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::store::bundle::{Answer, Bundle, Cost, Loss};
+use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Peer;
 use crate::actors::store::worker::Worker;
 use crate::machines::dictionary::Dictionary;
@@ -30,7 +33,7 @@ use crate::resp::Protocol;
 use crate::types::{Instant, NodeId, Version};
 
 /// How often outstanding bundles are compared with the clock and the dictionary.
-pub const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The table keeps room for this many bundles while it is empty.
 const RETAINED_BUNDLES: usize = 256;
@@ -99,8 +102,7 @@ impl Worker {
         let Contents { count, writes, may_read_again: counts_lookups } = contents;
         let id = self.waiting.next_ticket() * self.node.workers as u64 + self.number as u64;
         let (database, is_resp3) = (bundle.client.database.number() as u8, bundle.client.protocol == Protocol::Resp3);
-        let batch =
-            CommandBatch { id, database, is_resp3, counts_lookups, commands: std::mem::take(&mut bundle.commands) };
+        let batch = CommandBatch { id, database, is_resp3, counts_lookups, commands: bundle.commands.clone() };
         if self.node.connections.send(peer.node, PeerMessage::Batch(BatchMessage::Commands(batch))).is_err() {
             return bundle.send_back(&self.node);
         }
@@ -188,10 +190,26 @@ impl Outstanding {
         let is_suspect = || dictionary.member(node).is_none_or(|member| member.standing == Standing::Suspect);
         match () {
             () if dictionary.is_dead(node, incarnation) => Some(Cause::PeerDead),
+            () if is_suspect() && self.is_peer_replaced(dictionary) => Some(Cause::PeerDead),
             () if now >= self.deadline && (!has_large_transfer || is_suspect()) => Some(Cause::Timeout),
             () if self.routed_by.is_some_and(|version| version != dictionary.version) => Some(Cause::NewDictionary),
             () => None,
         }
+    }
+
+    /// Whether the ranges of all commands have other heads.
+    fn is_peer_replaced(&self, dictionary: &Dictionary) -> bool {
+        let map =
+            KeyMap::of_database(self.bundle.client.database, dictionary.sharded_ranges(), dictionary.settings.pin_zero);
+        let mut commands = &self.bundle.commands[..];
+        while let Some((range, length)) = first_command(commands, map) {
+            let head = dictionary.chains.get(usize::from(range.0)).and_then(|chain| chain.head());
+            if head.is_none_or(|head| head.node == self.peer.node) {
+                return false;
+            }
+            commands = &commands[length..];
+        }
+        true
     }
 }
 

@@ -19,7 +19,7 @@ use crate::messages::client::Reply;
 use crate::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
 use crate::messages::peer::PeerMessage;
 use crate::resp::{self, Protocol};
-use crate::types::Database;
+use crate::types::{Database, RangeId};
 use crate::wire::frame::DATA_LIMIT;
 
 /// A longer string travels as a value, so that the client's node can write it in pieces.
@@ -71,15 +71,20 @@ pub fn divide(
 fn sort_by_worker(mut input: &[u8], map: KeyMap, workers: usize) -> Option<Vec<(BytesMut, Vec<u8>)>> {
     let (mut parts, mut positions) = (vec![(BytesMut::new(), Vec::new()); workers], 0..MAX_BATCH_COMMANDS);
     while !input.is_empty() {
-        let mut args = ArgList::new();
-        let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
-        let key = Call::new(Args(&args))?.routing_key_in(map)?;
-        let (commands, part_positions) = &mut parts[map.range_of(key).worker(workers)];
+        let (range, length) = first_command(input, map)?;
+        let (commands, part_positions) = &mut parts[range.worker(workers)];
         part_positions.push(u8::try_from(positions.next()?).ok()?);
         commands.extend_from_slice(&input[..length]);
         input = &input[length..];
     }
     Some(parts)
+}
+
+/// The range and the length of the command at the front of `input`, if it is fit for direct execution.
+pub(super) fn first_command(input: &[u8], map: KeyMap) -> Option<(RangeId, usize)> {
+    let mut args = ArgList::new();
+    let length = borrow_arguments(input, MAX_ARGUMENTS, &mut args)?;
+    Some((map.range_of(Call::new(Args(&args))?.routing_key_in(map)?), length))
 }
 
 /// Reports that no command of a batch has run.
