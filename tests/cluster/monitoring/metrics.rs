@@ -78,3 +78,25 @@ fn a_killed_node_shows_as_failovers_and_moves() {
     });
     assert!(headed > 0.0);
 }
+
+#[test]
+fn cross_range_transactions_and_their_waits_show_in_the_metrics_and_the_slow_log() {
+    let mesh = start(plan(1));
+    let (client, holder) = (&mut connect(&mesh.nodes[0].client, 0), &mut connect(&mesh.nodes[0].client, 0));
+    let metric = |name: &str| Scrape::of_node(&mesh, 0).get(&format!("keyval_cross_range_{name}"));
+    for line in ["CONFIG SET slowlog-log-slower-than 0", "MSETNX {t}a 1 {t}b 1", "MULTI", "INCR a", "INCR b", "EXEC"] {
+        ask(client, line);
+    }
+    assert_eq!((metric(r#"transactions_total{result="committed"}"#), metric("ranges_total")), (1.0, 2.0));
+    let log = format!("{:?}", client.ask(&["SLOWLOG", "GET"]).expect("a reply"));
+    let entry = r#"Bulk("EXEC"), Bulk("INCR"), Bulk("a"), Bulk("(cross-range: ranges=2 restarts=0 lock_waits=0"#;
+    assert!(log.contains(entry), "{log}");
+
+    holder.send(&["EVAL", "redis.call('MSET','a',1,'b',1) while true do end", "2", "a", "b"]).expect("a connection");
+    until("a transaction has waited for the script", PATIENCE, || {
+        ask(client, "MSETNX a 1 b 1");
+        metric("lock_waits_total") >= 1.0 && metric("lock_wait_seconds_total") > 0.0
+    });
+    holder.reply().expect("the script is stopped");
+    assert!(metric(r#"transactions_total{result="aborted"}"#) >= 1.0);
+}
