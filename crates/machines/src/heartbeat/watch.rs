@@ -215,8 +215,9 @@ impl Heartbeat {
     pub(super) fn on_port_closed(&mut self, node: NodeId, effects: &mut Vec<Effect>) {
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.heard.is_some()) else { return };
         let suspicion = &mut peer.suspicion;
-        if suspicion.suspect && !suspicion.exited {
-            (suspicion.exited, suspicion.ails) = (true, false);
+        // A suspect that still sends heartbeats runs, even if a firewall refuses connections to it.
+        if suspicion.suspect && !suspicion.exited && !suspicion.ails {
+            suspicion.exited = true;
             let evidence = "it was unresponsive, and its peer port is now closed".to_owned();
             effects.push(Effect::Suspect { node, incarnation: peer.incarnation, evidence, gone: true, heard: false });
         }
