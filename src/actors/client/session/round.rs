@@ -7,6 +7,7 @@
 use std::cell::RefMut;
 
 use bytes::BytesMut;
+use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
 use keyval_engine::resp::borrow_arguments;
 use keyval_machines::direct::MAX_ARGUMENTS;
@@ -171,6 +172,13 @@ impl Session {
         let route = self.route_for(range, writes, assembly)?;
         // This worker's store has just declined the first command.
         if assembly.round.order.is_empty() && usize::from(route) == self.worker.number {
+            return None;
+        }
+        // Only a request tells a peer which revision of a function the client has seen.
+        if call.command.work.is_compound
+            && usize::from(route) >= self.node.workers
+            && matches!(ScriptKind::of(call.command), Some(ScriptKind::Function))
+        {
             return None;
         }
         Some(assembly.add(route, writes, |index| Source::Bundle { index, range, writes, sent }))
