@@ -68,7 +68,7 @@ pub enum ParticipantRequest {
     },
     /// Extends the lease on the attempt's locks.
     Renew(AttemptId),
-    /// Confirms and releases the locks of a transaction that changes nothing.
+    /// Confirms and releases the locks of a transaction that only reads, and deletes the keys that it found expired.
     Validate(AttemptId, LockToken),
     /// Replicates the locks and the changes as an [`Intent`].
     Prepare {

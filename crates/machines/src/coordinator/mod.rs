@@ -181,9 +181,9 @@ impl Coordinator {
         match purpose {
             Purpose::Segment { pipeline, first } => self.on_segment_reply(pipeline, (first + place, range), reply),
             Purpose::Attempt { transaction, id, phase } => {
-                let reply = decode(reply);
+                let (bytes, reply) = (reply.weight(), decode(reply));
                 if self.transactions.get(&transaction).is_some_and(|entry| entry.transaction.attempt() == Some(id)) {
-                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, reply, links));
+                    self.with_transaction(transaction, |it, links| it.on_reply(phase, range, (reply, bytes), links));
                 } else if let Ok(ParticipantReply::Ran { .. }) = reply {
                     // The attempt's abort has overtaken this request.
                     self.links.send(Purpose::Ignored, [(range, ParticipantRequest::Abort(id))]);

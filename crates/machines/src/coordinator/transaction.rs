@@ -16,6 +16,7 @@ use std::time::Duration;
 use keyval_engine::commands::cross_range::{Failure, Layout, may_escape};
 use keyval_engine::commands::errors;
 use keyval_engine::commands::scripting::{MAX_SCRIPT_TIME, Scripting};
+use keyval_engine::commands::transaction::MAX_TRANSACTION_BYTES;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::client::{Reply, Request};
 use keyval_messages::cross_range::{
@@ -95,6 +96,10 @@ struct Attempt {
     participants: BTreeMap<RangeId, Participant>,
     /// The replies that the current round still needs.
     outstanding: usize,
+    /// The size of the replies that the current round has brought so far.
+    received_bytes: usize,
+    /// The range that holds the messages of `PUBLISH`.
+    publisher: Option<RangeId>,
     phase: Phase,
 }
 
@@ -176,6 +181,8 @@ impl Transaction {
             renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
             outstanding: 0,
+            received_bytes: 0,
+            publisher: None,
             phase: Phase::Running(program),
         });
         self.resume(links);
@@ -237,15 +244,20 @@ impl Transaction {
         &mut self,
         round: Round,
         range: RangeId,
-        reply: Result<ParticipantReply, Reply>,
+        (reply, bytes): (Result<ParticipantReply, Reply>, usize),
         links: &mut Links,
     ) {
         let attempt = self.attempt.as_mut().expect("the reply is for the current attempt");
+        attempt.received_bytes += bytes;
         let is_running = matches!(attempt.phase, Phase::Running(_));
         match (round, reply) {
             (Round::Renew, Ok(ParticipantReply::Lost)) if is_running => self.restart_at_once(links),
             (Round::Renew, _) => _ = attempt.renewing.remove(&range),
             (Round::Commit | Round::Status, reply) => self.on_decision(round, reply, links),
+            // Each head limits only its own reply.
+            (Round::Run, _) if attempt.received_bytes > MAX_TRANSACTION_BYTES => {
+                self.on_failure(Ok(ParticipantReply::Refused(too_much_read())), links);
+            }
             (Round::Run, Ok(ParticipantReply::Ran { token, results, writes, clock, waited })) => {
                 links.observe_clock(clock);
                 attempt.participants.insert(range, Participant { token: Some(token), writes, results: Some(results) });
@@ -299,7 +311,8 @@ impl Transaction {
 
     fn send_steps(&mut self, steps: Vec<(RangeId, Vec<Step>)>, links: &mut Links) {
         let (attempt, priority) = (self.attempt.as_mut().expect("an attempt is under way"), self.priority);
-        let request = |(range, steps)| {
+        let request = |(range, steps): (RangeId, Vec<Step>)| {
+            attempt.publisher = attempt.publisher.or(steps.iter().any(publishes).then_some(range));
             let token = attempt.participants.entry(range).or_default().token;
             (range, ParticipantRequest::Run { id: attempt.id, priority, token, steps })
         };
@@ -309,15 +322,17 @@ impl Transaction {
 
     fn send_round(&mut self, phase: Round, requests: Vec<(RangeId, ParticipantRequest)>, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        attempt.outstanding = requests.len();
+        (attempt.outstanding, attempt.received_bytes) = (requests.len(), 0);
         links.send(Purpose::Attempt { transaction: self.number, id: attempt.id, phase }, requests);
     }
 
     /// T4, T6: the commands have run. Every range but the primary one confirms that it still has its locks.
     fn confirm(&mut self, reply: Reply, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
-        let mut writers = attempt.participants.iter().filter(|(_, it)| it.writes && self.request.write);
-        let (id, primary) = (attempt.id, writers.next().map(|(range, _)| *range));
+        let writers = attempt.participants.iter().filter(|(_, it)| it.writes && self.request.write);
+        // The publisher commits before the reply, so the client's later messages cannot overtake the transaction's.
+        let primary = writers.map(|(range, _)| *range).min_by_key(|range| Some(*range) != attempt.publisher);
+        let id = attempt.id;
         let others = attempt.participants.iter().filter(|(range, _)| Some(**range) != primary);
         let request = |(range, participant): (&RangeId, &Participant)| {
             let token = participant.token.expect("every participant has run its steps");
@@ -453,6 +468,20 @@ impl Attempt {
     fn others(&self, primary: RangeId) -> Vec<RangeId> {
         self.participants.keys().copied().filter(|range| *range != primary).collect()
     }
+}
+
+fn publishes(step: &Step) -> bool {
+    let Step::Command { arguments, .. } = step else { return false };
+    arguments
+        .first()
+        .is_some_and(|name| name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish"))
+}
+
+fn too_much_read() -> Reply {
+    Reply::error(format!(
+        "ERR a cross-range transaction reads at most {} MiB at a time; nothing was applied, split it",
+        MAX_TRANSACTION_BYTES >> 20
+    ))
 }
 
 fn paused() -> Reply {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_messages::client::Reply;
 use keyval_messages::cross_range::{Step, StepResult};
-use keyval_types::RangeId;
+use keyval_types::{Now, RangeId};
 
 use super::executor::{Command, Executor, malformed};
 use super::placeholders::{export, size_of_changes, stage};
@@ -25,11 +25,14 @@ struct Scratch {
     log: ChangeLog,
     /// How many more bytes may be fetched.
     room: usize,
+    /// The coordinator's time, set back where necessary so that no key expires that its head has found alive.
+    now: Now,
 }
 
 impl Executor<'_> {
     pub(super) fn gather(&self, command: Command<'_>, map: KeyMap) -> Result<Reply, Failure> {
-        let mut scratch = Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES };
+        let mut scratch =
+            Scratch { keyspace: Keyspace::new(), log: ChangeLog::default(), room: MAX_BYTES, now: self.now };
         let named = named_keys(command.call);
         self.fetch(&named, map, &mut scratch)?;
         if command.call.command.reads_unnamed_keys() {
@@ -44,7 +47,7 @@ impl Executor<'_> {
     }
 
     fn txn<'t>(&self, scratch: &'t mut Scratch, command: Command<'_>) -> Txn<'t> {
-        let mut txn = Txn::new(&mut scratch.keyspace, &mut scratch.log, self.now);
+        let mut txn = Txn::new(&mut scratch.keyspace, &mut scratch.log, scratch.now);
         txn.configure(self.options(command.database));
         txn
     }
@@ -67,6 +70,8 @@ impl Executor<'_> {
                 scratch.log.commit_to(&mut scratch.keyspace);
             }
         }
+        let expiries = keys.keys().filter_map(|key| scratch.keyspace.peek(key)?.expires_ms);
+        scratch.now.wall_ms = expiries.map(|at| at.saturating_sub(1)).fold(scratch.now.wall_ms, u64::min);
         Ok(())
     }
 

@@ -30,7 +30,7 @@ struct Mesh {
 /// What other clients and the head may do between two steps: they take collection ids, and free some.
 fn disturb(keyspace: &mut Keyspace, round: usize) {
     let (long, mut log) = ("x".repeat(2_000), ChangeLog::default());
-    let command: [&[u8]; 3] = [if round % 3 == 0 { b"DEL" } else { b"RPUSH" }, b"other", long.as_bytes()];
+    let command: [&[u8]; 3] = [if round.is_multiple_of(3) { b"DEL" } else { b"RPUSH" }, b"other", long.as_bytes()];
     Txn::new(keyspace, &mut log, NOW).call(Args(&command));
     log.commit_to(keyspace);
     keyspace.sweep(Amount { keys: 100, bytes: usize::MAX }).iter().for_each(|change| keyspace.apply(change));
@@ -207,6 +207,15 @@ fn a_script_with_many_writes_to_one_range_goes_on_in_a_private_copy() {
     for commands in [&commands[..2], &commands[2..], &contents()] {
         assert_eq!(mesh.exec(commands), exec_alone(&mut single, commands));
     }
+}
+
+#[test]
+fn a_coordinator_whose_clock_is_ahead_expires_no_key() {
+    let (mesh, scripting) = (Mesh::default(), Scripting::on_coordinator(Arc::default(), None, false));
+    mesh.exec(&["SET a 1 PX 10"]);
+    let (words, ahead) = (exec(&["RENAME a b", "PTTL b"]), Now { wall_ms: NOW.wall_ms + 500, ..NOW });
+    let reply = execute((Args(&arg_list(&words)), Database::ZERO), (LAYOUT, ahead), &scripting, &mesh);
+    assert_eq!(reply, Ok(Reply::Array(vec![Reply::ok(), Reply::Integer(10)])));
 }
 
 #[test]

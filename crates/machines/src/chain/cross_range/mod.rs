@@ -93,7 +93,7 @@ impl RangeReplica {
                 return self.run_steps((*id, *priority, *token), steps, invocation, ctx);
             }
             ParticipantRequest::Renew(id) => done_if(self.renew_locks(*id, invocation.reply_to.since, ctx)),
-            ParticipantRequest::Validate(id, token) => done_if(self.holder(*id, *token).is_some()),
+            ParticipantRequest::Validate(id, token) => done_if(self.apply_draft(*id, *token, ctx)),
             ParticipantRequest::Prepare { id, token, primary } => done_if(self.prepare(*id, *token, *primary, ctx)),
             ParticipantRequest::Commit { id, token, others } => done_if(self.decide(*id, *token, others, ctx)),
             ParticipantRequest::Status { id, is_final } => return self.status(*id, *is_final, ctx),
@@ -190,11 +190,20 @@ impl RangeReplica {
 
     /// T7: stages the changes and the decision. Returns false if the locks were lost.
     fn decide(&mut self, id: AttemptId, token: LockToken, others: &[RangeId], ctx: &mut Context) -> bool {
+        if !self.apply_draft(id, token, ctx) {
+            return self.has_decision(id);
+        }
+        let decision = codec::encode(&Decision { others: others.to_vec() });
+        ctx.around.change_log().put_ledger(Ledger::Decisions, &id.to_name(), &decision);
+        true
+    }
+
+    /// Stages the attempt's changes. Those of a transaction that only reads are the expiries that it saw (G9). Returns false if the
+    /// locks were lost.
+    fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
         let holder = self.locks.as_ref().and_then(|locks| locks.holder(id, token));
-        let Some(Holder { draft, .. }) = holder else { return self.has_decision(id) };
-        let log = ctx.around.change_log();
-        cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, log);
-        log.put_ledger(Ledger::Decisions, &id.to_name(), &codec::encode(&Decision { others: others.to_vec() }));
+        let Some(Holder { draft, .. }) = holder else { return false };
+        cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.around.change_log());
         true
     }
 

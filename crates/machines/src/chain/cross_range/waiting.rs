@@ -1,7 +1,7 @@
 //! The requests that wait for locks or intents, and those behind them in their sessions.
 //!
 //! They are kept apart from the range's other held commands, so that commands on other keys go on as usual. They count toward the same
-//! limits, and time out after the same time.
+//! limits, and time out after the same time. They leave half of the store's room to others, among them the requests that free them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -66,7 +66,8 @@ impl RangeReplica {
     pub(in crate::chain) fn wait_for_lock(&mut self, pending: PendingRequest, ctx: &mut Context) {
         let locks = self.locks.get_or_insert_default();
         let refused = locks.refused.take();
-        if !ctx.around.has_room_to_hold(&pending, locks.waiters.requests.len()) {
+        let leaves_room = ctx.around.waiting.0 <= ctx.around.limits.waiting / 2;
+        if !leaves_room || !ctx.around.has_room_to_hold(&pending, locks.waiters.requests.len()) {
             return pending.refuse_busy(ctx);
         }
         let is_command = |(_, claim): &(Rank, Claim)| !matches!(claim.access, Access::Lock(_));
