@@ -365,7 +365,7 @@ impl State {
             head_released, awaited, is_recalled, kept_in, followed_until, alarm,
             // These follow from others, count, or are for an archive; no key ends, no script runs and no client blocks here.
             right: _, serving: _, sole: _, range: _, epoch: _, weight: _, tape: _, expires_at: _, ending: _, sweep: _, loan: _,
-            waiters: _, purge: _, unannounced: _,
+            waiters: _, purge: _, unannounced: _, locks: _,
         } = replica;
         let (quiet, held_back) = (self.ahead(*quiet_until), self.ahead(*held_back_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{parking:?}{applied:?}{clean:?}{whole}");
