@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, binary, until};
+use crate::pinned;
 
 /// Starts it with these words.
 fn chaos(words: &[&str]) -> Child {
@@ -40,6 +41,31 @@ fn number(value: &Value) -> u64 {
     value.as_u64().unwrap_or_else(|| panic!("{value} is no number"))
 }
 
+fn assert_transfers_are_atomic(outcome: &Value) {
+    let transfers = &outcome["transfers"];
+    assert!(number(&transfers["acknowledged"]) > 0 && number(&transfers["audits"]) > 0, "{transfers}");
+    assert_eq!(transfers["findings"], Value::Array(Vec::new()));
+}
+
+#[test]
+fn transfers_are_atomic_and_leave_no_keys() {
+    let mesh = pinned::start(pinned::plan(3, 2));
+    assert_transfers_are_atomic(&outcome(&["--at", &mesh.nodes[0].client, "--for", "3s", "--transfers", "4"]));
+    assert_eq!(mesh.ask(0, &["DBSIZE"]).expect("a reply"), Reply::Integer(0));
+}
+
+#[test]
+fn a_changed_balance_is_a_violation() {
+    let mesh = pinned::start(pinned::plan(1, 1));
+    let child = chaos(&["--at", &mesh.nodes[0].client, "--for", "3s", "--transfers", "1"]);
+    let change = "EVAL return(redis.call('HINCRBY',redis.call('KEYS','chaos:*:a*')[1],'balance',1)) 0";
+    let mut client = pinned::connect(&mesh.nodes[0].client, 0);
+    until("a balance is changed", Duration::from_secs(60), || pinned::ask(&mut client, change).parse::<i64>().is_ok());
+    let (code, printed, _) = end(child);
+    assert!(code == Some(1) && printed.contains("but its transfers add up to"), "{printed}");
+    assert!(printed.contains("verdict: VIOLATED") && printed.contains("transfers NOT atomic"), "{printed}");
+}
+
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_mesh_of_its_own_bears_all_faults() {
@@ -50,6 +76,7 @@ fn a_mesh_of_its_own_bears_all_faults() {
     let (written, counted, read) = (&counts["acknowledged"], &counts["counted"], &counts["reads"]);
     assert!(number(written) > 500 && number(counted) > 100 && number(read) > 100, "{counts}");
     let faults = outcome["faults"].as_array().expect("a list");
+    assert_transfers_are_atomic(&outcome);
     assert!(!faults.is_empty(), "ten seconds suffice for one");
     for fault in faults {
         assert!(fault["gap_s"].as_f64() > Some(0.0) && fault["well_after_s"].as_f64() >= fault["lasted_s"].as_f64());

@@ -1,8 +1,9 @@
 //! `keyval chaos`: runs clients against a real mesh, injects faults, and checks the recorded history.
 //!
 //! Writers, readers and counters ([`workload`]) record every operation. Meanwhile one node at a time is killed, paused, cut off or
-//! slowed down ([`fault`]), and the mesh must recover after each fault. At the end reading every key a last time and deleted, and the
-//! history is checked for lost writes and linearizability ([`verdict`]).
+//! slowed down ([`fault`]), and the mesh must recover after each fault. At the end every key is read a last time and deleted, and the
+//! history is checked for lost writes and linearizability ([`verdict`]). Further clients move amounts between accounts in different
+//! ranges, and have a check of their own (`transfers`).
 //!
 //! The clients use only the public ports, so any mesh can be checked.
 
@@ -13,6 +14,7 @@ mod process;
 pub mod proxy;
 mod report;
 mod target;
+mod transfers;
 pub mod verdict;
 pub mod workload;
 
@@ -34,6 +36,7 @@ use keyval_os::output::{complain, say};
 use keyval_sim::clock::Time;
 use report::{Report, Run, Struck};
 use target::{Target, WELL};
+use transfers::Transfers;
 use verdict::Verdict;
 use workload::{Load, Workload};
 
@@ -54,8 +57,8 @@ which is safe next to other clients.
 
 All keys start with chaos:<random>: and are deleted at the end. Keys left behind expire ten minutes after the planned end of the run.
 
-Exits with 0 if no violation was found; 1 if a write was lost, the history is not linearizable, a key could not be read or the \
-mesh did not recover; 2 for an invalid command line. Ctrl-C stops the run and checks the history so far. A second Ctrl-C exits \
+Exits with 0 if no violation was found; 1 if a write was lost, the history is not linearizable, a transfer was not atomic, a key \
+could not be read or the mesh did not recover; 2 for an invalid command line. Ctrl-C stops the run and checks the history so far. A second Ctrl-C exits \
 immediately. Paused nodes are resumed in both cases.";
 
 /// The command line of `keyval chaos`.
@@ -84,6 +87,10 @@ pub struct Arguments {
     /// to 24, or 6 with --at.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     clients: Option<u16>,
+    /// Number of clients that transfer amounts between accounts in different ranges, with MULTI, WATCH and scripts. One more audits
+    /// the total. Defaults to 4, or 0 with --at.
+    #[arg(long, value_name = "CLIENTS", value_parser = clap::value_parser!(u16).range(0..=100))]
+    transfers: Option<u16>,
     /// Maximum operations per second over all clients. Defaults to 2000, or 200 with --at.
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -179,8 +186,17 @@ impl Arguments {
         let some = registers.div_ceil(6);
         let ttl = self.span + REMAINS;
         let mut load = Load { prefix, registers, readers: some, counters: some, pace: Duration::ZERO, ttl };
-        load.pace = Duration::from_secs(load.clients() as u64) / self.rate.unwrap_or(rate);
+        load.pace = Duration::from_secs(self.all_clients(&load) as u64) / self.rate.unwrap_or(rate);
         load
+    }
+
+    fn transfer_clients(&self) -> usize {
+        self.transfers.unwrap_or(if self.at.is_some() { 0 } else { 4 }).into()
+    }
+
+    /// Includes the auditor.
+    fn all_clients(&self, load: &Load) -> usize {
+        load.clients() + self.transfer_clients() + usize::from(self.transfer_clients() > 0)
     }
 
     fn target(&self, name: &str, faults: &[Fault], seed: u64, stop: &Stop) -> Result<Target, String> {
@@ -240,8 +256,13 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     let mut target = arguments.target(&name, faults, seed, &stop)?;
     let load = arguments.load(format!("chaos:{name}"));
     let (route, remark) = target.route();
-    let workload = Workload::lay(route, &load);
-    progress.say(format_args!("{}; {} clients, keys {}:*, seed {seed}", target.told(), load.clients(), load.prefix));
+    let start = |clients| Transfers::start(target.client_ports(), &load, clients);
+    let (transfers, trouble) = match Some(arguments.transfer_clients()).filter(|clients| *clients > 0).map(start) {
+        Some(Err(why)) => (None, Some(why)),
+        started => (started.and_then(Result::ok), None),
+    };
+    let (workload, clients) = (Workload::lay(route, &load), arguments.all_clients(&load));
+    progress.say(format_args!("{}; {clients} clients, keys {}:*, seed {seed}", target.told(), load.prefix));
     remark.iter().for_each(|remark| progress.say(remark));
 
     let mut run = Run {
@@ -253,15 +274,18 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
         calm_gap: Duration::ZERO,
         trouble: None,
         interrupted: false,
+        transfers: None,
     };
     let began = Instant::now();
+    let random = ChaCha8Rng::seed_from_u64(seed);
     let mut injector =
-        Injector { faults, bag: Vec::new(), random: ChaCha8Rng::seed_from_u64(seed), stop: &stop, progress: &progress };
-    run.trouble = injector.run(arguments.span, &mut target, &workload, &mut run).err();
+        Injector { faults, bag: Vec::new(), random, stop: &stop, progress: &progress, transfers: transfers.as_ref() };
+    run.trouble = trouble.or_else(|| injector.run(arguments.span, &mut target, &workload, &mut run).err());
     run.lasted = began.elapsed();
     run.interrupted = stop.is_requested();
     progress.bar.set_message("reading every key a last time");
     let history = workload.lift();
+    run.transfers = transfers.map(Transfers::finish);
     progress.bar.finish_and_clear();
     let verdict = Verdict::of(&history);
     let report = Report::new(run, history.counts(), verdict, history.left);
@@ -280,6 +304,7 @@ struct Injector<'a> {
     random: ChaCha8Rng,
     stop: &'a Stop,
     progress: &'a Progress,
+    transfers: Option<&'a Transfers>,
 }
 
 impl Injector<'_> {
@@ -325,6 +350,10 @@ impl Injector<'_> {
         let well = start.elapsed();
         // What has a gap still is written again before it is told how long that was.
         until_written_after(workload, at + lasted, self.stop)?;
+        let is_unlocked = || self.transfers.is_none_or(|transfers| transfers.is_audited_since(start + lasted));
+        if !workload::try_until(Instant::now() + WELL, is_unlocked) {
+            return Err(format!("an account stayed locked for {} s after {node} {}", WELL.as_secs(), harm.told()));
+        }
         let (gap, key) = workload.longest_since().unwrap_or((Duration::ZERO, ""));
         Ok(Struck {
             at_s: at.since(Time(0)).as_secs_f64(),
@@ -390,7 +419,8 @@ mod tests {
         let load = read("--at h:1").load("p".into());
         assert_eq!((load.registers, load.readers, load.counters, load.clients()), (6, 1, 1, 9));
         assert_eq!(load.pace, Duration::from_millis(45));
-        let load = read("--rate 10 --clients 1 --for 5s").load("p".into());
+        let load = read("--rate 10 --clients 1 --transfers 0 --for 5s").load("p".into());
         assert_eq!((load.clients(), load.pace, load.ttl.as_secs()), (4, Duration::from_millis(400), 605));
+        assert_eq!(read("--rate 10 --clients 1").load("p".into()).pace, Duration::from_millis(900));
     }
 }

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::client::Event;
 use super::fault::{Fault, Harm};
 use super::history::Counts;
+use super::transfers;
 use super::verdict::{Finding, Rule, Verdict};
 use keyval_os::output::table;
 use keyval_sim::clock::Time;
@@ -90,6 +91,8 @@ pub(super) struct Report {
     trouble: Option<String>,
     interrupted: bool,
     findings: Vec<Found>,
+    /// None if the transfer workload did not run.
+    transfers: Option<transfers::Verdict>,
     /// Keys that could not be deleted, and end by themselves.
     left: Vec<String>,
     faults: Vec<Struck>,
@@ -107,6 +110,7 @@ pub(super) struct Run {
     pub(super) calm_gap: Duration,
     pub(super) trouble: Option<String>,
     pub(super) interrupted: bool,
+    pub(super) transfers: Option<transfers::Verdict>,
 }
 
 impl Report {
@@ -118,7 +122,9 @@ impl Report {
             sum.longest_gap_s = sum.longest_gap_s.max(struck.gap_s);
         }
         Self {
-            good: verdict.findings.is_empty() && run.trouble.is_none(),
+            good: verdict.findings.is_empty()
+                && run.trouble.is_none()
+                && run.transfers.iter().all(|it| it.findings.is_empty()),
             mesh: run.mesh,
             keys: run.keys,
             seed: run.seed,
@@ -133,6 +139,7 @@ impl Report {
             trouble: run.trouble,
             interrupted: run.interrupted,
             findings: verdict.findings.iter().map(found).collect(),
+            transfers: run.transfers,
             left,
             faults: run.faults,
             excerpts: verdict.findings,
@@ -149,6 +156,7 @@ impl Report {
         rows.push(row(None, String::new(), self.calm_gap_s));
         let mut text = format!("\n{}\n\n", table(&rows));
         text += &format!("{} operations in {:.0} s: {}\n", self.operations, self.seconds, self.outcomes);
+        text.extend(self.transfers.iter().map(ToString::to_string));
         for finding in self.excerpts.iter().take(PRINTED) {
             text += &format!("\n{}: {}: {}\n", finding.rule.named(), finding.key, finding.what);
             finding.excerpt.iter().for_each(|event| text += &format!("  {event}\n"));
@@ -167,9 +175,14 @@ impl Report {
         let Self { lost, uncertain, .. } = self;
         let linearizable = if self.linearizable { "linearizable" } else { "NOT linearizable" };
         let trouble = self.trouble.as_ref().map(|why| format!("; {why}")).unwrap_or_default();
+        let transfers = match &self.transfers {
+            None => "",
+            Some(verdict) if verdict.findings.is_empty() => ", transfers atomic",
+            Some(_) => ", transfers NOT atomic",
+        };
         let early = if self.interrupted { ", ended early" } else { "" };
         let word = if self.good { "good" } else { "VIOLATED" };
-        format!("verdict: {word}{early}: {lost} lost, {uncertain} uncertain, {linearizable}{trouble}")
+        format!("verdict: {word}{early}: {lost} lost, {uncertain} uncertain, {linearizable}{transfers}{trouble}")
     }
 }
 
@@ -218,6 +231,7 @@ mod tests {
             calm_gap: Duration::from_millis(31),
             trouble: trouble.map(str::to_owned),
             interrupted: false,
+            transfers: None,
         }
     }
 

@@ -126,6 +126,15 @@ impl Target {
         }
     }
 
+    /// The addresses of its client ports, and how to connect to them.
+    pub(super) fn client_ports(&self) -> (Vec<String>, ConnectOptions) {
+        let addresses = match &self.keeper {
+            Keeper::Somebody(address) => vec![address.clone()],
+            _ => self.nodes.iter().map(|node| node.client.clone()).collect(),
+        };
+        (addresses, self.manners.clone())
+    }
+
     /// For people.
     pub(super) fn told(&self) -> String {
         let count = self.nodes.len();

@@ -18,7 +18,7 @@ use keyval_sim::clock::Time;
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// How long a writer tries to end with a write that is acknowledged, and how long it is tried to read and to delete all keys.
-const LAST: Duration = Duration::from_secs(20);
+pub(crate) const LAST: Duration = Duration::from_secs(20);
 
 /// How many clients count at one counter.
 pub const COUNTING: usize = 2;
@@ -217,7 +217,7 @@ impl Drop for Workload {
 }
 
 /// Tries at least once. Whether it succeeded.
-fn try_until(deadline: Instant, mut act: impl FnMut() -> bool) -> bool {
+pub(crate) fn try_until(deadline: Instant, mut act: impl FnMut() -> bool) -> bool {
     loop {
         if act() {
             return true;
