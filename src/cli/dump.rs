@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 
-use super::backup::Outlet;
+use super::backup::{Outlet, intents};
 use super::output::{complain, say, table};
 use crate::actors::archive::directory::ARCHIVE_DIR;
 use crate::actors::archive::reader;
@@ -18,7 +18,7 @@ use crate::archive::{Archive, Embedded};
 use crate::io::journal::{self, Kept};
 use crate::messages::election::{Entry, Payload};
 use crate::messages::ownership::{Command, Member};
-use crate::types::Instant;
+use crate::types::{Instant, RangeId};
 use crate::wire::codec;
 
 /// So much of a record is printed for people: one that gives many ranges to others says all of them.
@@ -106,9 +106,12 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let mut output = std::io::stdout().lock();
     let mut outlet = Outlet::open(file, false, &mut output).map_err(|error| error.to_string())?;
     let (sharded, mut missing) = (sharded_ranges(&arguments.directory), 0);
+    let read = |range| reader::build_keyspace(Instant::default(), |each| archive.read(range, each));
+    let read_whole = |range| read(range).ok().and_then(|(copy, keyspace)| copy.whole.then_some(keyspace));
     for range in archive.ranges().map_err(|error| error.to_string())?.into_keys() {
-        match reader::build_keyspace(Instant::default(), |each| archive.read(range, each)) {
-            Ok((copy, keyspace)) if copy.whole => {
+        match read(range) {
+            Ok((copy, mut keyspace)) if copy.whole => {
+                report_intents(range, intents::resolve(&mut keyspace, read_whole));
                 outlet.put(super::backup::database_of(range, sharded), &keyspace).map_err(|error| error.to_string())?
             }
             Ok(_) => missing += 1,
@@ -124,6 +127,17 @@ fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!("{missing} ranges are damaged or incomplete, and were not exported"))
+    }
+}
+
+fn report_intents(range: RangeId, intents::Resolution { applied, undecidable }: intents::Resolution) {
+    if applied > 0 {
+        complain(format_args!("range {range}: completed {applied} committed cross-range transactions"));
+    }
+    if undecidable > 0 {
+        complain(format_args!(
+            "range {range}: left out {undecidable} cross-range transactions, because this archive lacks their decisions"
+        ));
     }
 }
 
@@ -164,7 +178,7 @@ fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
     }
     let ranges =
         Embedded::reopen(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
-    let copy = |(range, copy): (crate::types::RangeId, crate::messages::archive::Archived)| Copy {
+    let copy = |(range, copy): (RangeId, crate::messages::archive::Archived)| Copy {
         range: range.0,
         epoch: copy.epoch.0,
         generation: copy.generation.0,

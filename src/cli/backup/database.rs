@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::Failure;
 use super::folder::Sum;
+use super::{Failure, intents};
 use crate::archive::{ArchiveError, Database, StoredMesh};
 use crate::keyspace::Keyspace;
 use crate::types::{MeshId, RangeId};
@@ -55,7 +55,7 @@ impl LostMesh {
     /// Whether every key is in the range of its slot.
     fn is_sharded_over(&mut self, ranges: usize) -> Result<bool, Failure> {
         for range in (0..self.mesh.ranges as u16).map(RangeId) {
-            if self.read(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
+            if self.read_records(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
                 return Ok(false);
             }
         }
@@ -70,8 +70,22 @@ impl LostMesh {
         self.sharded_ranges
     }
 
-    /// A range without an intact copy is returned empty, so that it does not keep the others from being restored.
+    /// A range with its parts of all committed cross-range transactions.
     pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+        let mut keyspace = self.read_records(range)?;
+        let known_losses = self.losses.len();
+        let resolution = intents::resolve(&mut keyspace, |primary| self.read_records(primary).ok());
+        // The loss of a primary range is listed when its own turn comes.
+        self.losses.truncate(known_losses);
+        if resolution.undecidable > 0 {
+            let count = resolution.undecidable;
+            self.losses.push(format!("range {range} may lack {count} transactions, whose decisions could not be read"));
+        }
+        Ok(keyspace)
+    }
+
+    /// A range without an intact copy is returned empty, so that it does not keep the others from being restored.
+    fn read_records(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
         let mut retries = 0;
         let loss = loop {
             let mut keyspace = Keyspace::new();

@@ -15,6 +15,7 @@ mod extract;
 mod folder;
 pub(super) mod heads;
 mod import;
+pub(super) mod intents;
 mod items;
 mod libraries;
 mod lines;
@@ -36,7 +37,8 @@ pub(super) mod writing;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
+use std::thread;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
@@ -70,6 +72,10 @@ use keyval_client::{ClientError, Endpoint, TlsArguments};
 /// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
 const FRESH: Duration = Duration::from_secs(3600);
 
+/// How long an export waits for the mesh to resolve an intent, and the pause between its checks.
+const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
+const INTENT_POLL: Duration = Duration::from_millis(2);
+
 /// Why it was not done.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -92,6 +98,9 @@ pub enum Failure {
         "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
     )]
     Silent(RangeId),
+    /// An intent has not been resolved in time.
+    #[error("range {0} has waited a minute for the decision on a cross-range transaction; check `keyval ctl status`")]
+    Undecided(RangeId),
     /// More is written than can be copied.
     #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
     TooBusy,
@@ -413,9 +422,11 @@ fn json<T: serde::de::DeserializeOwned>(door: &mut Door, what: &str) -> Result<T
     serde_json::from_slice(&text).map_err(|error| Failure::Odd(error.to_string()))
 }
 
-/// A range as it is at one stamp.
+/// A range as it is at one stamp, with every transaction that was acknowledged before the call.
 fn fetch(door: &mut Door, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
     let (mut keyspace, mut place) = (Keyspace::new(), None);
+    // The intents of the first complete copy, and when that was made.
+    let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);
         let Some(told) = door.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
@@ -424,7 +435,15 @@ fn fetch(door: &mut Door, range: RangeId, ranges: Ranges) -> Result<Keyspace, Fa
         }
         told.changes.iter().for_each(|change| keyspace.apply(change));
         if told.place.after.is_none() {
-            return Ok(keyspace);
+            let intents = intents::names(&keyspace);
+            let (awaited, since) = first.get_or_insert_with(|| (intents.clone(), Instant::now()));
+            if awaited.is_disjoint(&intents) {
+                return Ok(keyspace);
+            }
+            if since.elapsed() > INTENT_TIMEOUT {
+                return Err(Failure::Undecided(range));
+            }
+            thread::sleep(INTENT_POLL); // between looks
         }
         place = Some(told.place);
     }
