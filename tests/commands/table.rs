@@ -16,8 +16,8 @@ const DATA_GROUPS: &[&str] =
 
 /// Valkey's data commands that keyval lacks.
 const UNSUPPORTED: &[&[&str]] = &[
-    // Moving keys to another server or database
-    &["migrate", "move"],
+    // Moving keys to another server
+    &["migrate"],
     // Debugging of Valkey itself
     &["pfdebug", "pfselftest"],
 ];

@@ -3,10 +3,10 @@
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-use crate::NODES;
 use crate::mesh::Mesh;
 use crate::resp::{Connection, Value, command};
 use crate::valkey::Valkey;
+use crate::{ALL_RANGES, NODES, ONE_RANGE};
 
 const GROUP: &str = "XADD {t}s 1 f v;XGROUP CREATE {t}s g $";
 const READ_GROUP: &str = "XREADGROUP GROUP g c BLOCK 0 STREAMS {t}s >";
@@ -50,10 +50,16 @@ fn call_all<S: Read + Write>(connection: &mut Connection<S>, lines: &str) -> Vec
     lines.split(';').map(|line| connection.call(line)).collect()
 }
 
-/// Every reply of every case.
-fn play<S: Read + Write>([waiter, other]: [&mut Connection<S>; 2], resp3: bool) -> Vec<(String, Vec<Value>)> {
+/// Every reply of every case, with keys that start with `prefix`.
+fn play<S: Read + Write>(
+    [waiter, other]: [&mut Connection<S>; 2],
+    prefix: &str,
+    resp3: bool,
+) -> Vec<(String, Vec<Value>)> {
+    let with_prefix = |lines: &str| lines.replace(ONE_RANGE, prefix);
     let (id, mut results) = (String::from_utf8_lossy(waiter.call("CLIENT ID").bytes()).into_owned(), Vec::new());
-    for [before, blocking, after] in CASES {
+    for case in CASES {
+        let [before, blocking, after] = &case.map(with_prefix);
         waiter.reset(resp3);
         let mut replies = call_all(other, before);
         waiter.send(&[command(blocking)]);
@@ -63,20 +69,29 @@ fn play<S: Read + Write>([waiter, other]: [&mut Connection<S>; 2], resp3: bool) 
         }
         replies.extend(call_all(other, &after.replace("ID", &id)));
         replies.push(waiter.receive(&command(blocking)));
-        replies.extend(call_all(other, "LRANGE {t}a 0 -1;LRANGE {t}b 0 -1;XPENDING {t}s g"));
+        replies.extend(call_all(other, &with_prefix("LRANGE {t}a 0 -1;LRANGE {t}b 0 -1;XPENDING {t}s g")));
         results.push((format!("{blocking}; {after}"), replies));
     }
-    results.extend(ALONE.iter().map(|lines| (lines.to_string(), call_all(waiter, lines))));
+    results.extend(ALONE.iter().map(|lines| (lines.to_string(), call_all(waiter, &with_prefix(lines)))));
     results
 }
 
 #[test]
 fn blocked_clients_get_the_replies_of_valkey() {
+    compare(ONE_RANGE);
+}
+
+#[test]
+fn clients_blocked_on_several_ranges_get_the_replies_of_valkey() {
+    compare(ALL_RANGES);
+}
+
+fn compare(prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
     let (mesh, mut other) = (Mesh::start(NODES), valkey.connect());
     for (node, resp3) in (0..NODES).flat_map(|node| [(node, false), (node, true)]) {
-        let theirs = play([&mut valkey.connection, &mut other], resp3);
-        let ours = play([&mut mesh.connect(node), &mut mesh.connect(node)], resp3);
+        let theirs = play([&mut valkey.connection, &mut other], prefix, resp3);
+        let ours = play([&mut mesh.connect(node), &mut mesh.connect(node)], prefix, resp3);
         ours.into_iter().zip(theirs).for_each(|(ours, theirs)| assert_eq!(ours, theirs, "node {node}, RESP3 {resp3}"));
     }
     mesh.verify();

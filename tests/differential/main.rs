@@ -17,8 +17,10 @@ mod template;
 mod transactions;
 mod valkey;
 
+use std::fs;
 use std::net::TcpStream;
-use std::path::Path;
+
+use tempfile::TempDir;
 
 use crate::mesh::Mesh;
 use crate::resp::{Command, Connection, Value};
@@ -42,37 +44,48 @@ impl Subject for Client {
         format!("node {node}")
     }
 
-    /// Leaves out a listed difference: `COPY` to another existing database, which a mutation can produce.
-    fn accepts(&self, command: &Command) -> bool {
-        let is_other_database = |number: &[u8]| (1..16).any(|database| number == database.to_string().as_bytes());
-        let names_one = |pair: &[Vec<u8>]| pair[0].eq_ignore_ascii_case(b"DB") && is_other_database(&pair[1]);
-        !(command[0].eq_ignore_ascii_case(b"COPY") && command.windows(2).any(names_one))
-    }
-
     fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
         self.connection.pipeline(commands)
     }
 }
 
-fn templates() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/templates"))
+/// A key prefix that keeps all keys in one range.
+const ONE_RANGE: &str = "{t}";
+/// A key prefix that spreads the keys over all ranges and nodes.
+const ALL_RANGES: &str = "t:";
+
+/// A copy of the templates whose keys start with `prefix`.
+fn templates(prefix: &str) -> TempDir {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    for file in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/differential/templates")).expect("templates") {
+        let file = file.expect("a template file");
+        let text = fs::read_to_string(file.path()).expect("text").replace(ONE_RANGE, prefix);
+        fs::write(folder.path().join(file.file_name()), text).expect("a writable folder");
+    }
+    folder
 }
 
-fn compare_mesh(commands: usize) {
+fn compare_mesh(prefix: &str, commands: usize) {
     let Some(mut valkey) = Valkey::start() else { return };
     let mesh = Mesh::start(NODES);
     let mut client = Client { connection: mesh.connect(0), mesh };
-    runner::run(&mut client, &mut valkey, templates(), commands);
+    runner::run(&mut client, &mut valkey, templates(prefix).path(), commands);
     client.mesh.verify();
 }
 
 #[test]
 fn a_mesh_replies_like_valkey() {
-    compare_mesh(20_000);
+    compare_mesh(ONE_RANGE, 20_000);
+}
+
+#[test]
+fn a_mesh_replies_like_valkey_with_keys_on_all_nodes() {
+    compare_mesh(ALL_RANGES, 20_000);
 }
 
 #[test]
 #[ignore = "slow: make test-long"]
 fn a_mesh_replies_like_valkey_to_a_million_commands() {
-    compare_mesh(1_000_000);
+    compare_mesh(ONE_RANGE, 500_000);
+    compare_mesh(ALL_RANGES, 500_000);
 }

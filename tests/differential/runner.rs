@@ -28,7 +28,9 @@ pub trait Subject {
     fn reset(&mut self, resp3: bool, variant: u64) -> String;
 
     /// Whether a command is within the scope of this driver.
-    fn accepts(&self, command: &Command) -> bool;
+    fn accepts(&self, _command: &Command) -> bool {
+        true
+    }
 
     /// Executes commands in order.
     fn pipeline(&mut self, commands: &[Command]) -> Vec<Value>;
@@ -101,7 +103,8 @@ impl Difference {
     }
 
     fn report(&self, context: &str, history: &[Command]) -> String {
-        let keys: Vec<_> = self.command.iter().filter(|argument| argument.starts_with(b"{t}")).collect();
+        let is_key = |argument: &&Vec<u8>| argument.starts_with(b"{t}") || argument.starts_with(b"t:");
+        let keys: Vec<_> = self.command.iter().filter(is_key).collect();
         let related = history.iter().filter(|earlier| keys.is_empty() || keys.iter().any(|key| earlier.contains(key)));
         let mut recent: Vec<_> = related.rev().take(setting("DIFFERENTIAL_HISTORY", 8)).collect();
         recent.reverse();
@@ -191,8 +194,7 @@ impl<'a> Round<'a> {
         let (started, started_ms) = (Instant::now(), wall_ms());
         let commands: Vec<_> = batch.iter().map(|(command, _)| command.clone()).collect();
         let ours = self.subject.pipeline(&commands);
-        let unless_allowed = |(reply, command)| (!self.is_allowed(command, &reply)).then_some(reply);
-        let ours: Vec<_> = ours.into_iter().zip(&commands).map(unless_allowed).collect();
+        let ours: Vec<_> = ours.into_iter().map(|reply| (!self.is_allowed(&reply)).then_some(reply)).collect();
         let mut forwarded = Vec::new();
         for ((mut command, (_, template)), reply) in commands.into_iter().zip(batch).zip(&ours) {
             let Some(reply) = reply else { continue };
@@ -206,21 +208,9 @@ impl<'a> Round<'a> {
         ours.into_iter().map(|ours| Some((ours?, theirs.next()?))).collect()
     }
 
-    fn is_allowed(&mut self, command: &Command, reply: &Value) -> bool {
-        if reply.is_error() && reply.bytes().starts_with(b"CROSSSLOT ") {
-            return self.may_cross_slots(command);
-        }
+    fn is_allowed(&self, reply: &Value) -> bool {
         let mut allowed = self.families.iter().flat_map(|family| &family.allowed_errors);
         reply.is_error() && allowed.any(|text| String::from_utf8_lossy(reply.bytes()).contains(text))
-    }
-
-    /// Whether Valkey finds a key without the common hash tag in a command, or finds the command malformed.
-    fn may_cross_slots(&mut self, mutant: &Command) -> bool {
-        let keys = self.ask_valkey(&[command("COMMAND GETKEYS"), mutant.clone()].concat());
-        // Of several destinations of GEORADIUS, Valkey reports the first and writes the last.
-        let destinations = mutant.windows(2).filter(|pair| pair[0].to_ascii_uppercase().starts_with(b"STORE"));
-        keys.is_error()
-            || keys.leaves().iter().chain(destinations.map(|pair| &pair[1])).any(|key| !key.starts_with(b"{t}"))
     }
 
     fn run_alone(&mut self, command: Command, template: &Template) -> Outcome {

@@ -1,24 +1,36 @@
 //! The fixed cases of `script_cases.txt`, which depend on each other: errors, `SCRIPT` and `FUNCTION`.
 
-use crate::NODES;
 use crate::mesh::Mesh;
 use crate::resp::{Command, command, display};
 use crate::valkey::Valkey;
+use crate::{ALL_RANGES, NODES, ONE_RANGE};
 
-fn cases() -> Vec<Command> {
+fn cases(prefix: &str) -> Vec<Command> {
     let lines = include_str!("script_cases.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let case = |line: &str| {
         let arguments =
             line.strip_prefix("> ").map_or_else(|| vec!["EVAL", line, "1", "{t}"], |it| it.split(" | ").collect());
-        arguments.into_iter().map(|argument| argument.replace('¶', "\n").into_bytes()).collect()
+        arguments
+            .into_iter()
+            .map(|argument| argument.replace('¶', "\n").replace(ONE_RANGE, prefix).into_bytes())
+            .collect()
     };
     lines.map(case).collect()
 }
 
 #[test]
 fn scripts_and_functions_reply_like_valkey_on_every_node() {
+    compare(ONE_RANGE);
+}
+
+#[test]
+fn scripts_and_functions_reply_like_valkey_with_keys_on_all_nodes() {
+    compare(ALL_RANGES);
+}
+
+fn compare(prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
-    let (mesh, cases, mut differences) = (Mesh::start(NODES), cases(), Vec::new());
+    let (mesh, cases, mut differences) = (Mesh::start(NODES), cases(prefix), Vec::new());
     for node in 0..NODES {
         let mut ours = mesh.connect(node);
         ours.reset(node == 1);

@@ -5,7 +5,7 @@ use crate::mesh::Mesh;
 use crate::resp::{Command, Value, command, display};
 use crate::runner::{self, Subject};
 use crate::valkey::Valkey;
-use crate::{Client, NODES, templates};
+use crate::{ALL_RANGES, Client, NODES, ONE_RANGE, templates};
 
 /// Sends each pipeline to keyval as a transaction. Valkey gets the bare commands, which must have the same replies.
 struct Wrapping {
@@ -18,10 +18,6 @@ impl Subject for Wrapping {
         self.client.reset(resp3, variant) + ", inside MULTI"
     }
 
-    fn accepts(&self, _: &Command) -> bool {
-        true
-    }
-
     /// A transaction that is refused has no effect, so it is split until the refused command is alone.
     fn pipeline(&mut self, commands: &[Command]) -> Vec<Value> {
         let transaction = [&[command("MULTI")], commands, &[command("EXEC")]].concat();
@@ -31,7 +27,7 @@ impl Subject for Wrapping {
             self.wrapped += commands.len();
             return reply.items().to_vec();
         }
-        assert!(reply.bytes().starts_with(b"EXECABORT") || reply.bytes().starts_with(b"CROSSSLOT"), "{reply:?}");
+        assert!(reply.bytes().starts_with(b"EXECABORT"), "{reply:?}");
         match commands.split_at(commands.len() / 2) {
             ([], alone) => self.client.pipeline(alone),
             (first, second) => [self.pipeline(first), self.pipeline(second)].concat(),
@@ -39,14 +35,23 @@ impl Subject for Wrapping {
     }
 }
 
-#[test]
-fn commands_inside_multi_reply_like_valkey() {
+fn compare_inside_multi(prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
     let mesh = Mesh::start(NODES);
     let mut subject = Wrapping { client: Client { connection: mesh.connect(0), mesh }, wrapped: 0 };
-    runner::run(&mut subject, &mut valkey, templates(), 8_000);
+    runner::run(&mut subject, &mut valkey, templates(prefix).path(), 8_000);
     assert!(subject.wrapped > 0);
     subject.client.mesh.verify();
+}
+
+#[test]
+fn commands_inside_multi_reply_like_valkey() {
+    compare_inside_multi(ONE_RANGE);
+}
+
+#[test]
+fn commands_inside_multi_reply_like_valkey_with_keys_on_all_nodes() {
+    compare_inside_multi(ALL_RANGES);
 }
 
 /// Each with its weight. `$` stands for a key.
@@ -86,15 +91,42 @@ const LINES: &[(usize, &str)] = &[
     (1, "RESET"),
 ];
 
-fn random_command(random: &mut Random) -> Command {
-    let lines: Vec<&str> = LINES.iter().flat_map(|(weight, line)| std::iter::repeat_n(*line, *weight)).collect();
+/// Commands that reach other databases, and scripts with keys that they do not declare.
+const FAR_REACHING_LINES: &[(usize, &str)] = &[
+    (5, "SELECT 0"),
+    (2, "SELECT 1"),
+    (2, "SELECT 2"),
+    (2, "MOVE $ 0"),
+    (2, "MOVE $ 1"),
+    (1, "COPY $ $ DB 0"),
+    (1, "COPY $ $ DB 2 REPLACE"),
+    (1, "SWAPDB 1 2"),
+    (1, "DBSIZE"),
+    (1, "MSETNX $ 1 $ 2"),
+    (2, "LMOVE $ $ LEFT RIGHT"),
+    (2, "EVAL return{redis.pcall('incr',KEYS[1]),redis.pcall('incr',ARGV[1])} 1 $ $"),
+    (1, "EVAL redis.call('select',1)return(redis.pcall('incr',KEYS[1])) 1 $"),
+    (1, "EVAL redis.call('select',0)return(redis.call('move',ARGV[1],2)) 0 $"),
+];
+
+fn random_command(lines: &[(usize, &str)], prefix: &str, random: &mut Random) -> Command {
+    let lines: Vec<&str> = lines.iter().flat_map(|(weight, line)| std::iter::repeat_n(*line, *weight)).collect();
     let line = lines[random.below(lines.len())];
-    let argument = |word: &str| if word == "$" { format!("{{t}}{}", random.below(3)).into() } else { word.into() };
+    let argument = |word: &str| if word == "$" { format!("{prefix}{}", random.below(3)).into() } else { word.into() };
     line.split(' ').map(argument).collect()
 }
 
 #[test]
 fn sequences_of_multi_exec_and_watch_reply_like_valkey() {
+    compare_sequences(LINES, ONE_RANGE);
+}
+
+#[test]
+fn sequences_over_all_ranges_and_several_databases_reply_like_valkey() {
+    compare_sequences(&[LINES, FAR_REACHING_LINES].concat(), ALL_RANGES);
+}
+
+fn compare_sequences(lines: &[(usize, &str)], prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
     let (mesh, mut random) = (Mesh::start(NODES), Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64));
     for round in 0..30 {
@@ -103,7 +135,8 @@ fn sequences_of_multi_exec_and_watch_reply_like_valkey() {
         valkey.connection.reset(round % 2 == 1);
         ours.reset(round % 2 == 1);
         for _ in 0..40 {
-            let batch: Vec<Command> = (0..=random.below(12)).map(|_| random_command(&mut random)).collect();
+            let batch: Vec<Command> =
+                (0..=random.below(12)).map(|_| random_command(lines, prefix, &mut random)).collect();
             let replies = ours.pipeline(&batch).into_iter().zip(valkey.connection.pipeline(&batch));
             for (command, (ours, theirs)) in batch.iter().zip(replies) {
                 history.push(display(command));

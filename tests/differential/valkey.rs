@@ -32,7 +32,7 @@ impl Valkey {
         let folder = env::temp_dir().join(name);
         fs::create_dir_all(&folder).expect("a temporary folder");
         let child = Command::new(program)
-            .args(["--port", "0", "--unixsocket", "socket", "--save", "", "--databases", "1"])
+            .args(["--port", "0", "--unixsocket", "socket", "--save", ""])
             .args(["--locale-collate", "C"])
             // A blocked command times out only when the event loop runs.
             .args(["--hz", "500"])

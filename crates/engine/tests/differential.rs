@@ -26,7 +26,7 @@ use keyval_engine::commands::{
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::resp::{Protocol, encode};
 use keyval_messages::chain::COPIED;
-use keyval_types::{KeyspaceEvents, Now};
+use keyval_types::{Database, KeyspaceEvents, Now};
 
 use crate::generator::{Random, generate};
 use crate::resp::{Command, Connection, Value, command, display, parse};
@@ -129,8 +129,12 @@ impl Subject for Engine {
         format!("packed_bytes {packed_bytes}, encodes_in_place {encodes_in_place}, retries {retries}")
     }
 
-    /// Unknown subcommands and `HELP` are answered outside the engine.
+    /// Unknown subcommands, `HELP` and commands that reach another database are answered outside the engine.
     fn accepts(&self, command: &Command) -> bool {
+        let arguments: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+        if Call::new(Args(&arguments)).is_some_and(|call| call.leaves_database(Database::ZERO)) {
+            return false;
+        }
         let parent = format!("{}|", String::from_utf8_lossy(&command[0]).to_lowercase());
         !SUBCOMMANDS.iter().any(|entry| entry.name.starts_with(&parent)) || lookup(command).is_some()
     }
