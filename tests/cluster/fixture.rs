@@ -161,3 +161,10 @@ fn a_data_directory_of_feature_level_7_keeps_its_event_history_too() {
     let recorded: Vec<Value> = recorded.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     assert!(recorded.len() > 2 && history(&mesh, 0).starts_with(&recorded), "{recorded:?}");
 }
+
+#[test]
+fn a_data_directory_of_feature_level_8_completes_its_committed_transaction() {
+    let mesh = open_state("state-8");
+    let balance = |database| pinned::ask(&mut connect(&mesh.nodes[0].client, database), "INCRBY balance 0");
+    assert_eq!(balance(1), format!("-{}", balance(2)));
+}

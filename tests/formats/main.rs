@@ -11,6 +11,7 @@
 mod golden;
 
 mod collections;
+mod cross_range;
 mod handshake;
 mod peer;
 mod raft;

@@ -1,0 +1,82 @@
+//! What coordinators and heads exchange in a cross-range transaction, and the records that heads store.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use keyval::keyspace::Keyspace;
+use keyval::messages::changes::{put_change, read_all};
+use keyval::messages::client::Reply;
+use keyval::messages::cross_range::{
+    AttemptId, Decision, Intent, LockSet, LockToken, ParticipantReply, ParticipantRequest, REQUEST_NAME, Step,
+    StepResult,
+};
+use keyval::messages::pubsub::Publication;
+use keyval::types::RangeId;
+use keyval_engine::commands::ChangeLog;
+use keyval_engine::keyspace::Ledger;
+
+use crate::golden::{Golden, case, wrap};
+use crate::samples::*;
+
+const ID: AttemptId = AttemptId { node: A, incarnation: LIFE, worker: 3, serial: 900 };
+const TOKEN: LockToken = LockToken { epoch: EPOCH, serial: 12 };
+
+fn messages() -> Vec<Publication> {
+    vec![Publication { is_sharded: true, channel: KEY, message: DATA }]
+}
+
+fn others() -> Vec<RangeId> {
+    vec![RangeId(7), RANGE]
+}
+
+#[test]
+fn requests_and_replies_keep_their_bytes() {
+    let requests = variants!(ParticipantRequest:
+        Run { id: ID, priority: 77, token: Some(TOKEN), steps: Vec::new() },
+        Renew(ID),
+        Validate(ID, TOKEN),
+        Prepare { id: ID, token: TOKEN, primary: RANGE },
+        Commit { id: ID, token: TOKEN, others: others() },
+        Status { id: ID, is_final: true },
+        Apply(ID),
+        Abort(ID),
+        Forget(vec![ID]),
+    );
+    let steps = variants!(Step:
+        Command { arguments: vec!["GET".into(), KEY], needs_memory: true, is_scripted: false },
+        Probe(vec!["SCARD".into(), KEY]),
+        Unchanged(KEY, TOKEN),
+        Export { key: KEY, with_value: true },
+        ExportAll,
+        Write { changes: all_changes(), messages: messages(), needs_memory: true },
+    );
+    let replies = variants!(ParticipantReply:
+        Ran { token: TOKEN, results: Vec::new(), writes: true, clock: 78, waited: Some(Duration::from_micros(1_500)) },
+        Done,
+        Lost,
+        Pending,
+        Paused,
+        Refused(Reply::error("OOM full")),
+    );
+    let results = variants!(StepResult: Reply(Reply::Bulk(DATA)), Records(all_changes()));
+    let mut golden = Golden::open("cross-range.txt").cbor(requests).cbor(steps).cbor(replies).cbor(results);
+    golden.bytes("request-name", REQUEST_NAME);
+    golden.finish();
+}
+
+#[test]
+fn the_ledger_keeps_its_records() {
+    let intent = |locks| Intent { primary: RANGE, locks, changes: all_changes(), messages: messages() };
+    let intents = wrap(variants!(LockSet: Keys([KEY].into()), All), intent);
+    let mut golden = Golden::open("ledger.txt").cbor(intents).cbor(case("Decision", Decision { others: others() }));
+    assert_eq!(AttemptId::from_name(&golden.bytes("attempt-name", &ID.to_name())), Some(ID));
+    for (name, table) in variants!(Ledger: Intents, Locks, Decisions) {
+        let (mut log, mut bytes, mut loaded) = (ChangeLog::default(), Vec::new(), Keyspace::new());
+        log.put_ledger(table, &KEY, &DATA);
+        log.to_changes().iter().for_each(|change| put_change(&mut bytes, change.into()));
+        let recorded = read_all(Bytes::from(golden.bytes(&name, &bytes))).expect("changes");
+        recorded.iter().for_each(|change| loaded.apply(change));
+        assert_eq!((loaded.ledger_get(table, &KEY), loaded.len()), (Some(&DATA[..]), 0));
+    }
+    golden.finish();
+}
