@@ -16,6 +16,7 @@ mod client;
 mod client_control;
 mod collections;
 mod console;
+mod cross_range;
 mod cut_link;
 mod database;
 mod disks;

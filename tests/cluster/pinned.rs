@@ -81,8 +81,7 @@ fn any_keys_work_together_through_every_port() {
         ];
         expect(&mut connect(address, 1), &exchanges);
     }
-    let crossed = ask(&mut mesh.client(0), "RENAME a b");
-    assert!(crossed.starts_with("-CROSSSLOT ") && crossed.contains("pinned databases"), "{crossed}");
+    assert_eq!(ask(&mut mesh.client(0), "RENAME a b"), "-ERR no such key");
     let line = |info: &str| info.lines().find(|line| line.starts_with("cluster_slots_ok")).map(str::to_owned);
     assert_eq!(line(&ask(&mut mesh.client(0), "CLUSTER INFO")), line(&slots));
     let verified = mesh.ctl(0, &["verify", "db:3"]).expect("a verification");

@@ -4,6 +4,7 @@ mod client_errors;
 mod failover;
 pub mod process;
 mod sentinel;
+mod sharded;
 mod snippets;
 
 use std::time::Duration;
@@ -23,18 +24,20 @@ fn head(mesh: &Mesh) -> usize {
     pinned::replicas(mesh, 0, DATABASE)[0]
 }
 
-/// Runs a program twice, so that it is once connected to the database's head and once to another node. The first run creates the
-/// database.
+/// Runs a program that connects to a node, and to the next one if it needs two.
+fn run(program: &Program, mesh: &Mesh, node: usize, database: usize) {
+    let [first, second] = [node, (node + 1) % 3].map(|node| url(&mesh.nodes[node].client, database));
+    program.start(&[], &[("REDIS_URL", &first), ("SECOND_REDIS_URL", &second)], mesh.folder()).finish();
+}
+
+/// Runs a program twice in a pinned database, so that it is once connected to the head and once to another node. The first run creates
+/// the database.
 fn assert_works(file: &str) {
     let Some(program) = Program::find(file) else { return };
     let mesh = pinned::start(pinned::plan(3, 2));
-    let run = |node: usize| {
-        let [first, second] = [node, (node + 1) % 3].map(|node| url(&mesh.nodes[node].client, DATABASE));
-        program.start(&[], &[("REDIS_URL", &first), ("SECOND_REDIS_URL", &second)], mesh.folder()).finish();
-    };
-    run(0);
+    run(&program, &mesh, 0, DATABASE);
     assert_eq!(pinned::ask(&mut pinned::connect(&mesh.nodes[0].client, DATABASE), "FLUSHDB"), "OK");
-    run(head(&mesh).max(1));
+    run(&program, &mesh, head(&mesh).max(1), DATABASE);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn transactions_keep_their_place_in_a_pipeline_on_every_node() {
         assert_eq!(pipeline(client, lines), "OK 1 OK QUEUED QUEUED [2 3] 4 OK QUEUED [4] 4");
         let lines = "MULTI;CLIENT SETNAME a;LPOP n;PING;INCR n;EXEC;CLIENT GETNAME";
         assert_eq!(pipeline(client, lines), "OK QUEUED QUEUED QUEUED QUEUED [OK WRONGTYPE PONG 5] a");
-        assert_eq!(pipeline(client, "MULTI;SET a 1;SET b 1;EXEC;EXISTS a b"), "OK QUEUED QUEUED CROSSSLOT 0");
+        assert_eq!(pipeline(client, "MULTI;SET a 1;SET b 1;EXEC;DEL a b"), "OK QUEUED QUEUED [OK OK] 2");
         assert_eq!(pipeline(client, "EXEC a 0 3 SET a 1;UNWATCH a 1-1;GET a"), "EXECABORT ERR nil");
         // It spans many reads and turns.
         let replies = pipeline(client, &format!("MULTI;{}EXEC;GET n", "INCR n;".repeat(5_000)));

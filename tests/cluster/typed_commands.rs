@@ -62,8 +62,6 @@ const SCRIPT: &[(&str, &str)] = &[
     ("GEODIST @g p q km", "111.2260"),
     ("SORT @a ALPHA DESC STORE @l", "2"),
     ("LRANGE @l 0 -1", "y x"),
-    ("ZUNION 2 @a other", "CROSSSLOT Keys in request don't hash to the same slot"),
-    ("SORT @a ALPHA STORE other", "CROSSSLOT Keys in request don't hash to the same slot"),
     ("ZUNION 0 @a", "ERR at least 1 input key is needed for 'zunion' command"),
     ("DEL @a @b @s @g @l", "5"),
 ];
@@ -74,8 +72,6 @@ fn assert_script(client: &mut Client, tag: &str) {
         .for_each(|(line, _)| client.send(&line.replace('@', tag).split(' ').collect::<Vec<_>>()).expect("sent"));
     for (line, expected) in SCRIPT {
         let reply = flat(&client.reply().expect("a reply"));
-        // The client port adds advice to CROSSSLOT.
-        let reply = reply.split_once(". Database 0 is sharded").map_or(&*reply, |(error, _)| error);
         assert_eq!(reply, expected.replace('@', tag), "{line} for {tag}");
     }
 }

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::*;
 use crate::backup::{keyval, verify};
 use crate::collections::sample::{assert_both_forms, write_both_forms};
+use crate::cross_range::bank;
 use crate::mesh::binary;
 use crate::pinned;
 
@@ -53,6 +54,19 @@ fn the_pinned_databases_of_a_lost_mesh_are_restored() {
     let mesh = single_node("", "off");
     keyval(&["restore", &server.url(), "--at", &mesh.nodes[0].client]);
     pinned::assert_filled(&mesh);
+}
+
+#[test]
+fn a_mesh_lost_during_transfers_is_restored_with_whole_transfers() {
+    for _ in 0..3 {
+        let Some(server) = Server::start() else { return };
+        let lost = single_node(&server.url(), "through");
+        let acknowledged = bank::during_transfers(&lost, &[0; 6], |_| lost.kill(0)).acknowledged();
+        drop(lost);
+        let mesh = single_node("", "off");
+        keyval(&["restore", &server.url(), "--at", &mesh.nodes[0].client]);
+        assert!(bank::audit(&mesh, 0) >= acknowledged);
+    }
 }
 
 #[test]

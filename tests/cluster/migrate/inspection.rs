@@ -65,7 +65,7 @@ fn check_reports_types_commands_and_memory_without_a_mesh() {
     run(&mut server.client(), "VADD vectors VALUES 2 1 2 a\nMOVE b 20\nACL SETUSER default -replconf");
     let report = check().fails_with("").last();
     assert_eq!(report["unsupported_types"], json!({ "vectorset": { "keys": 1, "example": "vectors" } }));
-    assert_eq!(report["unsupported_commands"], json!({ "MOVE": 1, "VADD": 1 }));
+    assert_eq!(report["unsupported_commands"], json!({ "VADD": 1 }));
     assert!(report["unmapped_databases"][0].as_str().unwrap().contains("--db 20:TO"), "{report}");
     assert!(report["replication_refused"].as_str().unwrap().starts_with("NOPERM"), "{report}");
 }

@@ -1,0 +1,88 @@
+//! Permissions, messages and the cluster port.
+
+use super::*;
+
+#[test]
+fn a_user_reaches_no_forbidden_database_or_key() {
+    let mesh = three_nodes();
+    let setup = "ACL SETUSER u on nopass +@all ~a ~b ~c &* db=0,1;SELECT 2;SET a secret;SELECT 0;MSET a 1 d secret";
+    expect(&mut connect(&mesh, 0), &[(setup, "OK OK OK OK OK")]);
+    let client = &mut connect(&mesh, 0);
+    expect(client, &[("AUTH u x", "OK")]);
+    for line in ["SELECT 2", "MOVE a 2", "COPY a b DB 2", "SWAPDB 1 2", "RENAME d b", "SORT b BY d*"] {
+        let arguments = line.split(' ').map(|word| format!("'{word}'")).collect::<Vec<_>>().join(",");
+        let script = format!("EVAL \"return(redis.call({arguments}))\" 2 a b");
+        for lines in
+            [line.to_owned(), format!("MULTI;GET a;{line};EXEC"), script.clone(), format!("MULTI;{script};EXEC")]
+        {
+            let replies = pipeline(client, &lines);
+            assert!(replies.contains("NOPERM") || replies.contains("ERR"), "{lines}: {replies}");
+        }
+    }
+    let exchanges = [
+        ("MULTI;MOVE a 1;SELECT 1;GET a;SELECT 0;EXEC", "[1 OK 1 OK]"),
+        ("EVAL \"redis.call('SELECT',1)return(redis.call('MOVE','a',0))\" 0;GET a", "1 1"),
+        ("EVAL \"redis.pcall('SELECT',2)return(redis.call('GET','a'))\" 0", "1"),
+    ];
+    expect(client, &exchanges);
+    expect(&mut connect(&mesh, 1), &[("MGET b d;SELECT 2;MGET a b", "[nil secret] OK [secret nil]")]);
+}
+
+#[test]
+fn messages_and_notifications_are_sent_once_and_only_on_commit() {
+    let mesh = three_nodes();
+    let (client, subscriber) = (&mut connect(&mesh, 0), &mut connect(&mesh, 1));
+    expect(client, &[("CONFIG SET notify-keyspace-events EA", "OK")]);
+    expect(subscriber, &[("PSUBSCRIBE *", "[psubscribe * 1]")]);
+    let cases: [(&str, &[&str]); 7] = [
+        ("WATCH c;SET c 1;MULTI;SET a 1;SET b 1;PUBLISH news lost;EXEC", &["0__:set c"]),
+        ("MULTI;SET a 1;PUBLISH news one;SET b 1;EXEC", &["0__:set a", "0__:set b", "news one"]),
+        (
+            "EVAL \"redis.call('DEL','a','b')redis.call('PUBLISH','news','two')\" 1 a",
+            &["0__:del a", "0__:del b", "news two"],
+        ),
+        ("RENAME c d", &["0__:rename_from c", "0__:rename_to d"]),
+        ("MOVE d 1", &["0__:move_from d", "1__:move_to d"]),
+        ("RPUSH a x;LMOVE a b LEFT LEFT", &["0__:del a", "0__:lpop a", "0__:lpush b", "0__:rpush a"]),
+        ("PUBLISH news end", &["news end"]),
+    ];
+    for (lines, expected) in cases {
+        pipeline(client, lines);
+        let message = |_| receive(subscriber).replace("[pmessage * ", "").replace("__keyevent@", "").replace(']', "");
+        let mut messages: Vec<String> = expected.iter().map(message).collect();
+        messages.sort();
+        assert_eq!(messages, expected, "{lines}");
+    }
+    expect(client, &[("MULTI;GET a;GET d;PUBLISH news 1;PUBLISH news 2;EXEC", "[nil nil 1 1]")]);
+    assert_eq!([receive(subscriber), receive(subscriber)], ["[pmessage * news 1]", "[pmessage * news 2]"]);
+}
+
+#[test]
+fn a_cached_key_is_invalidated_by_a_transaction() {
+    let mesh = three_nodes();
+    let (reader, listener) = (&mut connect(&mesh, 0), &mut connect(&mesh, 0));
+    let id = pipeline(listener, "CLIENT ID");
+    pipeline(listener, "SUBSCRIBE __redis__:invalidate");
+    expect(reader, &[(&format!("CLIENT TRACKING ON REDIRECT {id}"), "OK")]);
+    for key in ["a", "b"] {
+        pipeline(reader, &format!("MULTI;GET {key};PING;EXISTS c;EXEC"));
+        expect(&mut connect(&mesh, 1), &[("MULTI;SET a 1;SET b 1;EXEC", "[OK OK]")]);
+        assert_eq!(receive(listener), format!("[message __redis__:invalidate [{key}]]"));
+    }
+}
+
+#[test]
+fn the_cluster_port_refuses_other_slots_and_applies_nothing() {
+    let mesh = start(plan(1, 1));
+    let client = &mut Client::connect(&mesh.nodes[0].cluster, PATIENCE).expect("the node runs");
+    let exchanges = [
+        ("MSETNX a 1 b 1;RENAME a b;ZUNION 2 a b;SORT a STORE b", "CROSSSLOT CROSSSLOT CROSSSLOT CROSSSLOT"),
+        ("BLPOP a b 0;WATCH a b;EVAL \"return(1)\" 2 a b", "CROSSSLOT CROSSSLOT CROSSSLOT"),
+        ("MULTI;SET a 1;SET b 1;EXEC", "CROSSSLOT"),
+        ("MULTI;SET a 1;SELECT 1;EXEC", "ERR EXECABORT"),
+        ("EVAL \"redis.call('SET','a',1)redis.call('SET','b',1)\" 1 a", "CROSSSLOT"),
+        ("MULTI;SET a 1;EVAL \"redis.call('SET','b',1)\" 1 a;EXEC", "CROSSSLOT"),
+        ("DBSIZE", "0"),
+    ];
+    expect(client, &exchanges);
+}
