@@ -88,8 +88,10 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 struct Attempt {
     id: AttemptId,
-    /// When its commands must have run. Waits for locks postpone that.
+    /// When its commands must have run. Waits for locks and for failures postpone that.
     run_until: Instant,
+    /// When its commands last ran.
+    resumed_at: Instant,
     renew_at: Instant,
     /// The ranges that have not answered their last `Renew`. They get no other, so that a slow head is not flooded.
     renewing: BTreeSet<RangeId>,
@@ -177,6 +179,7 @@ impl Transaction {
         self.attempt = Some(Attempt {
             id: links.next_attempt(),
             run_until: now + MAX_SCRIPT_TIME,
+            resumed_at: now,
             renew_at: now + 2 * links.timing().beat(),
             renewing: BTreeSet::new(),
             participants: BTreeMap::new(),
@@ -293,9 +296,14 @@ impl Transaction {
     /// Runs the commands further, with the results of the last round.
     fn resume(&mut self, links: &mut Links) {
         let now = links.now.instant;
-        let Some(Attempt { phase: Phase::Running(program), participants, run_until, .. }) = &mut self.attempt else {
+        let Some(Attempt { phase: Phase::Running(program), participants, run_until, resumed_at, .. }) =
+            &mut self.attempt
+        else {
             unreachable!("only a running attempt is resumed");
         };
+        // A delay of more than a failure timeout is a failover or a frozen node, and says nothing about the transaction's size.
+        let delay = now.since(std::mem::replace(resumed_at, now));
+        *run_until = *run_until + delay.saturating_sub(links.timing().failure_timeout);
         if now >= *run_until {
             return self.fail(too_slow(), links);
         }
