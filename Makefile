@@ -61,6 +61,7 @@ test-long: build ## Run the slow tests: real processes under load, real programs
 		$(CARGO_TEST) --test cluster -- --include-ignored
 	KEYVAL_BINARY=$(TARGET)/release/keyval $(CARGO_TEST) --test differential -- --ignored
 	$(CARGO_TEST) --test deployment -- --ignored
+	$(CARGO_TEST) --lib coordinator::tests -- --ignored
 	$(MAKE) --no-print-directory sim SEEDS=1..201
 	$(MAKE) --no-print-directory fuzz
 	KEYVAL_BUILT=1 $(MAKE) --no-print-directory test-docker

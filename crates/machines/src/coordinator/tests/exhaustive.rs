@@ -1,0 +1,83 @@
+//! Visits every state of the model, with all guards and without each.
+
+use std::collections::BTreeSet;
+
+use super::model::Step::{Read, Write};
+use super::model::{Event, Guard, Model, State, Step, Violation};
+
+type Programs = [&'static [Step]; 2];
+
+const OPPOSITE_WRITERS: Programs = [&[Write(0), Write(1)], &[Write(1), Write(0)]];
+const WRITER_AND_READER: Programs = [&[Write(0), Write(1)], &[Read(1), Read(0)]];
+const READER_AND_WRITER: Programs = [&[Read(0), Read(1)], &[Write(1), Write(0)]];
+const WRITE_SKEW: Programs = [&[Read(0), Write(1)], &[Read(1), Write(0)]];
+const THREE_RANGES: Programs = [&[Write(0), Read(1), Write(2)], &[Write(1)]];
+
+/// Returns the number of states, or a violation with the shortest run that leads to it.
+fn search(model: Model) -> Result<usize, (Violation, Vec<Event>)> {
+    let (events, mut seen) = (model.events(), BTreeSet::from([State::default()]));
+    // Each state with its predecessor's index and the event between them.
+    let mut found = vec![(State::default(), None::<(usize, Event)>)];
+    let mut index = 0;
+    while let Some(&(state, origin)) = found.get(index) {
+        if let Err(violation) = model.check(&state) {
+            let mut run: Vec<Event> = std::iter::successors(origin, |(at, _)| found[*at].1).map(|it| it.1).collect();
+            run.reverse();
+            return Err((violation, run));
+        }
+        for event in &events {
+            let next = model.after(state, *event).filter(|next| *next != state && seen.insert(*next));
+            found.extend(next.map(|next| (next, Some((index, *event)))));
+        }
+        index += 1;
+    }
+    Ok(found.len())
+}
+
+fn assert_no_violation(cases: &[Programs]) {
+    for &programs in cases {
+        let states =
+            search(Model { programs, without: None }).unwrap_or_else(|found| panic!("{programs:?}: {found:?}"));
+        eprintln!("{programs:?}: {states} states");
+    }
+}
+
+#[test]
+fn with_all_guards_every_run_is_atomic_strictly_serializable_and_never_stuck() {
+    assert_no_violation(&[OPPOSITE_WRITERS, WRITER_AND_READER, READER_AND_WRITER]);
+}
+
+#[test]
+#[ignore = "slow: make test-long"]
+fn the_same_holds_with_ranges_that_a_writer_only_reads() {
+    assert_no_violation(&[WRITE_SKEW, THREE_RANGES]);
+}
+
+#[test]
+fn without_any_one_guard_a_rule_is_broken() {
+    let cases = [
+        (Guard::T1StepWaitsForIntent, WRITER_AND_READER, "serializable"),
+        (Guard::T2OlderAttemptWins, OPPOSITE_WRITERS, "deadlock"),
+        (Guard::T3TokenIsChecked, WRITER_AND_READER, "has committed"),
+        (Guard::T4ReaderValidates, WRITER_AND_READER, "serializable"),
+        (Guard::T5ReadWaitsForIntent, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T5WriteWaitsForIntent, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T5WriteWaitsForLock, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T6ReadRangePrepares, WRITE_SKEW, "serializable"),
+        (Guard::T7CommitAwaitsPrepares, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T8DoubtIsNoAbort, OPPOSITE_WRITERS, "has committed"),
+        (Guard::T9StatusDropsLocks, OPPOSITE_WRITERS, "has committed"),
+        (Guard::T9StatusWrites, OPPOSITE_WRITERS, "has committed"),
+        (Guard::T10ApplyNeedsDecision, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T10AbortNeedsDecision, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T11HeadAsksPrimary, OPPOSITE_WRITERS, "for ever"),
+        (Guard::T14DecisionOutlivesIntents, OPPOSITE_WRITERS, "serializable"),
+        (Guard::T14DecisionOutlivesDoubt, OPPOSITE_WRITERS, "has committed"),
+        (Guard::G25CommitIsSentOnce, OPPOSITE_WRITERS, "has committed"),
+    ];
+    for (guard, programs, expected) in cases {
+        let (violation, run) = search(Model { programs, without: Some(guard) }).expect_err(&format!("{guard:?}"));
+        eprintln!("without {guard:?}, {violation}: {run:?}");
+        assert!(violation.contains(expected), "without {guard:?}, {violation}: {run:?}");
+    }
+}

@@ -1,0 +1,470 @@
+//! An abstract model of cross-range transactions: two transactions and a plain client, over ranges with one key each.
+//!
+//! - A request that was sent may arrive at any later time, or never. All but `Commit` may arrive repeatedly (G25). Any reply may be lost.
+//! - A head may lose its locks at any time. That stands for a lease that ends, and for a change of head.
+//! - A head may die with a write that it has not replicated. Its copy may come back until the range is written again.
+//! - A coordinator may give up or die at any time. A restart is just another transaction, so each has one attempt.
+//!
+//! The model keeps the values that a serial execution would have, in which a transaction takes effect at its `Commit`, or at its last step
+//! if it only reads. Both instants lie between its request and its reply, so agreement with those values implies strict serializability.
+
+const RANGES: usize = 3;
+
+/// The set of the writers that a value reflects: one bit for each transaction, and [`PLAIN_WRITER`].
+type Value = u8;
+
+const PLAIN_WRITER: Value = 1 << 2;
+
+/// A step of a transaction, on the key of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Read(usize),
+    /// Reads the key, and writes a value that depends on it.
+    Write(usize),
+}
+
+/// A guard that a search can take out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guard {
+    T1StepWaitsForIntent,
+    T2OlderAttemptWins,
+    T3TokenIsChecked,
+    T4ReaderValidates,
+    T5ReadWaitsForIntent,
+    T5WriteWaitsForIntent,
+    T5WriteWaitsForLock,
+    T6ReadRangePrepares,
+    T7CommitAwaitsPrepares,
+    T8DoubtIsNoAbort,
+    T9StatusDropsLocks,
+    T9StatusWrites,
+    T10ApplyNeedsDecision,
+    T10AbortNeedsDecision,
+    T11HeadAsksPrimary,
+    T14DecisionOutlivesIntents,
+    T14DecisionOutlivesDoubt,
+    G25CommitIsSentOnce,
+}
+
+/// What a search explores. The first transaction is the older one.
+#[derive(Clone, Copy, Debug)]
+pub struct Model {
+    pub programs: [&'static [Step]; 2],
+    pub without: Option<Guard>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct State {
+    ranges: [Range; RANGES],
+    attempts: [Attempt; 2],
+    /// The values of the serial execution.
+    serial: [Value; RANGES],
+    /// The range and the copy of a head that has died with an unreplicated write.
+    stray_copy: Option<(u8, Stored)>,
+    has_head_died: bool,
+    has_plain_write: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Range {
+    stored: Stored,
+    lock: Option<Lock>,
+}
+
+/// What all replicas of a range have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Stored {
+    value: Value,
+    /// An attempt, and the value that its commit leaves.
+    intent: Option<(u8, Value)>,
+    decisions: [bool; 2],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Lock {
+    attempt: u8,
+    draft: Value,
+    /// Whether the coordinator has its token.
+    is_known: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    phase: Phase,
+    /// How many steps have replied, and what they have read.
+    steps: u8,
+    reads: [Value; RANGES],
+    confirmed: [bool; RANGES],
+    is_commit_in_flight: bool,
+    is_abort_sent: bool,
+    /// Whether it is part of the serial execution.
+    has_taken_effect: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// Runs its steps, and then collects the confirmations.
+    #[default]
+    Running,
+    Committing,
+    Committed,
+    Aborted,
+    /// The coordinator has died, or has replied `UNCERTAIN`.
+    Gone,
+}
+
+/// What can happen. The numbers are an attempt and a range, in this order.
+#[derive(Clone, Copy, Debug)]
+pub enum Event {
+    /// A request of an attempt arrives at a range.
+    Arrives(usize, usize, Request, Fate),
+    SendsCommit(usize),
+    /// The coordinator gives up after a timeout or a refusal.
+    GivesUp(usize),
+    CoordinatorDies(usize),
+    LosesLock(usize),
+    StrayCopyReturns,
+    PlainWrite(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request {
+    Run,
+    /// `Validate` or `Prepare`.
+    Confirm,
+    Commit,
+    Status,
+    Apply,
+    Abort,
+    Forget,
+}
+
+/// What becomes of a request that has arrived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fate {
+    Answered,
+    ReplyLost,
+    HeadDies,
+}
+
+/// A broken rule.
+pub type Violation = &'static str;
+
+impl Request {
+    /// Those that differ in their effect: `Run` writes nothing, and nobody needs the replies to the last three requests.
+    fn fates(self) -> &'static [Fate] {
+        match self {
+            Self::Run => &[Fate::Answered, Fate::ReplyLost],
+            Self::Confirm | Self::Commit | Self::Status => &[Fate::Answered, Fate::ReplyLost, Fate::HeadDies],
+            Self::Apply | Self::Abort | Self::Forget => &[Fate::Answered, Fate::HeadDies],
+        }
+    }
+}
+
+impl Step {
+    fn range(self) -> usize {
+        let (Self::Read(range) | Self::Write(range)) = self;
+        range
+    }
+}
+
+impl Model {
+    /// All events, whether or not they are possible in some state.
+    pub fn events(&self) -> Vec<Event> {
+        use Request::{Abort, Apply, Commit, Confirm, Forget, Run, Status};
+        let mut events = vec![Event::StrayCopyReturns];
+        events.extend(
+            (0..RANGES)
+                .filter(|range| self.uses(0, *range))
+                .flat_map(|it| [Event::LosesLock(it), Event::PlainWrite(it)]),
+        );
+        for id in 0..2 {
+            events.extend([Event::SendsCommit(id), Event::GivesUp(id), Event::CoordinatorDies(id)]);
+            for range in self.ranges(id) {
+                let is_primary = self.primary(id) == Some(range);
+                let requests: &[_] =
+                    if is_primary { &[Run, Commit, Status, Abort, Forget] } else { &[Run, Confirm, Apply, Abort] };
+                for request in requests {
+                    events.extend(request.fates().iter().map(|fate| Event::Arrives(id, range, *request, *fate)));
+                }
+            }
+        }
+        events
+    }
+
+    /// The state after an event. None if the event is not possible.
+    pub fn after(&self, mut state: State, event: Event) -> Option<State> {
+        match event {
+            Event::Arrives(id, range, request, fate) => self.arrive(&mut state, (id, range), request, fate)?,
+            Event::SendsCommit(id) => self.send_commit(&mut state.attempts[id], id)?,
+            Event::GivesUp(id) => {
+                let phase = state.attempts[id].phase;
+                require(phase == Phase::Running || phase == Phase::Committing && !self.has(Guard::T8DoubtIsNoAbort))?;
+                state.attempts[id].abort();
+            }
+            Event::CoordinatorDies(id) => {
+                // An earlier death is a run in which the coordinator takes no further step.
+                require(state.attempts[id].phase == Phase::Committing)?;
+                state.attempts[id].phase = Phase::Gone;
+            }
+            Event::LosesLock(range) => state.ranges[range].lock = None,
+            Event::StrayCopyReturns => {
+                let (range, stored) = state.stray_copy?;
+                state.ranges[usize::from(range)].lock = None;
+                self.write(&mut state, range.into(), stored);
+            }
+            Event::PlainWrite(range) => self.write_plainly(&mut state, range)?,
+        }
+        for attempt in state.attempts.iter_mut().filter(|attempt| attempt.phase != Phase::Running) {
+            attempt.drop_history(state.stray_copy.is_some());
+        }
+        Some(state)
+    }
+
+    /// Checks the rules that hold in every state.
+    pub fn check(&self, state: &State) -> Result<(), Violation> {
+        let is_readable = |stored: Stored| stored.intent.is_none() || !self.has(Guard::T5ReadWaitsForIntent);
+        let is_wrong = |(range, serial): (&Range, Value)| is_readable(range.stored) && range.stored.value != serial;
+        let is_any = |is_bad: fn(&Attempt) -> bool| state.attempts.iter().any(is_bad);
+        match () {
+            () if state.ranges.iter().zip(state.serial).any(is_wrong) => Err("a plain read is not serializable"),
+            () if is_any(|it| it.phase == Phase::Committed && !it.has_taken_effect) => {
+                Err("a reply is not serializable")
+            }
+            () if is_any(|it| it.phase == Phase::Aborted && it.has_taken_effect) => {
+                Err("an aborted transaction has committed")
+            }
+            () if (0..2).all(|id| self.waits_for_lock(state, id)) => Err("a deadlock"),
+            () if !self.recovers(*state) => Err("a lock, an intent or a decision stays for ever"),
+            () => Ok(()),
+        }
+    }
+
+    /// Whether the heads alone can remove everything that the transactions have left.
+    fn recovers(&self, mut state: State) -> bool {
+        let mut happen = |event| state = self.after(state, event).unwrap_or(state);
+        (0..2).for_each(|id| happen(Event::CoordinatorDies(id)));
+        (0..RANGES).for_each(|range| happen(Event::LosesLock(range)));
+        for (id, primary) in (0..2).filter_map(|id| Some((id, self.primary(id)?))) {
+            happen(Event::Arrives(id, primary, Request::Status, Fate::Answered));
+            for range in self.others(id) {
+                happen(Event::Arrives(id, range, Request::Apply, Fate::Answered));
+                happen(Event::Arrives(id, range, Request::Abort, Fate::Answered));
+            }
+            happen(Event::Arrives(id, primary, Request::Forget, Fate::Answered));
+        }
+        state.ranges.iter().all(|range| range.stored.intent.is_none() && range.stored.decisions == [false; 2])
+    }
+
+    fn has(&self, guard: Guard) -> bool {
+        self.without != Some(guard)
+    }
+
+    fn ranges(&self, id: usize) -> impl Iterator<Item = usize> {
+        self.programs[id].iter().map(|step| step.range())
+    }
+
+    fn uses(&self, id: usize, range: usize) -> bool {
+        self.ranges(id).any(|used| used == range)
+    }
+
+    fn writes(&self, id: usize, range: usize) -> bool {
+        self.programs[id].contains(&Step::Write(range))
+    }
+
+    fn primary(&self, id: usize) -> Option<usize> {
+        (0..RANGES).find(|range| self.writes(id, *range))
+    }
+
+    fn others(&self, id: usize) -> impl Iterator<Item = usize> {
+        let primary = self.primary(id);
+        self.ranges(id).filter(move |range| Some(*range) != primary)
+    }
+
+    fn has_run(&self, attempt: &Attempt, id: usize) -> bool {
+        usize::from(attempt.steps) == self.programs[id].len()
+    }
+
+    fn has_read_serially(&self, state: &State, id: usize) -> bool {
+        self.ranges(id).all(|range| state.attempts[id].reads[range] == state.serial[range])
+    }
+
+    fn must_wait(&self, id: usize, lock: Option<Lock>) -> bool {
+        let holder = lock.map(|lock| usize::from(lock.attempt));
+        holder.is_some_and(|holder| holder < id || holder > id && !self.has(Guard::T2OlderAttemptWins))
+    }
+
+    fn waits_for_lock(&self, state: &State, id: usize) -> bool {
+        let next = self.programs[id].get(usize::from(state.attempts[id].steps));
+        state.attempts[id].phase == Phase::Running
+            && next.is_some_and(|step| self.must_wait(id, state.ranges[step.range()].lock))
+    }
+
+    /// For a transaction that only reads, this is the reply.
+    fn send_commit(&self, attempt: &mut Attempt, id: usize) -> Option<()> {
+        let writes = self.primary(id).is_some();
+        let guard = if writes { Guard::T7CommitAwaitsPrepares } else { Guard::T4ReaderValidates };
+        require(attempt.phase == Phase::Running && self.has_run(attempt, id))?;
+        require(self.others(id).all(|range| attempt.confirmed[range]) || !self.has(guard))?;
+        (attempt.phase, attempt.is_commit_in_flight) =
+            (if writes { Phase::Committing } else { Phase::Committed }, writes);
+        Some(())
+    }
+
+    fn write_plainly(&self, state: &mut State, range: usize) -> Option<()> {
+        let Range { stored, lock } = state.ranges[range];
+        require(!std::mem::replace(&mut state.has_plain_write, true))?;
+        require(stored.intent.is_none() || !self.has(Guard::T5WriteWaitsForIntent))?;
+        require(lock.is_none() || !self.has(Guard::T5WriteWaitsForLock))?;
+        state.serial[range] |= PLAIN_WRITER;
+        self.write(state, range, Stored { value: stored.value | PLAIN_WRITER, ..stored });
+        Some(())
+    }
+
+    /// A replicated write. A new decision is its transaction's place in the serial execution, provided that its reads fit there.
+    fn write(&self, state: &mut State, range: usize, stored: Stored) {
+        for id in (0..2).filter(|id| stored.decisions[*id]) {
+            if !state.ranges[range].stored.decisions[id] && self.has_read_serially(state, id) {
+                state.attempts[id].has_taken_effect = true;
+                self.ranges(id).filter(|it| self.writes(id, *it)).for_each(|it| state.serial[it] |= 1 << id);
+            }
+        }
+        state.ranges[range].stored = stored;
+        state.stray_copy.take_if(|(stray, _)| usize::from(*stray) == range);
+    }
+
+    fn arrive(&self, state: &mut State, (id, range): (usize, usize), request: Request, fate: Fate) -> Option<()> {
+        let is_answered = fate == Fate::Answered;
+        require(fate != Fate::HeadDies || !state.has_head_died)?;
+        let written = match request {
+            Request::Run => self.run(state, (id, range), is_answered)?,
+            Request::Confirm => self.confirm(state, (id, range), is_answered)?,
+            Request::Commit => self.commit(state, (id, range), is_answered)?,
+            Request::Status => self.status(state, (id, range), is_answered)?,
+            Request::Apply | Request::Abort => self.resolve(state, (id, range), request == Request::Apply)?,
+            Request::Forget => self.forget(state, (id, range))?,
+        };
+        if fate == Fate::HeadDies {
+            state.has_head_died = true;
+            (state.stray_copy, state.ranges[range].lock) = (Some((range as u8, written?)), None);
+        } else if let Some(stored) = written {
+            self.write(state, range, stored);
+        }
+        Some(())
+    }
+}
+
+/// None if a request cannot arrive or has to wait. Otherwise what the head writes, if anything.
+type Handled = Option<Option<Stored>>;
+
+/// The requests, each with what its sender does with the reply.
+impl Model {
+    fn run(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
+        let (step, attempt) = (self.ranges(id).position(|it| it == range)? as u8, &mut state.attempts[id]);
+        let Range { stored, lock } = &mut state.ranges[range];
+        require(step <= attempt.steps && !self.must_wait(id, *lock))?;
+        require(stored.intent.is_none() || !self.has(Guard::T1StepWaitsForIntent))?;
+        let is_known = is_answered && step == attempt.steps && attempt.phase == Phase::Running;
+        *lock =
+            Some(Lock { attempt: id as u8, draft: stored.value | u8::from(self.writes(id, range)) << id, is_known });
+        if is_known {
+            (attempt.steps, attempt.reads[range]) = (step + 1, stored.value);
+            let is_last_read = self.has_run(attempt, id) && self.primary(id).is_none();
+            state.attempts[id].has_taken_effect = is_last_read && self.has_read_serially(state, id);
+        }
+        Some(None)
+    }
+
+    /// Releases the lock whose token the coordinator presents, and returns its draft.
+    fn take_lock(&self, range: &mut Range, id: usize) -> Option<Value> {
+        let is_valid =
+            |lock: &mut Lock| usize::from(lock.attempt) == id && (lock.is_known || !self.has(Guard::T3TokenIsChecked));
+        range.lock.take_if(is_valid).map(|lock| lock.draft)
+    }
+
+    /// A refusal is like a lost request, because the coordinator may give up at any time.
+    fn confirm(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
+        require(self.has_run(&state.attempts[id], id))?;
+        let draft = self.take_lock(&mut state.ranges[range], id)?;
+        state.attempts[id].confirmed[range] |= is_answered && state.attempts[id].phase == Phase::Running;
+        let prepares = self.writes(id, range) || self.primary(id).is_some() && self.has(Guard::T6ReadRangePrepares);
+        Some(prepares.then_some(Stored { intent: Some((id as u8, draft)), ..state.ranges[range].stored }))
+    }
+
+    fn commit(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
+        let (attempt, range) = (&mut state.attempts[id], &mut state.ranges[range]);
+        require(std::mem::replace(&mut attempt.is_commit_in_flight, !self.has(Guard::G25CommitIsSentOnce)))?;
+        let mut written = self.take_lock(range, id).map(|value| Stored { value, ..range.stored });
+        written.iter_mut().for_each(|stored| stored.decisions[id] = true);
+        if is_answered && attempt.phase == Phase::Committing {
+            attempt.learn(written.unwrap_or(range.stored).decisions[id]);
+        }
+        Some(written)
+    }
+
+    /// The coordinator asks while it is in doubt. A head with an intent may ask at any time, and its request may be late.
+    fn status(&self, state: &mut State, (id, range): (usize, usize), is_answered: bool) -> Handled {
+        let (attempt, range) = (&mut state.attempts[id], &mut state.ranges[range]);
+        let (is_in_doubt, is_decided) = (attempt.phase == Phase::Committing, range.stored.decisions[id]);
+        require(is_in_doubt || self.has_run(attempt, id) && self.has(Guard::T11HeadAsksPrimary))?;
+        if is_answered && is_in_doubt {
+            attempt.learn(is_decided);
+        }
+        if is_decided {
+            return Some(None);
+        }
+        attempt.is_abort_sent |= is_answered;
+        range.lock.take_if(|lock| usize::from(lock.attempt) == id && self.has(Guard::T9StatusDropsLocks));
+        Some(self.has(Guard::T9StatusWrites).then_some(range.stored))
+    }
+
+    /// Anybody may have learnt of a decision, so `Apply` is possible from then on.
+    fn resolve(&self, state: &mut State, (id, range): (usize, usize), applies: bool) -> Handled {
+        let (attempt, Range { stored, lock }) = (&state.attempts[id], &mut state.ranges[range]);
+        require(match applies {
+            true => attempt.has_taken_effect && self.primary(id).is_some() || !self.has(Guard::T10ApplyNeedsDecision),
+            false => attempt.is_abort_sent || !self.has(Guard::T10AbortNeedsDecision),
+        })?;
+        lock.take_if(|lock| usize::from(lock.attempt) == id);
+        let intent = stored.intent.filter(|(owner, _)| usize::from(*owner) == id);
+        Some(intent.map(|(_, draft)| Stored {
+            value: if applies { draft } else { stored.value },
+            intent: None,
+            ..*stored
+        }))
+    }
+
+    /// The lifetimes of T14 appear as their consequence: no coordinator still trusts a missing decision.
+    fn forget(&self, state: &State, (id, range): (usize, usize)) -> Handled {
+        let has_intent = |range: &Range| range.stored.intent.is_some_and(|(owner, _)| usize::from(owner) == id);
+        let mut stored = state.ranges[range].stored;
+        require(std::mem::take(&mut stored.decisions[id]))?;
+        require(!state.ranges.iter().any(has_intent) || !self.has(Guard::T14DecisionOutlivesIntents))?;
+        require(state.attempts[id].phase != Phase::Committing || !self.has(Guard::T14DecisionOutlivesDoubt))?;
+        Some(Some(stored))
+    }
+}
+
+impl Attempt {
+    /// Clears what can no longer matter, so that equivalent states are equal.
+    fn drop_history(&mut self, has_stray_copy: bool) {
+        self.confirmed = Default::default();
+        if !self.is_commit_in_flight && !has_stray_copy {
+            self.reads = Default::default();
+        }
+    }
+
+    fn learn(&mut self, has_committed: bool) {
+        if has_committed { self.phase = Phase::Committed } else { self.abort() }
+    }
+
+    fn abort(&mut self) {
+        // A transaction that only reads has no effect to contradict.
+        self.has_taken_effect &= self.phase == Phase::Committing;
+        (self.phase, self.is_abort_sent) = (Phase::Aborted, true);
+    }
+}
+
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}
