@@ -317,6 +317,11 @@ impl Store {
         self.around.keeping.archived_changes()
     }
 
+    /// How many attempts of cross-range transactions hold locks here, counted once for each range. Intents do not count.
+    pub fn lock_holders(&self) -> usize {
+        self.replicas.iter().flatten().map(|replica| replica.lock_holders()).sum()
+    }
+
     /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
     pub fn lock_waits(&self) -> u64 {
         self.around.transactions.waits

@@ -25,7 +25,7 @@ use keyval_machines::store::{Limits, Store};
 use keyval_machines::{Machine, door, election, heartbeat, joining, ownership, store};
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
-use keyval_messages::client::{RelayMessage, Reply};
+use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::election::{Recovered, Save};
 use keyval_messages::events::Event;
 use keyval_messages::joining::JoinAnswer;
@@ -92,6 +92,10 @@ pub enum Out {
     Published(Arc<Published>),
     /// As commander, this node asks for this change.
     Proposed(Command),
+    /// A coordinator here sends this request to the head at a node, which may be this one.
+    Requested(NodeId, Request),
+    /// A store here is given this request of the coordinator at a node.
+    Received(NodeId, Request),
     /// A command of this range was carried out here, by a store that goes by this chain; the answer leaves now.
     Executed(RangeId, Arc<Chain>),
     /// The same of a command that only reads, where another node heads the range.
@@ -446,7 +450,7 @@ impl Node {
             PeerMessage::Batch(_) => unreachable!("simulated nodes forward through their routers"),
             PeerMessage::PubSub(_) => unreachable!("simulated nodes have no broker"),
             PeerMessage::Relay(RelayMessage::Carry { id, requests }) => {
-                self.ask_stores(Asker::Peer { node: peer, connection, id }, requests);
+                self.ask_stores(Asker::Peer { node: peer, connection, id }, requests, out);
                 return self.deliver(now, out);
             }
             PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes }) => {

@@ -25,6 +25,7 @@ mod same_dictionary;
 mod same_history;
 mod same_log;
 mod search;
+mod serializable;
 mod shares;
 mod stable_words;
 mod window;
@@ -54,6 +55,7 @@ pub use registers::{Contradiction, Kind, Operation, Registers, judge as judge_re
 pub use same_dictionary::SameDictionary;
 pub use same_history::SameHistory;
 pub use same_log::SameLog;
+pub use serializable::{ListAccess, ListOutcome, ListTransaction, Serializable};
 pub use shares::{Shares, uneven};
 pub use stable_words::StableWords;
 pub use window::Window;
@@ -184,6 +186,8 @@ pub enum Fact<'a> {
     Called(&'a Call),
     /// A client's command on a pair of collections is over.
     CollectionCall(&'a CollectionCall),
+    /// A transaction on lists has started or ended.
+    ListTransaction(&'a ListTransaction),
     /// A client of the job queue has learnt something.
     Queue(QueueEvent),
     /// A head releases a message or notification for a ledger entry.
@@ -319,6 +323,7 @@ impl Default for Checkers {
                 Box::<Objects>::default(),
                 Box::<Collections>::default(),
                 Box::<Pops>::default(),
+                Box::<Serializable>::default(),
             ],
             violation: None,
         }

@@ -7,6 +7,7 @@
 
 mod collections;
 pub(crate) mod commands;
+pub mod lists;
 mod objects;
 pub mod teller;
 mod values;
@@ -376,7 +377,7 @@ fn lacks_room(told: &Told) -> bool {
 }
 
 /// The words that say "surely not applied". Everything else but an error of the command itself means that nobody knows.
-fn is_refusal(error: &str) -> bool {
+pub(crate) fn is_refusal(error: &str) -> bool {
     ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "OOM"].iter().any(|word| error.starts_with(word))
         || error.contains("feature level")
 }

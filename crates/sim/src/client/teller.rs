@@ -1,6 +1,7 @@
 //! A client that moves money between accounts atomically, and audits them.
 //!
 //! A missing account holds zero and a balance may be negative, so the total is always zero, also in a range that began empty again.
+//! Where the accounts span ranges, money is also kept as *coins*: the elements of lists, each worth 1.
 
 use std::collections::VecDeque;
 
@@ -8,12 +9,14 @@ use keyval_messages::client::Reply;
 use rand::Rng;
 use rand_chacha::ChaCha8Rng;
 
+use super::lists::LISTS;
+
 /// Few, so that transfers conflict.
 const ACCOUNTS: usize = 3;
 
 /// Has no spaces, because they separate the arguments of a command.
 const SCRIPT: &str = "redis.call('SET',KEYS[1],(redis.call('GET',KEYS[1])or(0))-ARGV[1]);\
-                      return(redis.call('INCRBY',KEYS[2],ARGV[1]))";
+                      return(redis.call('INCRBY',KEYS[2]or(ARGV[2]),ARGV[1]))";
 
 /// The key that counts a ledger's entries. Each is announced as this name followed by its number.
 pub const LEDGER: &str = "{bank}ledger";
@@ -35,11 +38,70 @@ pub enum Method {
     Script,
     /// Like `Increments`, with an entry in the ledger that is announced.
     Announced,
+    /// Like `Script`, but the second account is not declared.
+    UndeclaredScript,
+    /// Turns 1 from an account into a coin, inside `MULTI`.
+    Minted,
+    /// Moves a coin with `LMOVE`.
+    Moved,
+    /// Adds nothing to an account, outside any transaction.
+    Plain,
 }
 
 impl Method {
     /// The correct methods.
     pub const CORRECT: &[Self] = &[Self::Increments, Self::Watched, Self::Script];
+
+    /// The methods for accounts in several ranges.
+    pub const SPANNING: &[Self] = &[
+        Self::Increments,
+        Self::Watched,
+        Self::Script,
+        Self::UndeclaredScript,
+        Self::Minted,
+        Self::Moved,
+        Self::Plain,
+    ];
+}
+
+/// The keys that a task works on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keys {
+    /// Accounts in one range.
+    Bank,
+    /// Accounts, purses and lists in three ranges, which only the round with this number uses.
+    Round(u64),
+}
+
+impl Keys {
+    /// The hash tags of a round. They are in different ranges of any sharded database.
+    pub const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
+
+    fn account(self, number: usize) -> String {
+        self.key("account", number)
+    }
+
+    /// A list of coins.
+    fn purse(self, number: usize) -> String {
+        self.key("purse", number)
+    }
+
+    pub(super) fn list(self, number: usize) -> String {
+        self.key("list", number)
+    }
+
+    fn key(self, kind: &str, number: usize) -> String {
+        match self {
+            Self::Bank => format!("{{bank}}{number}"),
+            Self::Round(round) => format!("{}{kind}{number}:{round}", Self::TAGS[number % Self::TAGS.len()]),
+        }
+    }
+
+    /// All keys of a round.
+    pub fn all(self) -> impl Iterator<Item = String> {
+        let money = (0..ACCOUNTS).flat_map(move |number| [self.account(number), self.purse(number)]);
+        money.chain((0..LISTS).map(move |number| self.list(number)))
+    }
 }
 
 /// What a teller has finished.
@@ -55,6 +117,7 @@ pub enum Finished {
 
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
+    keys: Keys,
     from: usize,
     to: usize,
     amount: i64,
@@ -78,22 +141,27 @@ pub struct Task {
 
 impl Task {
     /// An audit, or a transfer by one of the methods.
-    pub fn draw(methods: &[Method], random: &mut ChaCha8Rng) -> Self {
+    pub fn draw(keys: Keys, methods: &[Method], random: &mut ChaCha8Rng) -> Self {
         if random.gen_ratio(1, 3) {
-            return Self::audit();
+            return Self::audit(keys);
         }
         let from = random.gen_range(0..ACCOUNTS);
         let to = (from + random.gen_range(1..ACCOUNTS)) % ACCOUNTS;
-        let transfer = Transfer { from, to, amount: random.gen_range(1..1_000) };
+        let transfer = Transfer { keys, from, to, amount: random.gen_range(1..1_000) };
         Self::transfer(transfer, methods[random.gen_range(0..methods.len())])
     }
 
-    fn audit() -> Self {
-        Self { stage: Stage::Auditing, commands: multi((0..ACCOUNTS).map(|number| format!("GET {}", account(number)))) }
+    /// Reads all balances and counts all coins.
+    pub fn audit(keys: Keys) -> Self {
+        let balances = (0..ACCOUNTS).map(|number| format!("GET {}", keys.account(number)));
+        let coins = (0..ACCOUNTS).filter(|_| keys != Keys::Bank).map(|number| format!("LLEN {}", keys.purse(number)));
+        Self { stage: Stage::Auditing, commands: multi(balances.chain(coins)) }
     }
 
     fn transfer(transfer: Transfer, method: Method) -> Self {
-        let (from, to, amount) = (account(transfer.from), account(transfer.to), transfer.amount);
+        let Transfer { keys, amount, .. } = transfer;
+        let [from, to] = [transfer.from, transfer.to].map(|number| keys.account(number));
+        let [from_purse, to_purse] = [transfer.from, transfer.to].map(|number| keys.purse(number));
         let reading =
             |first| (Stage::Reading(transfer, Vec::new()), [first, format!("GET {from}"), format!("GET {to}")].into());
         let (stage, commands) = match method {
@@ -107,8 +175,17 @@ impl Task {
             Method::Watched => reading(format!("WATCH {from} {to}")),
             Method::Unguarded => reading("UNWATCH".into()),
             Method::Script => (Stage::Writing, [format!("EVAL {SCRIPT} 2 {from} {to} {amount}")].into()),
+            Method::UndeclaredScript => (Stage::Writing, [format!("EVAL {SCRIPT} 1 {from} {amount} {to}")].into()),
+            Method::Minted => (Stage::Writing, multi([format!("DECR {from}"), format!("RPUSH {to_purse} coin")])),
+            Method::Moved => (Stage::Writing, [format!("LMOVE {from_purse} {to_purse} LEFT RIGHT")].into()),
+            Method::Plain => (Stage::Writing, [format!("INCRBY {from} 0")].into()),
         };
         Self { stage, commands }
+    }
+
+    /// Whether it may write.
+    pub fn writes(&self) -> bool {
+        !matches!(self.stage, Stage::Auditing)
     }
 
     /// The command to send, with spaces between its arguments.
@@ -124,7 +201,7 @@ impl Task {
             (Stage::Reading(transfer, balances), Reply::Bulk(_) | Reply::Null) => {
                 balances.push(balance(reply));
                 if let [from, to] = balances[..] {
-                    let set = |number, balance: i64| format!("SET {} {balance}", account(number));
+                    let set = |number, balance: i64| format!("SET {} {balance}", transfer.keys.account(number));
                     self.commands =
                         multi([set(transfer.from, from - transfer.amount), set(transfer.to, to + transfer.amount)]);
                     self.stage = Stage::Writing;
@@ -139,17 +216,14 @@ impl Task {
     }
 }
 
-fn account(number: usize) -> String {
-    format!("{{bank}}{number}")
-}
-
-fn multi(commands: impl IntoIterator<Item = String>) -> VecDeque<String> {
+pub(super) fn multi(commands: impl IntoIterator<Item = String>) -> VecDeque<String> {
     std::iter::once("MULTI".into()).chain(commands).chain(["EXEC".into()]).collect()
 }
 
 fn balance(reply: &Reply) -> i64 {
     match reply {
         Reply::Null => 0,
+        Reply::Integer(coins) => *coins,
         Reply::Bulk(text) => keyval_engine::resp::integer(text).expect("an account holds a number"),
         other => panic!("an account holds {other:?}"),
     }

@@ -6,11 +6,17 @@ use std::collections::BTreeMap;
 use super::{Asked, Asker, Mail, Node, Out, Part};
 use keyval_machines::{door, election, heartbeat, joining, ownership, store};
 use keyval_messages::client::{Outcome, RelayMessage, Request};
+use keyval_messages::cross_range::REQUEST_NAME;
 use keyval_messages::events::Event;
 use keyval_messages::heartbeat::Silence;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{NodeId, RangeId};
+
+/// The requests that belong to cross-range transactions.
+fn of_coordinators(requests: &[Request]) -> impl Iterator<Item = Request> {
+    requests.iter().filter(|request| request.words.first().is_some_and(|name| name == REQUEST_NAME)).cloned()
+}
 
 impl Node {
     pub(super) fn route_joining(&mut self, effect: joining::Effect, out: &mut Vec<Out>) {
@@ -176,8 +182,12 @@ impl Node {
 
     pub(super) fn route_door(&mut self, effect: door::Effect, out: &mut Vec<Out>) {
         match effect {
-            door::Effect::Local { ticket, requests } => self.ask_stores(Asker::Door { ticket }, requests),
+            door::Effect::Local { ticket, requests } => {
+                out.extend(of_coordinators(&requests).map(|request| Out::Requested(self.me().0, request)));
+                self.ask_stores(Asker::Door { ticket }, requests, out);
+            }
             door::Effect::Carry { to, id, requests } => {
+                out.extend(of_coordinators(&requests).map(|request| Out::Requested(to, request)));
                 self.send(to, PeerMessage::Relay(RelayMessage::Carry { id, requests }), out);
             }
             door::Effect::Answer { ticket, place, reply } => out.push(Out::Answer(ticket, place, reply)),
@@ -224,11 +234,12 @@ impl Node {
     }
 
     /// A batch goes to the stores in parts, each its own.
-    pub(super) fn ask_stores(&mut self, asker: Asker, requests: Vec<Request>) {
+    pub(super) fn ask_stores(&mut self, asker: Asker, requests: Vec<Request>, out: &mut Vec<Out>) {
         let from = match asker {
             Asker::Door { .. } => self.me().0,
             Asker::Peer { node, .. } => node,
         };
+        out.extend(of_coordinators(&requests).map(|request| Out::Received(from, request)));
         let mut parts: BTreeMap<usize, (Vec<Part>, Vec<Request>)> = BTreeMap::new();
         for (place, request) in requests.into_iter().enumerate() {
             let part = parts.entry(self.worker(request.range)).or_default();

@@ -21,7 +21,9 @@ pub(super) struct Condition {
 pub(super) fn parse(words: &[String]) -> Result<Condition, Box<dyn Error>> {
     let all: Vec<&str> = words.iter().map(String::as_str).collect();
     let known = match all.as_slice() {
-        ["commander" | "served" | "agreed" | "balanced" | "whole" | "changing" | "equal" | "swept"] => true,
+        ["commander" | "served" | "agreed" | "balanced" | "whole" | "changing" | "equal" | "swept" | "unlocked"] => {
+            true
+        }
         ["commander", _] | ["commander", "not", _] => true,
         ["term" | "version", "same" | "higher"] => true,
         ["settled" | "roster" | "learners" | "level", count] => count.parse::<usize>().is_ok(),
@@ -85,6 +87,7 @@ impl Condition {
             ["whole"] => is_whole(world),
             ["equal"] => unequal(&world.whole_views()).is_none(),
             ["swept"] => world.orphans().is_none(),
+            ["unlocked"] => world.locks().is_none(),
             ["changing"] => world.newest().is_some_and(|it| !it.seats.outgoing.is_empty()),
             ["settled", count] => is_settled(world, count.parse().unwrap_or(0)),
             ["roster", count] => world.newest_dictionary().is_some_and(|it| it.roster.len().to_string() == *count),

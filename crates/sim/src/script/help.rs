@@ -83,6 +83,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ),
     ("equal", "all serving replicas of a range have the same data, and none of it is dirty"),
     ("swept", "no serving replica has elements of deleted collections"),
+    ("unlocked", "no key is held by a lock or an intent of a cross-range transaction"),
     ("level 2", "the mesh has committed this feature level"),
     ("changing", "a change of voters is in progress"),
     (
@@ -96,7 +97,7 @@ pub const CONDITIONS: &[(&str, &str)] = &[
     ("n4 follows n2, n4 ended, n4 runs", "which commander it follows; whether its process is running"),
     (
         "n1 says WORD [to n2] [of KEY], n1 hears WORD [from n2] [of KEY], n1 proposes WORD [of KEY]",
-        "only for `until`: the simulation stops at that event. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
+        "only for `until`: the simulation stops at that event. WORD is the name of a message (append, requestvote, timeoutnow, beacon, probe, vouch, caughtup, park, parked, released, hello, forward, ack, piece, chunk, streamed, carry), of a request in a cross-range transaction (run, renew, validate, prepare, commit, status, apply, abort, forget) or of a change (admit, stand, bury, remove; of chains placement, lost, restarted, dropped, caughtup, handedover, calledoff, left, begunanew)",
     ),
     (
         "chain KEY \"n1 - n2 loading\", n3 knows KEY \"n1 - n2\"",

@@ -12,6 +12,7 @@ mod aimed;
 mod nemesis;
 mod operators;
 mod recovery;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -51,6 +52,9 @@ const PEACE: Duration = Duration::from_secs(5);
 
 /// Shorter runs have no job queue, so that those of `tests/regress` keep their course.
 const MIN_HARM_FOR_QUEUE: Duration = Duration::from_secs(10);
+
+/// Shorter runs have no cross-range transactions, so that those of `tests/regress` keep their course.
+const MIN_HARM_FOR_SPANNING: Duration = Duration::from_secs(10);
 
 /// How many nodes a mesh has at first, as often as each stands here.
 const NODES: [usize; 15] = [3, 3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 7, 8, 9];
@@ -204,7 +208,14 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
         let at = Host(index % world.places.len());
         world.add_client(habits, at);
     }
-    (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
+    let spans = spans_ranges(seed) && options.harm >= MIN_HARM_FOR_SPANNING;
+    if spans {
+        (0..options.clients * 3 / 2).for_each(|_| world.add_spanning_teller(Method::SPANNING));
+        world.job_queue.spans = one_in(3, seed ^ 0x5B0B);
+        nemesis.aim_at_transactions(options.faults.as_deref());
+    } else {
+        (0..options.clients / 2).for_each(|_| world.add_teller(Method::CORRECT));
+    }
     if announces(seed) && options.harm >= MIN_HARM_FOR_LEDGER {
         (0..options.clients / 2).for_each(|_| world.add_teller(&[Method::Announced]));
     }
@@ -223,6 +234,10 @@ fn run(seed: u64, world: &mut World, nemesis: &mut Nemesis, options: &Options) {
     }
     if world.checkers.violation().is_none() {
         recovery::rest(world, nemesis);
+    }
+    if world.checkers.violation().is_none() && spans {
+        // Waiting for the end of the decisions takes long.
+        transactions::check_released(world, one_in(4, seed ^ 0xDEC1));
     }
     if world.checkers.violation().is_none() {
         recovery::make_room(world);
@@ -315,6 +330,16 @@ fn has_job_queue(seed: u64) -> bool {
 /// Every other mesh has tellers that announce their transfers. It has a random stream of its own.
 fn announces(seed: u64) -> bool {
     ChaCha8Rng::seed_from_u64(seed ^ 0x9B5B).gen_ratio(1, 2)
+}
+
+/// Half of the meshes whose clients use the sharded database have cross-range transactions.
+fn spans_ranges(seed: u64) -> bool {
+    database(seed) == Database::ZERO && one_in(2, seed ^ 0x2FC)
+}
+
+/// A draw from a random stream of its own.
+fn one_in(count: u32, seed: u64) -> bool {
+    ChaCha8Rng::seed_from_u64(seed).gen_ratio(1, count)
 }
 
 fn weather(random: &mut ChaCha8Rng) -> Weather {

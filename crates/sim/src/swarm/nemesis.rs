@@ -29,6 +29,9 @@ const PLACES: usize = 9;
 /// Clocks are wrong by less than the drift that a mesh is told to expect.
 const DRIFT_PPM: i64 = 49_000;
 
+/// The mean pause after a fault that is aimed at a transaction, at most. Each such fault hits only one of many steps.
+const MAX_TRANSACTION_PAUSE: Duration = Duration::from_secs(2);
+
 /// A kind of harm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
@@ -88,11 +91,13 @@ pub enum Harm {
     Drain,
     /// A node says that it is about to end and will be back; and ends, whatever has become of that.
     Rest,
+    /// A coordinator or a head is harmed at one step of a cross-range transaction.
+    Transaction,
     /// None.
     Peace,
 }
 
-const ALL: [Harm; 28] = [
+const ALL: [Harm; 29] = [
     Harm::Kill,
     Harm::PowerOff,
     Harm::Pause,
@@ -121,6 +126,7 @@ const ALL: [Harm; 28] = [
     Harm::Enclave,
     Harm::Drain,
     Harm::Rest,
+    Harm::Transaction,
 ];
 
 /// All of it.
@@ -159,6 +165,7 @@ impl Harm {
             Self::Enclave => "enclave",
             Self::Drain => "drain",
             Self::Rest => "rest",
+            Self::Transaction => "harmed transaction",
             Self::Peace => "peace",
         }
     }
@@ -213,7 +220,8 @@ pub(super) struct Nemesis {
 impl Nemesis {
     /// One that knows about half of all harm; or of that only what is named.
     pub(super) fn new(mut random: ChaCha8Rng, drifts: bool, only: Option<&[Harm]>) -> Self {
-        let mut knows: Vec<Harm> = ALL.into_iter().filter(|_| random.gen_ratio(1, 2)).collect();
+        let mut knows: Vec<Harm> =
+            harms().filter(|harm| *harm != Harm::Transaction && random.gen_ratio(1, 2)).collect();
         if drifts {
             knows.push(Harm::Drift);
         }
@@ -235,6 +243,12 @@ impl Nemesis {
             kept: Time(0),
             counts: BTreeMap::new(),
         }
+    }
+
+    /// Aims half of all faults at cross-range transactions, unless `only` rules that out.
+    pub(super) fn aim_at_transactions(&mut self, only: Option<&[Harm]>) {
+        let is_allowed = only.is_none_or(|only| only.contains(&Harm::Transaction));
+        self.knows.resize(self.knows.len() * 2, if is_allowed { Harm::Transaction } else { Harm::Peace });
     }
 
     /// How clients work. Few registers are asked for more often at once; where all keys lie in few slots, a copy takes many
@@ -266,7 +280,8 @@ impl Nemesis {
         if self.harm(world, harm).is_some() {
             *self.counts.entry(harm.name()).or_default() += 1;
         }
-        let until = world.now() + between(&mut self.random, (Duration::ZERO, self.pause * 2));
+        let pause = if harm == Harm::Transaction { self.pause.min(MAX_TRANSACTION_PAUSE) } else { self.pause };
+        let until = world.now() + between(&mut self.random, (Duration::ZERO, pause * 2));
         self.wait(world, until);
     }
 
@@ -413,6 +428,7 @@ impl Nemesis {
             Harm::Enclave => self.enclose(world)?,
             Harm::Drain => self.drain(world, one)?,
             Harm::Rest => self.rest(world, one)?,
+            Harm::Transaction => self.harm_transaction(world)?,
             Harm::Peace => {}
         }
         Some(())

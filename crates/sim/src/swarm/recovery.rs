@@ -10,7 +10,7 @@ use super::{EVEN_WITHIN, HEALED_WITHIN, PEACE, READING, World};
 use crate::checker::{QueueEvent, unequal, uneven};
 use crate::disk::Health;
 use crate::network::{Host, Weather};
-use crate::world::{Asker, QUEUE_KEYS, Told};
+use crate::world::{Asker, Told};
 use keyval_machines::dictionary::Dictionary;
 use keyval_messages::client::Reply;
 use keyval_messages::ownership::{Chain, HolderState, Role, Standing};
@@ -81,9 +81,9 @@ fn become_even(world: &mut World, nemesis: &mut Nemesis) -> bool {
 /// The consumers must empty the job queue once the producer has stopped, and must then have received all that was pushed.
 pub(super) fn drain_job_queue(world: &mut World) {
     world.job_queue.produces = false;
+    let [first, second] = world.job_queue.keys();
     let is_empty = |world: &mut World| {
-        !world.job_queue.is_pushing()
-            && ask(world, &["EXISTS", QUEUE_KEYS[0], QUEUE_KEYS[1]]) == Some(Told::Reply(Reply::Integer(0)))
+        !world.job_queue.is_pushing() && ask(world, &["EXISTS", first, second]) == Some(Told::Reply(Reply::Integer(0)))
     };
     let is_drained = can_write(world) && world.until_each(LOOK, HEALED_WITHIN, is_empty);
     world.stop_consumers();
@@ -127,7 +127,7 @@ fn unswept(world: &World) -> Option<String> {
 }
 
 /// Whether there are as many drones as must have each write.
-fn can_write(world: &World) -> bool {
+pub(super) fn can_write(world: &World) -> bool {
     world.newest_dictionary().map_or(0, drones) >= usize::from(world.settings.min_copies)
 }
 

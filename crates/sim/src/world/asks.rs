@@ -49,15 +49,17 @@ pub enum Asker {
     Producer,
     /// A consumer of the job queue.
     Consumer(usize),
+    /// A client that ignores the reply.
+    Nobody,
 }
 
 /// What is asked.
 #[derive(Clone, Debug)]
 pub(super) enum What {
     Words(Vec<Vec<Bytes>>, Door),
-    /// A request that the asker has planned itself.
-    Request(Request),
-    /// The same in the router session that the request names.
+    /// Requests that the asker has planned itself. The replies to several become one array.
+    Requests(Vec<Request>),
+    /// One such request in the router session that the request names.
     InSession(Request),
     Order(Order),
     Verify(Option<RangeId>),
@@ -134,15 +136,18 @@ impl World {
             What::Verify(range) => {
                 self.tell_process(host, process, Mail::Ownership(ownership::Input::Verify { id: name, range }));
             }
-            What::Request(request) => self.on_request(host, process, name, Request { session: name, ..request }, true),
-            What::InSession(request) => self.on_request(host, process, name, request, false),
+            What::Requests(requests) => {
+                let requests = requests.into_iter().map(|request| Request { session: name, ..request }).collect();
+                self.on_requests(host, process, name, requests, true);
+            }
+            What::InSession(request) => self.on_requests(host, process, name, vec![request], false),
             What::Words(all, door) => self.on_batch(host, process, name, all, door),
         }
     }
 
-    fn on_request(&mut self, host: Host, process: u64, ticket: u64, request: Request, reads_here: bool) {
-        self.asks.get_mut(&ticket).expect("it was looked up").each[0].parts = vec![None];
-        let (session, requests) = (request.session, vec![request]);
+    fn on_requests(&mut self, host: Host, process: u64, ticket: u64, requests: Vec<Request>, reads_here: bool) {
+        self.asks.get_mut(&ticket).expect("it was looked up").each[0].parts = vec![None; requests.len()];
+        let session = requests[0].session;
         let input = door::Input::Submit { ticket, session, requests, passes_on: true, reads_here };
         self.tell_process(host, process, Mail::Door(input));
     }
@@ -232,6 +237,7 @@ impl World {
         let mut replies: Vec<Reply> = one.parts.iter_mut().filter_map(Option::take).collect();
         let reply = match one.merge.take() {
             Some(merge) => merge.finish(replies),
+            None if replies.len() > 1 => Reply::Array(replies),
             None => replies.remove(0),
         };
         self.reply(ticket + index as u64, reply);
@@ -263,6 +269,7 @@ impl World {
         match asker {
             Asker::Story => drop(self.told.insert(first, (self.queue.now(), told))),
             Asker::Teller(teller) => self.teller_told(teller, &told),
+            Asker::Nobody => {}
             Asker::Producer => self.producer_told(&told),
             Asker::Consumer(consumer) => self.consumer_told(consumer, first, told),
             Asker::Client(client) => news.into_iter().for_each(|place| self.client_told(client, place, &told)),

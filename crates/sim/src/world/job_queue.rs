@@ -17,8 +17,9 @@ use crate::client::came_of;
 use crate::clock::Time;
 use crate::network::{Host, between};
 
-/// The lists of the queue.
-pub const QUEUE_KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
+/// The lists of a queue in one range, and of one that spans two.
+const KEYS: [&str; 2] = ["{queue}a", "{queue}b"];
+const SPANNING_KEYS: [&str; 2] = ["{b}queue", "{d}queue"];
 
 const PUSH_PATIENCE: Duration = Duration::from_secs(4);
 const THINK: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(400));
@@ -35,6 +36,8 @@ pub struct JobQueue {
     pub delivered: u64,
     /// How many of those came from a receipt.
     pub recalled: u64,
+    /// Whether its lists are in different ranges, so that a coordinator runs the pops.
+    pub spans: bool,
     consumes: bool,
     consumers: Vec<Consumer>,
     /// The element that is being pushed, and the generation in which that began.
@@ -65,6 +68,11 @@ struct Pop {
 }
 
 impl JobQueue {
+    /// Its lists.
+    pub fn keys(&self) -> [&'static str; 2] {
+        if self.spans { SPANNING_KEYS } else { KEYS }
+    }
+
     /// Whether it has any clients.
     pub fn is_used(&self) -> bool {
         !self.consumers.is_empty()
@@ -99,14 +107,19 @@ impl World {
             .for_each(|index| self.step_pop(index, Input::Interrupt(Interruption::Close)));
     }
 
-    /// Shows the checkers an event of the queue, which is made from the present generation of its range.
+    /// Shows the checkers an event of the queue, which is made from the present generation of its ranges.
     pub fn report_queue_event(&mut self, event: impl FnOnce(Generation) -> QueueEvent) {
-        let event = event(self.generation(self.queue_range()));
+        let event = event(self.queue_generation());
         self.checkers.observe(self.queue.now(), &Fact::Queue(event));
     }
 
+    fn queue_generation(&self) -> Generation {
+        self.generation_of(&self.job_queue.keys())
+    }
+
+    /// The range to which pops are addressed.
     fn queue_range(&self) -> RangeId {
-        self.key_map().range_of(QUEUE_KEYS[0].as_bytes())
+        if self.job_queue.spans { self.database.spanning_range() } else { self.key_map().range_of(KEYS[0].as_bytes()) }
     }
 
     pub(super) fn on_producer(&mut self) {
@@ -114,8 +127,8 @@ impl World {
             return;
         }
         let (element, host) = (self.next(), Host(self.random.gen_range(0..self.places.len())));
-        let line = format!("RPUSH {} {element}", QUEUE_KEYS[self.random.gen_range(0..2)]);
-        self.job_queue.push = Some((element, self.generation(self.queue_range())));
+        let line = format!("RPUSH {} {element}", self.job_queue.keys()[self.random.gen_range(0..2)]);
+        self.job_queue.push = Some((element, self.queue_generation()));
         self.ask(host, arguments(&line), Asker::Producer, PUSH_PATIENCE);
     }
 
@@ -148,7 +161,8 @@ impl World {
         let Some(connection) = kept.filter(|_| self.random.gen_ratio(9, 10)).or_else(|| self.connect()) else {
             return self.think(index);
         };
-        let ([a, b], seconds) = (QUEUE_KEYS, if self.job_queue.produces { self.random.gen_range(0..3) } else { 0 });
+        let ([a, b], seconds) =
+            (self.job_queue.keys(), if self.job_queue.produces { self.random.gen_range(0..3) } else { 0 });
         let line = match self.random.gen_ratio(1, 2) {
             true => format!("BLPOP {a} {b} {seconds}"),
             false => format!("BRPOP {b} {a} {seconds}"),
@@ -161,7 +175,7 @@ impl World {
             park: self.places[connection.host.0].spec.park,
         };
         let pop =
-            Pop { command: BlockingCommand::new(config, now), start: (now, self.generation(range)), request: None };
+            Pop { command: BlockingCommand::new(config, now), start: (now, self.queue_generation()), request: None };
         self.job_queue.consumers[index] = Consumer { connection: Some(connection), pop: Some(pop), due: None };
     }
 
@@ -229,7 +243,10 @@ impl World {
                 self.job_queue.delivered += 1;
                 self.report_queue_event(|end| QueueEvent::Popped(element, start, end));
             }
-            Some(Reply::Error(text)) if text.starts_with("UNCERTAIN") && now >= began_at + RECALL_WINDOW => {
+            // A coordinator gives up sooner than a session, which recalls its pop.
+            Some(Reply::Error(text))
+                if text.starts_with("UNCERTAIN") && (self.job_queue.spans || now >= began_at + RECALL_WINDOW) =>
+            {
                 self.report_queue_event(QueueEvent::Unknown);
             }
             Some(Reply::Error(text)) if text.starts_with("TRYAGAIN") || text.starts_with("CLUSTERDOWN") => {}
@@ -267,19 +284,11 @@ fn arguments(line: &str) -> Vec<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::ownership::MeshSettings;
-
     use super::*;
-    use crate::world::Spec;
 
     #[test]
     fn an_element_that_was_popped_just_before_the_head_died_reaches_its_consumer() {
-        let mut world = World::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
-        for index in 0..3 {
-            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
-            let host = world.add_place(Spec { join, ..Spec::default() });
-            world.start(host);
-        }
+        let mut world = World::of_three_nodes();
         world.advance(Duration::from_secs(20));
         let (range, chain) = (world.queue_range(), world.newest_chain(world.queue_range()).expect("a chain").clone());
         let [head, tail] = [0, 1].map(|place| world.host(&world.name(chain.holders[place].node)).expect("a host"));

@@ -8,6 +8,7 @@ mod announcements;
 mod asks;
 mod hosts;
 mod job_queue;
+mod rounds;
 mod sight;
 mod tellers;
 mod watch;
@@ -22,10 +23,10 @@ use rand_chacha::ChaCha8Rng;
 
 pub use asks::{Asker, Told};
 pub use hosts::{Place, Spec};
-pub use job_queue::{JobQueue, QUEUE_KEYS};
+pub use job_queue::JobQueue;
 pub use sight::Standing;
 pub use tellers::Teller;
-pub use watch::{Deed, Watch};
+pub use watch::{Deed, Sighting, Watch};
 
 use super::archive::Archive;
 use super::checker::{Checkers, Fact};
@@ -143,6 +144,7 @@ pub struct World {
     pub job_queue: JobQueue,
     /// Whether fault sites are on in processes that start.
     pub sites: bool,
+    round: rounds::Round,
     eras: Eras,
     queue: Queue<Event>,
     names: BTreeMap<NodeId, String>,
@@ -185,6 +187,7 @@ impl World {
             tellers: Vec::new(),
             job_queue: JobQueue::default(),
             sites: false,
+            round: rounds::Round::default(),
             eras: Eras::default(),
             queue: Queue::default(),
             names: BTreeMap::new(),
@@ -205,6 +208,18 @@ impl World {
             said: 0,
         };
         world.later(SAMPLE, Event::Sample);
+        world
+    }
+
+    /// Three nodes that have just started, with two replicas of each range.
+    #[cfg(test)]
+    pub(crate) fn of_three_nodes() -> Self {
+        let mut world = Self::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
+        for index in 0..3 {
+            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
+            let host = world.add_place(Spec { join, ..Spec::default() });
+            world.start(host);
+        }
         world
     }
 
@@ -423,6 +438,8 @@ impl World {
                 Out::Verified(id, result) => self.on_verified(host, id, result),
                 Out::Published(published) => self.on_published(host, published),
                 Out::Proposed(command) => self.on_proposed(host, &command),
+                Out::Requested(to, request) => self.watch_request(Deed::Says, (host, to), &request),
+                Out::Received(from, request) => self.watch_request(Deed::Hears, (host, from), &request),
                 Out::Executed(range, chain) => self.on_executed(host, range, &chain),
                 Out::Read(range, chain) => self.on_read(host, range, &chain),
                 Out::Announced(range, chain, all) => self.on_announced(range, &chain, &all),

@@ -6,9 +6,10 @@ use super::{Place, World};
 use crate::checker::{Copied, Fact, View};
 use crate::network::{FRAMES, Host};
 use crate::node::Node;
-use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_machines::dictionary::Dictionary;
 use keyval_machines::store::Progress;
+use keyval_messages::ownership::Chain;
 use keyval_types::{NodeId, Now, RangeId, Term};
 
 /// Who commands, as seen from outside.
@@ -180,6 +181,30 @@ impl World {
         })
     }
 
+    /// Describes a node that has locks or intents of a cross-range transaction, if there is one.
+    pub(crate) fn locks(&self) -> Option<String> {
+        let has_locks = |node: &Node| node.stores().iter().any(|store| store.lock_holders() > 0);
+        let holder = self.places.iter().find(|place| place.runs() && place.node.as_ref().is_some_and(has_locks));
+        let stored = || [Ledger::Intents, Ledger::Locks].into_iter().find_map(|table| self.ledger_records(table));
+        holder.map(|place| format!("{} holds the locks of a transaction", place.name)).or_else(stored)
+    }
+
+    /// Describes a serving replica that has records in a table of its ledger, if there is one.
+    pub(crate) fn ledger_records(&self, table: Ledger) -> Option<String> {
+        self.places.iter().find_map(|place| {
+            let node = place.node.as_ref()?;
+            let is_listed = |range| self.newest_chain(range).is_some_and(|chain| is_serving(node, chain));
+            let (range, _) =
+                node.keyspaces().find(|(range, keyspace)| keyspace.has_ledger(table) && is_listed(*range))?;
+            Some(format!("{} has {table:?} in range {range}", place.name))
+        })
+    }
+
+    /// The host on which a node runs or is paused.
+    pub fn find_host(&self, node: NodeId) -> Option<Host> {
+        self.hosts().find(|host| self.places[host.0].node.as_ref().is_some_and(|it| it.me().0 == node))
+    }
+
     /// Shows the world to the checkers as one in which nothing has happened for a while.
     pub fn look_quietly(&mut self) {
         let views = self.whole_views();
@@ -190,8 +215,11 @@ impl World {
 
 /// Whether a node serves a range according to its store.
 fn serves(node: &Node, range: RangeId) -> bool {
-    let chain = node.store_of(range).chain(range);
-    chain.is_some_and(|chain| chain.serving().any(|holder| (holder.node, holder.incarnation) == node.me()))
+    node.store_of(range).chain(range).is_some_and(|chain| is_serving(node, chain))
+}
+
+fn is_serving(node: &Node, chain: &Chain) -> bool {
+    chain.serving().any(|holder| (holder.node, holder.incarnation) == node.me())
 }
 
 /// The archived copy of a range that the node serves, if it is complete and ends with the same write as the replica.

@@ -3,15 +3,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_commands as commands;
 use keyval_commands::Layout;
 use keyval_commands::transaction::{Continuation, Routing, Step, Transaction};
-use keyval_commands::{self as commands, Work};
 use keyval_messages::client::{Reply, Request, WordList};
 use rand::Rng;
 
 use super::asks::What;
+use super::rounds::Assignment;
 use super::{Asker, Event, Told, World};
-use crate::client::teller::{Finished, Method, Task};
+use crate::checker::{Fact, ListOutcome};
+use crate::client::is_refusal;
+use crate::client::lists::ListTask;
+use crate::client::teller::{Finished, Keys, Method, Task};
 use crate::network::{Host, between};
 
 const PATIENCE: Duration = Duration::from_secs(4);
@@ -19,6 +23,38 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// The pause between two tasks, and between a reply and the next command of a task.
 const THINK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(600));
 const REACT: (Duration, Duration) = (Duration::ZERO, Duration::from_millis(40));
+
+/// Tellers whose keys span ranges start their tasks together at this interval, so that they conflict.
+const BURST_INTERVAL: Duration = Duration::from_millis(800);
+
+/// In this many message delays, the tasks of a burst start.
+const BURST_DELAYS: u32 = 8;
+
+/// Long enough for a coordinator to give up.
+const SPANNING_PATIENCE: Duration = Duration::from_secs(12);
+
+/// The task of a teller.
+#[derive(Debug)]
+pub(super) enum Work {
+    Bank(Task),
+    Lists(ListTask),
+}
+
+impl Work {
+    fn command(&self) -> &str {
+        match self {
+            Self::Bank(task) => task.command(),
+            Self::Lists(task) => task.command(),
+        }
+    }
+
+    pub fn writes(&self) -> bool {
+        match self {
+            Self::Bank(task) => task.writes(),
+            Self::Lists(task) => task.writes(),
+        }
+    }
+}
 
 /// A client that makes transfers, and its connection.
 #[derive(Debug)]
@@ -30,13 +66,33 @@ pub struct Teller {
     /// How many ledger entries were announced as notifications. Only the first teller counts them.
     pub(super) notifications: u64,
     methods: &'static [Method],
+    /// Whether its keys span ranges. It then also works on lists.
+    spans: bool,
     at: Host,
-    task: Option<Task>,
+    task: Option<Work>,
+    assignment: Option<Assignment>,
     transaction: Transaction,
     continuation: Option<Continuation>,
 }
 
+impl Teller {
+    /// Whether a task is running.
+    pub fn is_busy(&self) -> bool {
+        self.task.is_some()
+    }
+
+    fn patience(&self) -> Duration {
+        if self.spans { SPANNING_PATIENCE } else { PATIENCE }
+    }
+}
+
 impl World {
+    /// Starts a teller whose keys span ranges.
+    pub fn add_spanning_teller(&mut self, methods: &'static [Method]) {
+        self.add_teller(methods);
+        self.tellers.last_mut().expect("it was just added").spans = true;
+    }
+
     /// Starts a teller.
     pub fn add_teller(&mut self, methods: &'static [Method]) {
         let (at, transaction) = (Host(0), Transaction::default());
@@ -46,8 +102,10 @@ impl World {
             transfers: 0,
             notifications: 0,
             methods,
+            spans: false,
             at,
             task: None,
+            assignment: None,
             transaction,
             continuation: None,
         });
@@ -55,21 +113,16 @@ impl World {
 
     /// Sends a teller's next command. Each task has a connection of its own.
     pub(super) fn on_teller(&mut self, index: usize) {
-        let teller = &self.tellers[index];
-        if teller.task.is_none() && teller.works && teller.methods.contains(&Method::Announced) {
-            self.turn_notifications_on();
+        if self.tellers[index].task.is_none() && self.tellers[index].works {
+            self.start_task(index);
         }
         let teller = &mut self.tellers[index];
-        if teller.task.is_none() && teller.works {
-            teller.at = Host(self.random.gen_range(0..self.places.len()));
-            teller.task = Some(Task::draw(teller.methods, &mut self.random));
-        }
         let Some(task) = &teller.task else { return };
         let arguments: WordList = task.command().split(' ').map(|word| Bytes::from(word.to_owned())).collect();
         let spec = commands::resolve(&arguments).expect("a teller sends valid commands");
-        if !teller.transaction.queues(spec) && !matches!(spec.work, Work::Transaction(_)) {
-            let at = teller.at;
-            self.ask(at, arguments.into_vec(), Asker::Teller(index), PATIENCE);
+        if !teller.transaction.queues(spec) && !matches!(spec.work, commands::Work::Transaction(_)) {
+            let (at, patience) = (teller.at, teller.patience());
+            self.ask(at, arguments.into_vec(), Asker::Teller(index), patience);
             return;
         }
         let known = self.places[teller.at.0].node.as_ref().and_then(|node| node.known());
@@ -81,22 +134,36 @@ impl World {
         };
         match teller.transaction.step(spec, arguments, &routing) {
             Step::Reply(reply) => self.teller_receives(index, &reply),
-            Step::Forward(request) => self.teller_sends(index, request, None),
-            Step::Await(request, continuation) => self.teller_sends(index, request, Some(continuation)),
-            Step::AwaitAll(..) => unreachable!("the keys of a teller share a range"),
+            Step::Forward(request) => self.teller_sends(index, vec![request], None),
+            Step::Await(request, continuation) => self.teller_sends(index, vec![request], Some(continuation)),
+            Step::AwaitAll(requests, continuation) => self.teller_sends(index, requests, Some(continuation)),
             Step::Resume(..) => unreachable!("every transaction of a teller has keys"),
         }
     }
 
-    fn teller_sends(&mut self, index: usize, request: Request, continuation: Option<Continuation>) {
-        self.tellers[index].continuation = continuation;
-        self.asked.insert(request.range);
-        self.ask_for(self.tellers[index].at, What::Request(request), Asker::Teller(index), PATIENCE);
+    fn start_task(&mut self, index: usize) {
+        let Teller { methods, spans, .. } = self.tellers[index];
+        if methods.contains(&Method::Announced) {
+            self.turn_notifications_on();
+        }
+        let at = Host(self.random.gen_range(0..self.places.len()));
+        let (task, assignment) = spans.then(|| self.assign(methods)).unzip();
+        let task = task.unwrap_or_else(|| Work::Bank(Task::draw(Keys::Bank, methods, &mut self.random)));
+        let teller = &mut self.tellers[index];
+        (teller.at, teller.task, teller.assignment) = (at, Some(task), assignment);
+    }
+
+    fn teller_sends(&mut self, index: usize, requests: Vec<Request>, continuation: Option<Continuation>) {
+        let teller = &mut self.tellers[index];
+        teller.continuation = continuation;
+        let (at, patience) = (teller.at, teller.patience());
+        self.asked.extend(requests.iter().map(|request| request.range));
+        self.ask_for(at, What::Requests(requests), Asker::Teller(index), patience);
     }
 
     pub(super) fn teller_told(&mut self, index: usize, told: &Told) {
         let teller = &mut self.tellers[index];
-        let mut reply = if let Told::Reply(reply) = told { reply.clone() } else { Reply::error("ERR no reply") };
+        let mut reply = if let Told::Reply(reply) = told { reply.clone() } else { Reply::error("UNCERTAIN no reply") };
         if let Some(continuation) = teller.continuation.take() {
             reply = teller.transaction.resume(continuation, reply, |_, _| unreachable!("it queues only data commands"));
         }
@@ -105,37 +172,61 @@ impl World {
 
     fn teller_receives(&mut self, index: usize, reply: &Reply) {
         let (now, teller) = (self.now(), &mut self.tellers[index]);
-        let Some(finished) = teller.task.as_mut().expect("a task is running").receive(reply) else {
-            let pause = between(&mut self.random, REACT);
-            return self.later(pause, Event::Teller(index));
-        };
-        // The connection vanishes without releasing its keys.
-        (teller.task, teller.transaction) = (None, Transaction::default());
-        teller.transfers += u64::from(finished == Finished::Transfer);
-        if let Finished::Audit(balances) = finished
-            && balances.iter().sum::<i64>() != 0
-        {
-            self.checkers.violate(now, "total", format!("the balances {balances:?} do not add up to zero"));
+        if teller.spans && is_unexpected(reply) {
+            self.checkers.violate(now, "replies", format!("{:?} got {reply:?}", teller.task));
         }
-        let pause = between(&mut self.random, THINK);
+        let finished = match teller.task.as_mut().expect("a task is running") {
+            Work::Bank(task) => task.receive(reply),
+            Work::Lists(task) => task.receive(reply, now).then_some(Finished::Nothing),
+        };
+        let pause = match (finished.is_some(), teller.spans) {
+            (false, false) => between(&mut self.random, REACT),
+            (true, false) => between(&mut self.random, THINK),
+            (false, true) => Duration::ZERO,
+            (true, true) => self.until_next_burst(),
+        };
+        finished.into_iter().for_each(|finished| self.finish_task(index, finished));
         self.later(pause, Event::Teller(index));
     }
+
+    fn until_next_burst(&mut self) -> Duration {
+        let elapsed = Duration::from_nanos(self.now().0 % BURST_INTERVAL.as_nanos() as u64);
+        let spread = self.network.weather.delay.1 * BURST_DELAYS;
+        BURST_INTERVAL - elapsed + between(&mut self.random, (Duration::ZERO, spread))
+    }
+
+    fn finish_task(&mut self, index: usize, finished: Finished) {
+        let (now, teller) = (self.now(), &mut self.tellers[index]);
+        // The connection vanishes without releasing its keys.
+        teller.transaction = Transaction::default();
+        teller.transfers += u64::from(finished == Finished::Transfer);
+        let (work, assignment) = (teller.task.take().expect("a task is running"), teller.assignment.take());
+        let has_succeeded = match &work {
+            Work::Bank(_) => finished != Finished::Nothing,
+            Work::Lists(task) => matches!(task.transaction.outcome, ListOutcome::Committed(_)),
+        };
+        match (assignment.is_none_or(|it| self.hand_in(it, &work, has_succeeded)), work, finished) {
+            (true, Work::Lists(task), _) => self.checkers.observe(now, &Fact::ListTransaction(&task.transaction)),
+            (true, _, Finished::Audit(balances)) if balances.iter().sum::<i64>() != 0 => {
+                self.checkers.violate(now, "total", format!("the balances {balances:?} do not add up to zero"));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Whether a reply is an error that no fault explains. `CROSSSLOT` comes before a new mesh has raised its feature level.
+fn is_unexpected(reply: &Reply) -> bool {
+    let Reply::Error(error) = reply else { return false };
+    !is_refusal(error) && !["UNCERTAIN", "EXECABORT", "CROSSSLOT"].iter().any(|code| error.starts_with(code))
 }
 
 #[cfg(test)]
 mod tests {
-    use keyval_messages::ownership::MeshSettings;
-
     use super::*;
-    use crate::world::Spec;
 
     fn run(methods: &'static [Method]) -> World {
-        let mut world = World::new(7, MeshSettings { ranges: 16, factor: 2, ..MeshSettings::default() });
-        for index in 0..3 {
-            let join = if index == 0 { vec![] } else { vec!["n1:16234".to_string()] };
-            let host = world.add_place(Spec { join, ..Spec::default() });
-            world.start(host);
-        }
+        let mut world = World::of_three_nodes();
         (0..4).for_each(|_| world.add_teller(methods));
         world.advance(Duration::from_secs(20));
         world
@@ -148,6 +239,30 @@ mod tests {
             assert_eq!(world.checkers.violation(), None, "{method:?}");
             assert!(world.tellers.iter().all(|teller| teller.transfers > 5), "{method:?}");
         }
+    }
+
+    fn run_spanning(methods: &'static [Method]) -> World {
+        let mut world = World::of_three_nodes();
+        (0..4).for_each(|_| world.add_spanning_teller(methods));
+        world.advance(Duration::from_secs(30));
+        world.checkers.finish(world.now());
+        world
+    }
+
+    #[test]
+    fn transactions_across_ranges_succeed_by_each_method_and_break_no_rule() {
+        for method in Method::SPANNING {
+            let world = run_spanning(std::slice::from_ref(method));
+            assert_eq!(world.checkers.violation(), None, "{method:?}");
+            assert!(world.tellers.iter().map(|teller| teller.transfers).sum::<u64>() > 10, "{method:?}");
+            assert!(world.round.number > 1, "{method:?}: the final audits succeed");
+        }
+    }
+
+    #[test]
+    fn transfers_across_ranges_without_watch_are_found_to_change_the_total() {
+        let world = run_spanning(&[Method::Unguarded]);
+        assert_eq!(world.checkers.violation().map(|violation| violation.checker), Some("total"));
     }
 
     #[test]

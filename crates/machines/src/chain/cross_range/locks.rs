@@ -190,6 +190,11 @@ impl RangeReplica {
         self.locks.is_some() || self.keyspace.ledger_count() > 0
     }
 
+    /// How many attempts hold locks here.
+    pub fn lock_holders(&self) -> usize {
+        self.locks.as_ref().map_or(0, |locks| locks.holders.len())
+    }
+
     /// T12: whether expiry and eviction must leave a key alone.
     pub(in crate::chain) fn is_locked(&self, key: &[u8]) -> bool {
         let is_held = |locks: &Locks| locks.holders.values().any(|holder| holder.draft.has_locked(key));

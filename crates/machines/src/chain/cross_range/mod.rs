@@ -119,6 +119,7 @@ impl RangeReplica {
             return Some(ParticipantReply::Refused(refusal));
         }
         let missing = match token.map(|token| self.holder(id, token)) {
+            Some(None) if planted::is(Bug::LocksRegained) => wanted,
             // T3: an attempt never regains what it has lost.
             Some(None) => return Some(ParticipantReply::Lost),
             Some(Some(holder)) => holder.draft.missing(wanted),

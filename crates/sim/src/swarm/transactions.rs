@@ -1,0 +1,123 @@
+//! Faults that are aimed at one step of a cross-range transaction, and the check that no transaction leaves anything behind.
+
+use std::time::Duration;
+
+use keyval_engine::keyspace::Ledger;
+use rand::Rng;
+use rand::seq::SliceRandom;
+
+use super::HEALED_WITHIN;
+use super::nemesis::{Nemesis, Undo};
+use super::recovery::can_write;
+use crate::network::{Host, between};
+use crate::node::Room;
+use crate::world::{Deed, Sighting, Teller, Watch, World};
+
+/// The requests of the protocol, each as often as it should be aimed at.
+const STEPS: [&str; 12] =
+    ["run", "run", "run", "validate", "prepare", "prepare", "prepare", "commit", "commit", "apply", "abort", "forget"];
+
+/// How long the nemesis waits for a request.
+const STEP_WITHIN: Duration = Duration::from_secs(2);
+
+/// Locks and intents must be gone this many failure timeouts after the last transaction.
+const UNLOCKED_WITHIN: u32 = 10;
+
+/// A head deletes a decision at the second of two checks that are 45 s apart on its own clock.
+const FORGOTTEN_WITHIN: Duration = Duration::from_secs(110);
+
+const LOOK: Duration = Duration::from_millis(100);
+
+impl Nemesis {
+    /// Harms the coordinator, the head, or the links of one of them, just after a request was sent or has arrived.
+    pub(super) fn harm_transaction(&mut self, world: &mut World) -> Option<()> {
+        let step = *STEPS.choose(&mut self.random)?;
+        self.harm_step(world, step)?;
+        // The recovery from that fault is harmed too.
+        if self.random.gen_ratio(1, 3) {
+            self.harm_step(world, "status");
+        }
+        Some(())
+    }
+
+    fn harm_step(&mut self, world: &mut World, step: &str) -> Option<()> {
+        let deed = *[Deed::Says, Deed::Hears].choose(&mut self.random)?;
+        let Sighting { host, peer, range } = world.wait_for(Watch::anywhere(deed, step), STEP_WITHIN)?;
+        let peer = world.find_host(peer)?;
+        let (coordinator, head) = if deed == Deed::Says { (host, peer) } else { (peer, host) };
+        let successor = world.newest_chain(range?)?.holders.get(1).and_then(|holder| world.find_host(holder.node));
+        if self.random.gen_ratio(1, 2) {
+            let longest = world.network.weather.delay.1 * 3;
+            world.advance(between(&mut self.random, (Duration::ZERO, longest)));
+        }
+        let victim = *[coordinator, head].choose(&mut self.random).filter(|host| world.places[host.0].runs())?;
+        let span = world.settings.timing.failure_timeout.mul_f64(self.random.gen_range(0.5..6.0));
+        match self.random.gen_range(0..12) {
+            0 => self.kill(world, victim, false),
+            1 => self.kill(world, victim, true),
+            2 => self.blink(world, victim),
+            3 | 4 => self.pause_for_a_lease(world, victim),
+            5 | 6 => world.stall(coordinator, Room::Door, span),
+            7 => world.stall(head, Room::Store(0), span),
+            8 => self.sever(world, (coordinator, head), span)?,
+            9 => self.sever(world, (head, successor?), span)?,
+            10 => world.reset(coordinator, Some(head).filter(|head| *head != coordinator)?),
+            _ => self.lose_replicas(world, [head].into_iter().chain(successor).collect()),
+        }
+        Some(())
+    }
+
+    /// Breaks the connections of two nodes, and keeps them apart for a while.
+    fn sever(&mut self, world: &mut World, (one, other): (Host, Host), span: Duration) -> Option<()> {
+        (one != other).then(|| world.snap(one, other))?;
+        for (from, to) in [(one, other), (other, one)] {
+            world.cut(from, to);
+            self.undo.push((world.now() + span, Undo::Heal(from, to)));
+        }
+        Some(())
+    }
+
+    fn lose_replicas(&mut self, world: &mut World, mut hosts: Vec<Host>) {
+        hosts.retain(|host| world.places[host.0].runs());
+        hosts.into_iter().for_each(|host| self.kill(world, host, true));
+    }
+}
+
+/// Once the clients have stopped, all locks and intents must go, and after their lifetime all decisions. Removing them takes writes.
+pub(super) fn check_released(world: &mut World, waits_for_decisions: bool) {
+    world.until_each(LOOK, HEALED_WITHIN, |world| !world.tellers.iter().any(Teller::is_busy));
+    let within = world.settings.timing.failure_timeout * UNLOCKED_WITHIN;
+    check_gone(world, within, World::locks);
+    if waits_for_decisions {
+        check_gone(world, FORGOTTEN_WITHIN, |world| world.ledger_records(Ledger::Decisions));
+    }
+}
+
+fn check_gone(world: &mut World, within: Duration, remains: impl Fn(&World) -> Option<String>) {
+    world.until_each(LOOK, within, |world| !can_write(world) || remains(world).is_none());
+    if let Some(remains) = remains(world).filter(|_| can_write(world)) {
+        let now = world.now();
+        world.checkers.violate(now, "released_in_time", remains);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::teller::Method;
+
+    #[test]
+    fn an_intent_that_cannot_be_resolved_is_found() {
+        for is_stuck in [false, true] {
+            let mut world = World::of_three_nodes();
+            world.add_spanning_teller(Method::SPANNING);
+            world.wait_for(Watch::anywhere(Deed::Says, "commit"), Duration::from_secs(60)).expect("a commit");
+            world.rest_clients();
+            if is_stuck {
+                world.hosts().for_each(|host| world.pause(host));
+            }
+            check_released(&mut world, true);
+            assert_eq!(world.checkers.violation().map(|it| it.checker), is_stuck.then_some("released_in_time"));
+        }
+    }
+}
