@@ -71,7 +71,6 @@ bugs! {
     ElementsNotCopied "elements-not-copied" "G8: a copy ends after the keys, without the elements of large collections",
     OrphanIdReused "orphan-id-reused" "a new collection takes the id of a deleted one whose elements are not swept yet",
     StaleIndex "stale-index" "replacing an element does not update the index of scores or expiries",
-    LocksOutliveHead "locks-outlive-head" "T3: a node keeps a transaction's locks while another node is the head",
     LocksRegained "locks-regained" "T3: an attempt that has lost its locks in a range goes on with new ones",
     ReadUnvalidated "read-unvalidated" "T4: a transaction that only reads replies before its locks are confirmed",
     IntentIgnored "intent-ignored" "T5: a read passes an intent",

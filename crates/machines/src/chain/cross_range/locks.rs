@@ -302,7 +302,7 @@ impl RangeReplica {
 
     /// T3: drops all locks, because this node's tenure as the head has ended.
     pub(in crate::chain) fn forget_locks(&mut self) {
-        if let Some(locks) = self.locks.as_mut().filter(|_| !planted::is(Bug::LocksOutliveHead)) {
+        if let Some(locks) = &mut self.locks {
             locks.holders.clear();
         }
     }
