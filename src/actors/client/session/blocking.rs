@@ -63,7 +63,9 @@ impl Session {
         }
         let layout = self.connection.layout(&self.node);
         self.connection.note_use_of(layout.map);
-        let request = match plan_in(spec, arguments, layout, Reach::Mesh) {
+        // The plan of a command with keys does not depend on the ranges that this node heads.
+        let reach = if self.connection.forwards() { Reach::Mesh } else { Reach::Node(&[]) };
+        let request = match plan_in(spec, arguments, layout, reach) {
             Ok(Plan::One(request)) => request,
             Ok(plan) => unreachable!("a blocking command has one range: {plan:?}"),
             Err(reply) => return self.reply(reply),
