@@ -102,14 +102,26 @@ impl<'a, W> Request<'a, W> {
             return Ok(());
         }
         let categories: SmallVec<[&str; 8]> = self.spec.all_categories().collect();
-        let argument = self.args.0[usize::from(self.spec.name == "select" && self.args.len() > 1)];
-        let object = if self.spec.name == "select" { argument } else { self.spec.name.as_bytes() };
+        let named = self.named_database(user);
+        let (object, argument) = (named.unwrap_or(self.spec.name.as_bytes()), named.unwrap_or(self.args.0[0]));
         let mut furthest = Denial::Database { object, argument };
         for selector in user.selectors().filter(|selector| self.allows_databases(selector, &categories)) {
             let Some(denial) = self.denial(selector, &categories) else { return Ok(()) };
             furthest = std::cmp::max_by_key(furthest, denial, Denial::progress);
         }
         Err(furthest)
+    }
+
+    /// The argument that a denial names: the first database that the user lacks, or else the last one of `SELECT` or `SWAPDB`.
+    fn named_database(&self, user: &User) -> Option<&'a [u8]> {
+        let numbers = match self.spec.name {
+            "select" | "swapdb" => self.args.0.get(1..)?,
+            "move" => self.args.0.get(2..)?,
+            _ => return None,
+        };
+        let is_denied = |database| !user.selectors().any(|selector| selector.allows_database(database));
+        let denied = numbers.iter().find(|it| resp::integer(it).and_then(Database::new).is_some_and(is_denied));
+        denied.or(numbers.last().filter(|_| self.spec.name != "move")).copied()
     }
 
     /// What a selector lacks, apart from databases.
