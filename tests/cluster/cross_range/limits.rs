@@ -24,6 +24,19 @@ fn too_many_keys_and_too_many_bytes_are_refused() {
 }
 
 #[test]
+fn the_replies_of_all_ranges_count_toward_one_limit() {
+    let mesh = start(plan(1, 1));
+    let (client, value) = (&mut connect(&mesh, 0), "v".repeat(15 << 20));
+    let keys = ["{a}large", "{b}large", "{c}large"];
+    for key in keys {
+        client.ask(&["SET", key, &value]).expect("a reply");
+    }
+    let reads = keys.map(|key| format!("GET {key};").repeat(6)).concat();
+    expect_error(client, &format!("MULTI;SET a 1;{reads}EXEC"), "reads at most 256 MiB");
+    expect(client, &[UNTOUCHED]);
+}
+
+#[test]
 fn an_endless_script_is_stopped_while_other_keys_are_served() {
     let mesh = start(plan(1, 1).with("KEYVAL__NODE__WORKERS", "1"));
     let (client, other) = (&mut connect(&mesh, 0), &mut connect(&mesh, 0));

@@ -58,6 +58,17 @@ fn messages_and_notifications_are_sent_once_and_only_on_commit() {
 }
 
 #[test]
+fn a_later_message_does_not_overtake_that_of_a_transaction() {
+    let mesh = three_nodes();
+    let (client, subscriber) = (&mut connect(&mesh, 0), &mut connect(&mesh, 1));
+    expect(subscriber, &[("SUBSCRIBE news", "[subscribe news 1]")]);
+    for (one, other) in [("a", "b"), ("b", "a")].repeat(5) {
+        pipeline(client, &format!("MULTI;SET {one} 1;SET {other} 1;PUBLISH news 1;EXEC;PUBLISH news 2"));
+        assert_eq!([receive(subscriber), receive(subscriber)], ["[message news 1]", "[message news 2]"]);
+    }
+}
+
+#[test]
 fn a_cached_key_is_invalidated_by_a_transaction() {
     let mesh = three_nodes();
     let (reader, listener) = (&mut connect(&mesh, 0), &mut connect(&mesh, 0));
