@@ -210,7 +210,9 @@ fn few_copies(agreed: &Published, availability: Availability<'_>, found: &mut Ve
     let drones =
         dictionary.roster.values().filter(|m| m.node.role == Role::Drone && m.standing == Standing::Up).count().max(1);
     let wanted = usize::from(settings.factor).min(drones);
-    let serving = |chain: &Chain| chain.serving().count();
+    // A node that has restarted stays in its chains for a moment, without its data.
+    let serving =
+        |chain: &Chain| chain.serving().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation)).count();
     let mut few = Vec::new();
     let mut waiting = Vec::new();
     for (range, chain) in dictionary.ranges() {

@@ -259,6 +259,18 @@ fn moves_are_told_with_their_bytes_and_their_end() {
 }
 
 #[test]
+fn the_replica_of_a_node_that_has_restarted_counts_as_missing() {
+    let mut world = World::well();
+    world.dictionary().settings.factor = 2;
+    for range in 0..usize::from(RANGES) {
+        world.chain(range).holders = vec![holder(1, HolderState::Serving), holder(2, HolderState::Serving)];
+    }
+    assert!(!world.codes().contains("few-copies"), "{}", world.codes());
+    world.chain(0).holders[1].incarnation = Incarnation(4);
+    assert!(world.codes().contains("few-copies"), "{}", world.codes());
+}
+
+#[test]
 fn copies_majorities_and_ailments_are_watched() {
     let mut world = World::well();
     world.dictionary().settings.factor = 2;
