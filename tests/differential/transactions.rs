@@ -126,17 +126,9 @@ fn sequences_over_all_ranges_and_several_databases_reply_like_valkey() {
     compare_sequences(&[LINES, FAR_REACHING_LINES].concat(), ALL_RANGES);
 }
 
-/// Lets each script leave its range once. The first time that it does, it may lose its place in a pipeline (docs/scripts.md).
-fn introduce_scripts(mesh: &Mesh, node: usize, lines: &[(usize, &str)], prefix: &str) {
-    for (_, line) in lines.iter().filter(|(_, line)| line.starts_with("EVAL")) {
-        mesh.connect(node).call(&line.replacen('$', &format!("{prefix}0"), 1).replace('$', &format!("{prefix}1")));
-    }
-}
-
 fn compare_sequences(lines: &[(usize, &str)], prefix: &str) {
     let Some(mut valkey) = Valkey::start() else { return };
     let (mesh, mut random) = (Mesh::start(NODES), Random(runner::setting("DIFFERENTIAL_SEED", 1) as u64));
-    (0..NODES).for_each(|node| introduce_scripts(&mesh, node, lines, prefix));
     for round in 0..30 {
         let (mut ours, mut history) = (mesh.connect(round % NODES), Vec::new());
         valkey.connection.call("RESET");

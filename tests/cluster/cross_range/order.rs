@@ -42,11 +42,23 @@ fn a_pipeline_keeps_its_order_on_every_node() {
 }
 
 #[test]
+fn a_script_without_a_hash_tag_keeps_its_place_when_it_first_leaves_its_range() {
+    let mesh = three_nodes();
+    for (round, key) in bank::ACCOUNTS[1..].iter().enumerate() {
+        let client = &mut connect(&mesh, round % 3);
+        let push = format!("EVAL \"return(redis.call('RPUSH',ARGV[1],'script'))--{round}\" 1 a");
+        pipeline(client, &format!("{push} a;{push} a;DEL a"));
+        let replies = pipeline(client, &format!("RPUSH {key} before;{push} {key};RPUSH {key} after"));
+        assert_eq!(replies, "1 2 3", "round {round}");
+    }
+}
+
+#[test]
 fn a_script_that_has_once_left_its_range_keeps_its_place_from_then_on() {
     for mesh in [1, 3].into_iter().map(|nodes| start(plan(nodes, 1))) {
         for (round, key) in bank::ACCOUNTS[1..].repeat(3).into_iter().enumerate() {
             let client = &mut connect(&mesh, round % mesh.nodes.len());
-            let push = format!("EVAL \"return(redis.call('RPUSH',ARGV[1],'script'))--{round}\" 1 a");
+            let push = format!("EVAL \"return(redis.call('RPUSH',ARGV[1],'script'))--{round}\" 1 {{a}}");
             pipeline(client, &format!("{push} a;{push} {key};{push} a;DEL a {key}"));
             let replies = pipeline(client, &format!("RPUSH {key} before;{push} {key};RPUSH {key} after"));
             assert_eq!(replies, "1 2 3", "round {round}");

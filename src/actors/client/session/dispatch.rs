@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
 use keyval_engine::commands::cross_range::may_escape;
-use keyval_engine::commands::{Args, arg_list};
+use keyval_engine::commands::{Args, Call, arg_list};
 
 use super::reply_cache::is_cached;
 use super::{Later, Session};
@@ -364,9 +364,13 @@ impl Session {
         }
     }
 
-    /// Whether a script is expected to use only the keys of its range.
+    /// Whether a script is expected to use only the keys of its range. Its earlier runs show that only if the client keeps keys together,
+    /// in a pinned database or by a hash tag. Otherwise they may have stayed in their range by chance.
     pub(super) fn is_confined(&self, script: Args<'_>) -> bool {
-        !self.connection.forwards() || self.node.scripts.confinement.is_confined(script)
+        let has_tag = || Call::new(script).and_then(Call::first_key).is_some_and(|key| key.contains(&b'{'));
+        !self.connection.forwards()
+            || self.node.scripts.confinement.is_confined(script)
+                && (has_tag() || self.connection.layout(&self.node).map.is_pinned())
     }
 
     /// Operator commands. Queries are answered locally, and changes wait for the commander.
