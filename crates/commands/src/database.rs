@@ -177,7 +177,8 @@ mod tests {
             }
             assert_eq!(targets("MSET a 1 b", 1, reach), Err(errors::wrong_number("mset")));
         }
-        assert_eq!(targets("RENAME a b", 0, Reach::Mesh), Err(errors::cross_slot()));
+        assert_eq!(targets("RENAME a b", 0, Reach::Mesh), Ok(vec![Database::ZERO.spanning_range().0]));
+        assert_eq!(targets("RENAME a b", 0, Reach::Node(&[])), Err(errors::cross_slot()));
     }
 
     #[test]

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
 use keyval_engine::commands::{
-    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Flags, Options, ReplyWriter, SUBCOMMANDS, Txn,
+    Args, COMMANDS, Call, ChangeLog, CommandError, DataCommand, Flags, KeyMap, Options, ReplyWriter, SUBCOMMANDS, Txn,
 };
 use keyval_engine::keyspace::{Amount, Keyspace};
 use keyval_engine::resp::{Protocol, encode};
@@ -129,10 +129,11 @@ impl Subject for Engine {
         format!("packed_bytes {packed_bytes}, encodes_in_place {encodes_in_place}, retries {retries}")
     }
 
-    /// Unknown subcommands, `HELP` and commands that reach another database are answered outside the engine.
+    /// Unknown subcommands, `HELP` and commands that reach another database or slot are answered outside the engine.
     fn accepts(&self, command: &Command) -> bool {
         let arguments: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
-        if Call::new(Args(&arguments)).is_some_and(|call| call.leaves_database(Database::ZERO)) {
+        let leaves = |call: Call<'_>| call.leaves_database(Database::ZERO) || call.leaves_slot(KeyMap::Sharded(1));
+        if Call::new(Args(&arguments)).is_some_and(leaves) {
             return false;
         }
         let parent = format!("{}|", String::from_utf8_lossy(&command[0]).to_lowercase());

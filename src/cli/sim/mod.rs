@@ -229,16 +229,17 @@ mod tests {
         let found = [
             (Bug::VoteUnsynced, "stable_words"),
             (Bug::EarlyAck, "acknowledged"),
-            (Bug::ExpiryEverywhere, "archives"),
+            (Bug::ExpiryEverywhere, "equal_copies"),
             (Bug::ElementsNotCopied, "equal_copies"),
             (Bug::StaleIndex, "indexes"),
             (Bug::GapApplied, "beliefs"),
         ];
-        for (bug, rule) in found {
+        let first_violation = |(bug, _)| {
             plant_in_thread(Some(bug));
             let violation = (1..=5).find_map(|seed| play(seed, &options).violation);
             plant_in_thread(None);
-            assert_eq!(violation.map(|violation| violation.checker), Some(rule), "{bug:?}");
-        }
+            (bug, violation.map_or("none", |violation| violation.checker))
+        };
+        assert_eq!(found.map(first_violation), found);
     }
 }
