@@ -171,8 +171,9 @@ fn a_flush_in_a_transaction_or_script_empties_only_the_selected_database() {
     for flush in ["flushdb", "flushall"] {
         let script = format!("EVAL redis.call('{flush}');redis.call('set','{flush}',1) 0");
         expect(&mut one, &[(&script, "nil"), ("KEYS *", &format!("[{flush}]"))]);
-        assert!(ask(&mut zero, &script).starts_with("-ERR"));
     }
     [&mut zero, &mut two].into_iter().for_each(|client| expect(client, &[("KEYS *", "[kept]")]));
+    expect(&mut zero, &[("EVAL redis.call('flushdb');redis.call('set','new',1) 0", "nil"), ("KEYS *", "[new]")]);
+    expect(&mut two, &[("KEYS *", "[kept]")]);
     assert!(mesh.ctl(0, &["verify"]).is_some());
 }
