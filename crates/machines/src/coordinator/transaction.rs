@@ -41,6 +41,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The pause of a script that has used up a slice.
 const SCRIPT_PAUSE: Duration = Duration::from_micros(100);
 
+/// The most that one round counts toward the time limit.
+const MAX_CHARGE_PER_ROUND: Duration = Duration::from_millis(500);
+
 /// For how many restarts a script's slice that took too long is put down to the machine's load.
 const SLOW_SLICE_RESTARTS: u32 = 3;
 
@@ -301,9 +304,9 @@ impl Transaction {
         else {
             unreachable!("only a running attempt is resumed");
         };
-        // A delay of more than a failure timeout is a failover or a frozen node, and says nothing about the transaction's size.
+        // A longer round has waited for a failover or a frozen node, which says nothing about the transaction's size.
         let delay = now.since(std::mem::replace(resumed_at, now));
-        *run_until = *run_until + delay.saturating_sub(links.timing().failure_timeout);
+        *run_until = *run_until + delay.saturating_sub(MAX_CHARGE_PER_ROUND);
         if now >= *run_until {
             return self.fail(too_slow(), links);
         }
