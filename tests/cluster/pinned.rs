@@ -169,8 +169,9 @@ fn database_zero_is_pinned_and_unpinned_only_while_it_is_empty() {
             until("the node knows the setting", PATIENCE, || is_pinned(node) == value);
             let mut client = mesh.client(node);
             until("the stores know the setting", PATIENCE, || ask(&mut client, "SET a 1") == "OK");
-            assert_eq!(ask(&mut client, "RENAME a b") == "OK", value);
-            expect(&mut client, &[("DBSIZE", "1"), ("DEL a b", "1")]);
+            // Only a pinned database can be swapped.
+            assert_eq!([0, 1].map(|_| ask(&mut client, "SWAPDB 0 1") == "OK"), [value; 2]);
+            expect(&mut client, &[("RENAME a b", "OK"), ("DBSIZE", "1"), ("DEL a b", "1")]);
         }
     }
     expect(&mut client, &[("SELECT 1", "OK"), ("GET kept", "1")]);
