@@ -47,6 +47,9 @@ fn every_route_logs_each_command_once_and_the_logs_are_bounded() {
     let (mut client, value) = (connect(&mesh.nodes[0].client, 0), "v".repeat(500));
     let limits = "commandlog-request-larger-than 500 commandlog-reply-larger-than 500 slowlog-max-len 1000";
     expect(&mut client, &[(&format!("CONFIG SET slowlog-log-slower-than 0 {limits}"), "OK")]);
+    // A key whose range has changed its head meanwhile is in both lists, which may then exceed the default length of a log.
+    let lengths = "CONFIG SET commandlog-large-request-max-len 1000 commandlog-large-reply-max-len 1000";
+    expect(&mut client, &[(lengths, "OK")]);
     for keys in [&local, &remote] {
         pipeline(&mut client, keys.iter().map(|key| format!("SET {key} {value}")));
         pipeline(&mut client, keys.iter().map(|key| format!("GET {key}")));
