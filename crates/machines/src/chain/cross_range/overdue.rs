@@ -1,7 +1,7 @@
 //! Finds the intents and decisions that their coordinator has not removed in time (T11).
 //!
 //! The head looks at each table periodically. A record that it saw the last time too is overdue, and goes to a coordinator of this node
-//! again and again until it is gone. Ages are therefore measured by the head's monotonic clock, and start anew with each head.
+//! repeatedly until it is removed. Ages are therefore measured by the head's monotonic clock, and restart with each new head.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
