@@ -159,7 +159,7 @@ fn first_error(peer: &Peer, request: &[u8], replies: usize) -> Result<Option<Str
 
 /// Each round adds new keys. Its CPU time includes the work that a server leaves for after its last reply.
 fn loading(stage: &Stage, peers: &[Peer], cores: &Cores) -> Result<Option<Case>, String> {
-    let count = if stage.quick { 50_000 } else { 1_000_000 };
+    let count = if stage.quick { 50_000 } else { 500_000 };
     let shape = (64, CONNECTIONS, LOADED_VALUE);
     let case = Case { commands: Some(count), ..case(PART, LOADING, shape) };
     if !stage.wants(&case.title()) {

@@ -142,30 +142,31 @@ pub(super) fn data_types(results: Option<&Results>) -> Section {
     Section { text, chart }
 }
 
-/// Names each row in which keyval's median is worse than that of a peer.
+/// Names each case in which keyval's median is worse than that of a peer.
 pub(super) fn shortfalls(headline: Option<&Results>, data_types: Option<&Results>) -> Section {
     let mut lines = String::new();
     if let Some(results) = headline {
-        lines += &shortfalls_in("Three nodes take more CPU than", &throughput_rows(results), results);
-        lines += &shortfalls_in(
-            "In latency and loading, three nodes are behind",
-            &latency_and_loading_rows(results),
-            results,
-        );
+        lines += &shortfalls_in("CPU of three nodes", &throughput_rows(results), results);
+        lines += &shortfalls_in("Latency and loading", &latency_and_loading_rows(results), results);
     }
     if let Some(results) = data_types {
-        lines += &shortfalls_in("One node takes more CPU than", &data_type_rows(results), results);
+        lines += &shortfalls_in("CPU of one node", &data_type_rows(results), results);
     }
     Section::text(if lines.is_empty() { lines } else { format!("## Where keyval is behind\n\n{lines}\n") })
 }
 
-fn shortfalls_in(claim: &str, rows: &[Row<'_>], results: &Results) -> String {
-    let line = |server: &&str| {
+fn shortfalls_in(topic: &str, rows: &[Row<'_>], results: &Results) -> String {
+    let clause = |server: &&str| {
         let behind = rows.iter().filter(|row| row.ratio_to(server).is_some_and(|ratio| ratio.median > 1.0));
-        let names: Vec<&str> = behind.map(|row| row.name.as_str()).collect();
-        (!names.is_empty()).then(|| format!("- {claim} {}: {}.\n", label(server, results), names.join("; ")))
+        let cases = match behind.map(|row| row.name.as_str()).collect::<Vec<_>>() {
+            names if names.is_empty() => return None,
+            names if names.len() == rows.len() && names.len() > 1 => "every case".to_owned(),
+            names => names.join("; "),
+        };
+        Some(format!(" Behind {} in {cases}.", label(server, results)))
     };
-    SERVERS[1..].iter().filter_map(line).collect()
+    let clauses: String = SERVERS[1..].iter().filter_map(clause).collect();
+    if clauses.is_empty() { clauses } else { format!("- **{topic}.**{clauses}\n") }
 }
 
 fn throughput_rows(results: &Results) -> Vec<Row<'_>> {
