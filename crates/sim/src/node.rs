@@ -519,13 +519,19 @@ impl Node {
         &self.stores[self.worker(range)]
     }
 
-    /// What waits here: what kind, how many, and how many may.
-    pub fn queues(&self) -> Vec<(&'static str, usize, usize)> {
+    /// The name, size and limit of everything that must stay bounded. `max_workers` is the most that any node of the mesh has.
+    pub fn queues(&self, max_workers: usize) -> Vec<(&'static str, usize, usize)> {
         let stalled = self.stalled.values().map(VecDeque::len).max().unwrap_or(0);
         let held = self.stores.iter().map(Store::waiting).sum();
-        let largest = |bytes: fn(&Keyspace) -> usize| self.keyspaces().map(|(_, it)| bytes(it)).max().unwrap_or(0);
+        let sharded_ranges = self.published.as_ref().map_or(usize::MAX, |it| it.dictionary.sharded_ranges());
+        let largest = |is_pinned: bool, bytes: fn(&Keyspace) -> usize| {
+            let of_kind = self.keyspaces().filter(|(range, _)| (usize::from(range.0) >= sharded_ranges) == is_pinned);
+            of_kind.map(|(_, keyspace)| bytes(keyspace)).max().unwrap_or(0)
+        };
         let without_elements = |it: &Keyspace| it.bytes() - it.element_bytes();
         let full = self.setup.limits.memory.saturating_add(ONE_WRITE);
+        // A pinned range may use the memory of all workers of its head.
+        let pinned_full = self.setup.limits.memory.saturating_mul(max_workers).saturating_add(ONE_WRITE);
         let Limits { backlog_bytes, dirty_bytes, streaming_bytes, chunk_bytes, .. } = self.setup.limits;
         let most = backlog_bytes + dirty_bytes.max(streaming_bytes) + chunk_bytes + ONE_WRITE;
         vec![
@@ -540,9 +546,15 @@ impl Node {
             ("bytes of all it stores", self.stores.iter().map(Store::memory).sum(), MEMORY),
             // Members have the same of it, so none can hold more than its head took; of all ranges together a node may, for it
             // takes over what others held.
-            ("bytes of keys and values of a range", largest(without_elements), full),
+            ("bytes of keys and values of a range", largest(false, without_elements), full),
+            ("bytes of keys and values of a pinned range", largest(true, without_elements), pinned_full),
             // One COPY can double the elements, and a full node still accepts HEXPIRE, which adds the field to an index.
-            ("bytes of a range with its elements", largest(Keyspace::bytes), full.saturating_mul(2)),
+            ("bytes of a range with its elements", largest(false, Keyspace::bytes), full.saturating_mul(2)),
+            (
+                "bytes of a pinned range with its elements",
+                largest(true, Keyspace::bytes),
+                pinned_full.saturating_mul(2),
+            ),
         ]
     }
 

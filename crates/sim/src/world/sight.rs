@@ -96,7 +96,7 @@ impl World {
             (0..ranges).map(RangeId).filter(|range| node.store_of(*range).answers(*range, now)).collect();
         let mut queues = Vec::new();
         if counts {
-            queues = node.queues();
+            queues = node.queues(self.places.iter().map(|place| place.spec.workers).max().unwrap_or(1));
             queues.push(("writes waiting for the disk", place.disk.waiting(), FRAMES));
         }
         let (id, life) = node.me();
