@@ -122,6 +122,9 @@ impl Large {
             return;
         }
         let index = self.index.get_or_insert_default();
+        if let Some((old, new)) = old.zip(new) {
+            ElementPrefetch::run(&mut [old, new].map(|order| index.prefetch(Position { order, key })));
+        }
         if let Some(order) = old {
             index.remove(Position { order, key }, |_| {});
         }
