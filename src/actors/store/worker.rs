@@ -28,13 +28,14 @@ use crate::actors::store::counters::Counted;
 use crate::actors::store::forwarded::Forwarded;
 use crate::actors::store::lag::Lags;
 use crate::actors::store::meter::CommandIds;
+use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Routes;
 use crate::actors::store::waiting::{Requester, Waiting};
 use crate::machines::store::{Effect, GROUP, Input, Store, Way};
 use crate::machines::{Machine, door, heartbeat, ownership};
 use crate::messages::chain::{ChainFrame, ChainMessage};
 use crate::messages::peer::PeerMessage;
-use crate::types::{Database, Incarnation, Instant, NodeId, Now};
+use crate::types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -218,12 +219,31 @@ impl Worker {
         self.waiting.answer_all(&self.node);
     }
 
-    /// Announces a key that a session is about to use. Returns false if this store does not hold it.
+    /// Announces a key that a session is about to use. Returns false if this store will not get the command.
     pub fn expect(&self, database: Database, key: &[u8], writes: bool) -> bool {
         let store = self.store();
-        let Some(way) = store.key_map(database).and_then(|map| store.way_by(map, key, writes)) else { return false };
+        let map = store.key_map(database).filter(|map| !self.routes_elsewhere(&store, || Some(map.range_of(key))));
+        let Some(way) = map.and_then(|map| store.way_by(map, key, writes)) else { return false };
         self.expected.borrow_mut().push(way);
         true
+    }
+
+    /// Whether the command at the front of `input` belongs to another worker or node. The store would decline it, but only after
+    /// loading a range that is rarely in the CPU cache.
+    pub fn is_for_elsewhere(&self, database: Database, input: &[u8]) -> bool {
+        let store = self.store();
+        self.routes_elsewhere(&store, || Some(first_command(input, store.key_map(database)?)?.0))
+    }
+
+    /// `range` is not computed if this is the only worker of the mesh.
+    #[inline]
+    fn routes_elsewhere(&self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
+        let dictionary = store.dictionary().filter(|dictionary| self.node.workers > 1 || dictionary.roster.len() > 1);
+        let Some((dictionary, range)) = dictionary.and_then(|it| Some((it, range()?))) else { return false };
+        let mut routes = self.routes.borrow_mut();
+        routes.adopt(dictionary);
+        let route = routes.of(range, dictionary);
+        route.replica.is_none() && route.head.is_some_and(|head| usize::from(head) != self.number)
     }
 
     /// Prefetches all announced keys together.

@@ -49,7 +49,7 @@ pub(super) struct Bundles {
 
 impl Session {
     /// Hands the commands at the front of `input` to their workers and nodes, and returns their length in bytes. This worker's store
-    /// has declined the first of them.
+    /// cannot run the first of them.
     pub(super) fn send_bundles(&mut self, input: &[u8], turn: &mut Turn, context: &mut Context<Self>) -> usize {
         let Some(Round { order, shares, commands, consumed, has_per_key_read, .. }) = self.assemble_round(input) else {
             turn.unbundled_until = usize::MAX;
