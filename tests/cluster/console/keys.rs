@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Http, plan, run, start};
+use super::{Http, PATIENCE, plan, run, start};
+use crate::client::Client;
 
 /// The elements of one field, from all pages.
 fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
@@ -77,7 +78,7 @@ fn the_pages_of_a_value_of_any_type_add_up_to_the_value() {
 #[test]
 fn a_binary_key_can_be_listed_expired_and_deleted() {
     let mesh = start(plan(1));
-    let mut client = mesh.client(0);
+    let mut client = Client::connect(&mesh.nodes[0].client, PATIENCE).expect("the node listens");
     client.raw(b"*3\r\n$3\r\nSET\r\n$4\r\n\xff\0\r\n\r\n$1\r\nv\r\n").and_then(|()| client.reply()).expect("a reply");
     let http = Http::of(&mesh, 0);
     let listed = &http.get("/api/keys").json()["keys"][0];
