@@ -341,7 +341,7 @@ impl Transaction {
     fn confirm(&mut self, reply: Reply, links: &mut Links) {
         let attempt = self.attempt.as_mut().expect("an attempt is under way");
         let writers = attempt.participants.iter().filter(|(_, it)| it.writes && self.request.write);
-        // The publisher commits before the reply, so the client's later messages cannot overtake the transaction's.
+        // The primary range commits before the reply, so the transaction's messages leave before the client's later ones.
         let primary = writers.map(|(range, _)| *range).min_by_key(|range| Some(*range) != attempt.publisher);
         let id = attempt.id;
         let others = attempt.participants.iter().filter(|(range, _)| Some(**range) != primary);
