@@ -120,6 +120,12 @@ impl Tolerance {
     }
 
     fn accepts(self, kind: u8, ours: &[u8], theirs: &[u8], delay_ms: u64) -> bool {
+        // The scripts' templates put the Lua type before a value.
+        if let (Self::Score, Some((ours, theirs))) =
+            (self, ours.strip_prefix(b"string:").zip(theirs.strip_prefix(b"string:")))
+        {
+            return self.accepts(kind, ours, theirs, delay_ms);
+        }
         match self {
             Self::Score => parse::<f64>(ours)
                 .is_some_and(|number| Some(number) == parse(theirs) && (number == 0.0 || theirs.len() > 16)),
@@ -205,6 +211,8 @@ fn rules_tolerate_only_what_they_name() {
         ("clock:*.1", "*1 *2 :1 :5", "*1 *2 :2 :5", false),
         ("float=0.01", ",1.001", ",1.002", true),
         ("float", ",1.001", ",1.002", false),
+        ("score", "+string:76.268262", "+string:76.26826199999999", true),
+        ("score", "+string:76.268263", "+string:76.26826199999999", false),
         ("mask:**.b", "*1 %2 +a :1 +b :2", "*1 %2 +a :1 +b _", true),
         ("mask:**.b", "*1 %2 +a :1 +b :2", "*1 %2 +a :2 +b :2", false),
         ("score", ",0", ",-0", true),
