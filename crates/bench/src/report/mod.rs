@@ -180,7 +180,7 @@ mod tests {
         let new = run_with(&[measured("headline", "SET", 1, 1.4)], &json!([]));
         let expected = [
             "| `SET`, no pipeline | 1.40 | 1.00 | – | 1.40 (1.40 to 1.40) | ≤ 1.5: met |",
-            "Three nodes take more CPU than Valkey 9.1: `SET`, no pipeline.",
+            "**CPU of three nodes.** Behind Valkey 9.1 in `SET`, no pipeline.",
             "| any node killed | 0.60 (0.60 to 0.60) | ≤ 0.5: **missed** |",
         ];
         assert_page_has(&[old, new], &expected);
