@@ -230,12 +230,12 @@ impl Worker {
 
     /// Whether the command at the front of `input` belongs to another worker or node. The store would decline it, but only after
     /// loading a range that is rarely in the CPU cache.
-    pub fn is_for_elsewhere(&self, database: Database, input: &[u8]) -> bool {
+    pub fn is_routed_elsewhere(&self, database: Database, input: &[u8]) -> bool {
         let store = self.store();
         self.routes_elsewhere(&store, || Some(first_command(input, store.key_map(database)?)?.0))
     }
 
-    /// `range` is not computed if this is the only worker of the mesh.
+    /// Whether another worker or node serves a range. `range` is not called if this is the only worker of the mesh.
     #[inline]
     fn routes_elsewhere(&self, store: &Store, range: impl FnOnce() -> Option<RangeId>) -> bool {
         let dictionary = store.dictionary().filter(|dictionary| self.node.workers > 1 || dictionary.roster.len() > 1);

@@ -88,8 +88,8 @@ impl Session {
         if self.is_controlled(turn.now.instant) {
             return 0;
         }
-        let is_for_elsewhere = self.worker.is_for_elsewhere(self.connection.database(), input);
-        let mut consumed = if is_for_elsewhere { 0 } else { self.execute_direct(input, turn) };
+        let is_routed_elsewhere = self.worker.is_routed_elsewhere(self.connection.database(), input);
+        let mut consumed = if is_routed_elsewhere { 0 } else { self.execute_direct(input, turn) };
         if consumed < input.len() && turn.commands >= turn.unbundled_until && self.has_room() {
             consumed += self.send_bundles(&input[consumed..], turn, context);
         }
