@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use keyval::machines::Machine;
-use keyval::machines::dictionary::Dictionary;
-use keyval::machines::election::Published;
-use keyval::machines::heartbeat::{Adoption, Lease, Leases};
-use keyval::machines::store::{Config, Effect, Input, Store};
-use keyval::messages::client::Request;
-use keyval::messages::election::Seats;
-use keyval::messages::ownership::{Addresses, Candidate, MeshSettings, Role};
-use keyval::types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
+use keyval_machines::Machine;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::election::Published;
+use keyval_machines::heartbeat::{Adoption, Lease, Leases};
+use keyval_machines::store::{Config, Effect, Input, Store};
+use keyval_messages::client::Request;
+use keyval_messages::election::Seats;
+use keyval_messages::ownership::{Addresses, Candidate, MeshSettings, Role};
+use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 const RANGES: u16 = 16;
 

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use keyval::messages::client::Reply;
-use keyval::resp::{Limits, Parser, Protocol, encode};
+use keyval_engine::resp::{Limits, Parser, Protocol, encode};
+use keyval_messages::client::Reply;
 
 /// Commands of a batch.
 const BATCH: usize = 64;

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
-use keyval::keyspace::Keyspace;
-use keyval::messages::chain::{Change, Value};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{Change, Value};
 
 const KEYS: u32 = 100_000;
 

@@ -4,8 +4,8 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
-use keyval::machines::placement::{Drone, PlacementInput, Present, plan};
-use keyval::types::NodeId;
+use keyval_machines::placement::{Drone, PlacementInput, Present, plan};
+use keyval_types::NodeId;
 
 /// As much as `replication.factor` is by default.
 const FACTOR: usize = 2;

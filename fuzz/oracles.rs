@@ -12,22 +12,22 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use goldenscript::{Argument, Command, Context, Runner};
-use keyval::archive::{Archive, ArchiveError, Embedded};
-use keyval::io::journal::{FILE, Journal, JournalError};
-use keyval::keyspace::Keyspace;
-use keyval::messages::archive::{Archived, Record};
-use keyval::messages::chain::{Change, Value};
-use keyval::messages::client::Reply;
-use keyval::messages::election::{Entry, HardState, Payload, Recovered, Save, Seats, Snapshot};
-use keyval::messages::peer::{Answer, Credentials, Greeting, Lane};
-use keyval::resp::{Limits, Parser, Protocol, ProtocolError, decode, encode};
-use keyval::sim::script::{ByHand, help};
-use keyval::sim::swarm::{Options, play};
-use keyval::types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
-use keyval::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use keyval_engine::commands::execute;
+use keyval_engine::keyspace::Keyspace;
 use keyval_engine::rdb;
+use keyval_engine::resp::{Limits, Parser, Protocol, ProtocolError, decode, encode};
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::{Change, Value};
+use keyval_messages::client::Reply;
+use keyval_messages::election::{Entry, HardState, Payload, Recovered, Save, Seats, Snapshot};
+use keyval_messages::peer::{Answer, Credentials, Greeting, Lane};
 use keyval_rdb_file::{self as rdb_file, Format};
+use keyval_sim::script::{ByHand, help};
+use keyval_sim::swarm::{Options, play};
+use keyval_storage::archive::{Archive, ArchiveError, Embedded};
+use keyval_storage::journal::{FILE, Journal, JournalError};
+use keyval_types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
+use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
 /// Clients' bytes give the same commands and the same error in whatever pieces they come, and never more than was sent.
 pub fn resp_commands(data: &[u8]) {
@@ -212,7 +212,7 @@ fn add(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, by: i64) -> Reply {
     // As Redis has it: no sign but a minus, no zero before another digit.
     let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
     match number.map(|number| number.checked_add(by)) {
-        None => keyval::commands::errors::not_an_integer(),
+        None => keyval_commands::errors::not_an_integer(),
         Some(None) => Reply::error("ERR increment or decrement would overflow"),
         Some(Some(sum)) => {
             model.insert(key, sum.to_string().into_bytes());

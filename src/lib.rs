@@ -32,17 +32,24 @@ pub mod resp {
 
 pub mod io;
 
-pub mod archive;
+/// The durable copy of a node's ranges.
+pub mod archive {
+    pub use keyval_storage::archive::{Archive, ArchiveError, Embedded, Memory, Postgres, Volume};
+}
 
-// Hostile bytes are tried on what is above: that is built in half the time without the rest.
-#[cfg(not(fuzzing))]
-pub mod settings;
+/// The settings of a node. `config/default.toml` explains each.
+pub mod settings {
+    pub use keyval_settings::{
+        AclSettings, ArchiveMode, ArchiveSettings, ChaosSettings, ClientSettings, CommandLogSettings, DatabaseSettings,
+        DoorSettings, ElectionSettings, Key, LatencySettings, LogFormat, LogSettings, MemorySettings, MeshDoor,
+        NodeSettings, OnTerm, PREFIX, PlacementSettings, ReplicationSettings, Scope, Secret, SentinelSettings,
+        Settings, SettingsError, Sources, TimeSettings, TlsMode, TlsSettings, keys,
+    };
+}
 
-#[cfg(not(fuzzing))]
 pub mod actors;
 
 #[cfg(test)]
 mod actor_sim;
 
-#[cfg(not(fuzzing))]
 pub mod cli;

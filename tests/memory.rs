@@ -5,8 +5,8 @@
 use std::fs;
 
 use bytes::Bytes;
-use keyval::keyspace::Keyspace;
-use keyval::messages::chain::{Change, Value};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{Change, Value};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -12,7 +12,7 @@ test_each_file::test_each_path! { for ["txt"] in "./tests/scenarios" => story }
 fn story([path]: [&Path; 1]) {
     match std::env::var("KEYVAL_BINARY") {
         Ok(binary) if std::env::var_os("UPDATE_GOLDENFILES").is_none() => told_by(&binary, path),
-        _ => keyval::sim::script::run(path).expect("the story is told to its end"),
+        _ => keyval_sim::script::run(path).expect("the story is told to its end"),
     }
 }
 

@@ -8,22 +8,18 @@ use std::process::Command;
 const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ("crates/engine/src/keyspace", &["commands", "resp"]),
     ("crates/engine/src/resp", &["commands", "keyspace"]),
-    ("src/io", &["engine", "keyspace", "resp", "commands", "machines", "sim", "archive", "settings", "actors", "cli"]),
+    ("src/io", &["engine", "commands", "machines", "sim", "settings", "actors", "cli"]),
     (
-        "src/archive",
-        &["engine", "keyspace", "resp", "commands", "machines", "sim", "wire", "settings", "actors", "cli"],
+        "src/actors",
+        &["faults", "planted", "sites", "sim", "actor_sim", "cli", "bench", "chaos", "client", "local", "tools"],
     ),
-    (
-        "src/settings",
-        &["engine", "keyspace", "resp", "commands", "machines", "sim", "wire", "io", "archive", "actors", "cli"],
-    ),
-    ("src/actors", &["faults", "planted", "sites", "sim", "actor_sim", "cli", "bench", "chaos", "client", "local"]),
     ("src/actor_sim", &["faults", "planted", "sites", "cli"]),
     ("src/cli", &["sites", "actor_sim"]),
 ];
 
 /// The crates under `crates/` that are not pure logic. All others use no clock, socket, thread or unordered map.
-const NOT_PURE: &[&str] = &["bench", "chaos", "client", "faults", "local", "os", "tls", "types"];
+const NOT_PURE: &[&str] =
+    &["bench", "chaos", "client", "faults", "local", "os", "settings", "storage", "tls", "tools", "types"];
 
 /// Crates of plain data.
 const PLAIN_DATA: &[&str] = &["crates/types", "src/messages"];

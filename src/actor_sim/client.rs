@@ -15,11 +15,11 @@ use tokio::time::{sleep, timeout};
 use super::history::History;
 use super::network::Network;
 use crate::io::streams::Stream;
-use crate::messages::client::Reply;
-use crate::resp::{self, Protocol};
-use crate::sim::client::{Client, Habits};
-use crate::sim::network::{Host, between};
-use crate::sim::world::Told;
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
+use keyval_sim::client::{Client, Habits};
+use keyval_sim::network::{Host, between};
+use keyval_sim::world::Told;
 
 const FIRST_CLIENT_HOST: usize = 1_000;
 

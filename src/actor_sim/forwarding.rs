@@ -12,12 +12,12 @@ use super::client::Connection;
 use super::tests::{key_headed_by, replace, scenario};
 use super::world::{Plan, WELL_WITHIN, World, play};
 use crate::actors::runtime::faults::{Fault, Target};
-use crate::messages::client::Reply;
-use crate::messages::peer::PROTOCOL;
-use crate::settings::OnTerm;
-use crate::sim::network::Host;
-use crate::sim::world::Told;
-use crate::types::FeatureLevel;
+use keyval_messages::client::Reply;
+use keyval_messages::peer::PROTOCOL;
+use keyval_settings::OnTerm;
+use keyval_sim::network::Host;
+use keyval_sim::world::Told;
+use keyval_types::FeatureLevel;
 
 const IDLE: Plan = Plan { clients: 0, ..Plan::USUAL };
 

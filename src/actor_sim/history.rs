@@ -9,15 +9,15 @@ use rand_chacha::ChaCha8Rng;
 
 use super::network::{EventKind, Network};
 use crate::actors::state::node::Node;
-use crate::machines::election::Published;
-use crate::sim::checker::{
+use keyval_machines::election::Published;
+use keyval_sim::checker::{
     Checker, Complete, Counters, Fact, NeverBack, Objects, OneCommander, Registers, SameDictionary,
 };
-use crate::sim::client::{Client, Eras, Learnt};
-use crate::sim::clock::Time;
-use crate::sim::trace::fingerprint;
-use crate::sim::world::Told;
-use crate::types::{Generation, NodeId, RangeId};
+use keyval_sim::client::{Client, Eras, Learnt};
+use keyval_sim::clock::Time;
+use keyval_sim::trace::fingerprint;
+use keyval_sim::world::Told;
+use keyval_types::{Generation, NodeId, RangeId};
 
 pub struct History {
     pub network: Arc<Network>,
@@ -114,7 +114,7 @@ impl History {
         let now = (self.now(), self.generation(range));
         let learnt = client.hear(now, place, told, &mut self.eras.borrow_mut());
         let (answered, text) = match told {
-            Told::Reply(reply) => (!matches!(reply, crate::messages::client::Reply::Error(_)), format!("{reply:?}")),
+            Told::Reply(reply) => (!matches!(reply, keyval_messages::client::Reply::Error(_)), format!("{reply:?}")),
             other => (false, format!("{other:?}")),
         };
         let counter = if answered { &self.answered } else { &self.unanswered };

@@ -8,7 +8,7 @@ use rand::seq::SliceRandom;
 use super::network::EventKind;
 use super::world::World;
 use crate::actors::runtime::faults::{Fault, Target};
-use crate::sim::network::{Host, between};
+use keyval_sim::network::{Host, between};
 
 const FAULT_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3500));
 

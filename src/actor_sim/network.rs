@@ -18,9 +18,9 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::io::streams::{Listener, Pipe, Stream};
-use crate::sim::clock::Time;
-use crate::sim::network::{Host, between};
-use crate::sim::trace::{Trace, fingerprint};
+use keyval_sim::clock::Time;
+use keyval_sim::network::{Host, between};
+use keyval_sim::trace::{Trace, fingerprint};
 
 /// The bytes in flight per direction at which the writer blocks.
 const BUFFER_BYTES: usize = 32 << 10;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::world::{Plan, WELL_WITHIN, World, play};
-use crate::sim::network::Host;
+use keyval_sim::network::Host;
 
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
 const REMOTE: [u8; 4] = [192, 0, 2, 1];

@@ -25,13 +25,13 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::PLANTED;
 use crate::actors::state::node::Node;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor};
-use crate::io::journal::Journal;
 use crate::io::streams::Stream;
-use crate::messages::peer::PROTOCOL;
-use crate::settings::Settings;
-use crate::sim::clock::Clock;
-use crate::sim::network::{Host, between};
-use crate::types::{NodeId, Now};
+use keyval_messages::peer::PROTOCOL;
+use keyval_settings::Settings;
+use keyval_sim::clock::Clock;
+use keyval_sim::network::{Host, between};
+use keyval_storage::journal::Journal;
+use keyval_types::{NodeId, Now};
 
 const SYNC_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
 
@@ -168,7 +168,7 @@ impl Server {
     pub fn new(host: Host, settings: Settings, mailbox: usize, network: &Arc<Network>, seed: u64) -> Self {
         capture_panics();
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let initial = crate::types::Instant(random.gen_range(1_000_000_000..900_000_000_000));
+        let initial = keyval_types::Instant(random.gen_range(1_000_000_000..900_000_000_000));
         let clock = Clock::new(network.now(), initial, random.gen_range(-20_000..=20_000));
         let (disk, network) = (Disk::default(), network.clone());
         Self { host, settings, disk, versions: PROTOCOL, clock, mailbox, network, random, process: None }

@@ -12,12 +12,12 @@ use super::server::Termination;
 use super::world::{Plan, RANGES, WELL_WITHIN, World, play};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::{Fault, Target};
-use crate::messages::client::Reply;
-use crate::messages::peer::PROTOCOL;
-use crate::settings::OnTerm;
-use crate::sim::network::Host;
-use crate::sim::world::Told;
-use crate::types::RangeId;
+use keyval_messages::client::Reply;
+use keyval_messages::peer::PROTOCOL;
+use keyval_settings::OnTerm;
+use keyval_sim::network::Host;
+use keyval_sim::world::Told;
+use keyval_types::RangeId;
 
 /// How long a seed does harm.
 const FAULT_PERIOD: Duration = Duration::from_secs(20);

@@ -17,13 +17,13 @@ use super::network::{EventKind, Network};
 use super::server::{Server, Termination};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::PLANTED;
-use crate::machines::election::Published;
-use crate::messages::client::Reply;
-use crate::messages::ownership::{Chain, Holder};
-use crate::settings::{ArchiveMode, OnTerm, Settings};
-use crate::sim::clock::Time;
-use crate::sim::network::{Host, between};
-use crate::sim::world::Told;
+use keyval_machines::election::Published;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::{Chain, Holder};
+use keyval_settings::{ArchiveMode, OnTerm, Settings};
+use keyval_sim::clock::Time;
+use keyval_sim::network::{Host, between};
+use keyval_sim::world::Told;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -15,7 +15,8 @@ use tokio::net::TcpListener;
 
 use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Environment;
-use crate::io::{files, sockets};
+use crate::io::sockets;
+use keyval_os::files;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

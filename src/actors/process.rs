@@ -17,10 +17,11 @@ use crate::actors::state::node::Node;
 use crate::actors::state::server::client_capacity;
 use crate::actors::state::tls::Tls;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor, own_drain};
-use crate::io::journal::{self, Journal};
 use crate::io::streams::Listener;
-use crate::io::{allocator, privacy, sockets};
-use crate::settings::Settings;
+use crate::io::{privacy, sockets};
+use keyval_os::allocator;
+use keyval_settings::Settings;
+use keyval_storage::journal::{self, Journal};
 
 /// Runs a node until it is stopped or fails.
 pub fn run(mut settings: Settings) -> ExitCode {
@@ -70,7 +71,7 @@ fn stay_away_if_drained(settings: &Settings) -> Option<ExitCode> {
 
 /// Binds the ports first, because a port in use means that another node may be using the data directory.
 fn open(mut settings: Settings) -> Result<Resources, String> {
-    settings.peer.listen = settings.peer_listen_address();
+    settings.peer.listen = keyval_settings::peer_listen_address(&settings);
     let tls = Tls::open(&settings.tls).map_err(|error| error.to_string())?;
     let listeners = Listeners {
         client: bind("client.listen", settings.client.listen)?,

@@ -9,9 +9,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use crate::actors::archive::directory::{self, ARCHIVE_DIR};
-use crate::io::{files, journal};
-use crate::settings::Settings;
-use crate::types::NodeId;
+use keyval_os::files;
+use keyval_settings::Settings;
+use keyval_storage::journal;
+use keyval_types::NodeId;
 
 /// Holds one peer address per line.
 const MARKER_FILE: &str = "rejoin";

@@ -9,17 +9,17 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 
-use super::backup::{Outlet, intents};
-use super::output::{complain, say, table};
 use crate::actors::archive::directory::ARCHIVE_DIR;
 use crate::actors::archive::reader;
 use crate::actors::control::recovery::committed_dictionary;
-use crate::archive::{Archive, Embedded};
-use crate::io::journal::{self, Kept};
-use crate::messages::election::{Entry, Payload};
-use crate::messages::ownership::{Command, Member};
-use crate::types::{Instant, RangeId};
-use crate::wire::codec;
+use keyval_messages::election::{Entry, Payload};
+use keyval_messages::ownership::{Command, Member};
+use keyval_os::output::{complain, say, table};
+use keyval_storage::archive::{Archive, Embedded};
+use keyval_storage::journal::{self, Kept};
+use keyval_tools::backup::{Outlet, intents};
+use keyval_types::{Instant, RangeId};
+use keyval_wire::codec;
 
 /// So much of a record is printed for people: one that gives many ranges to others says all of them.
 const WIDTH: usize = 160;
@@ -178,7 +178,7 @@ fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
     }
     let ranges =
         Embedded::reopen(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
-    let copy = |(range, copy): (RangeId, crate::messages::archive::Archived)| Copy {
+    let copy = |(range, copy): (RangeId, keyval_messages::archive::Archived)| Copy {
         range: range.0,
         epoch: copy.epoch.0,
         generation: copy.generation.0,

@@ -19,7 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::output::{complain, say};
+use keyval_os::output::{complain, say};
 
 /// How long nodes may take to hand over before they are killed; longer than `node.grace` at its default.
 const GRACE: Duration = Duration::from_secs(10);
@@ -180,13 +180,13 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::commands::mesh::{self, View};
-    use crate::machines::chronicle::Chronicle;
-    use crate::messages::ownership::{Addresses, Candidate, Role};
-    use crate::messages::status::Commander;
-    use crate::messages::status::{Nodes, Status};
-    use crate::settings::{Settings, Sources};
-    use crate::types::{Incarnation, NodeId, Now};
+    use keyval_commands::mesh::{self, View};
+    use keyval_machines::chronicle::Chronicle;
+    use keyval_messages::ownership::{Addresses, Candidate, Role};
+    use keyval_messages::status::Commander;
+    use keyval_messages::status::{Nodes, Status};
+    use keyval_settings::{Settings, Sources};
+    use keyval_types::{Incarnation, NodeId, Now};
 
     #[test]
     fn a_node_is_told_all_that_is_its_own_whatever_the_environment_says() {

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal};
 use tracing::{Dispatch, dispatcher};
 use tracing_subscriber::EnvFilter;
 
-use super::output::complain;
-use crate::settings::{LogFormat, LogSettings};
+use keyval_os::output::complain;
+use keyval_settings::{LogFormat, LogSettings};
 
 pub(super) fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
     let wanted =

@@ -35,7 +35,7 @@ pub(super) fn print_completions(arguments: &CompletionsArguments, mut program: C
     // clap_complete panics on a write error, so it writes to memory.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "keyval", &mut script);
-    super::print_file(&script)
+    keyval_os::output::print_file(&script)
 }
 
 pub(super) fn write_man_pages(arguments: &ManArguments, program: Command) -> Result<(), String> {

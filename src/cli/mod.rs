@@ -3,25 +3,21 @@
 //! Results go to standard output. Errors go to standard error, in one line that begins with the program's name. The exit
 //! code is 0 for success, 1 for a failure and 2 for an invalid command line.
 
-mod backup;
 pub mod chaos;
 pub mod client;
-mod config;
-mod ctl;
 mod dump;
 mod local;
 mod log;
 mod manual;
-mod migrate;
 mod node;
 pub mod sim;
 
-use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use keyval_os::{output, parent};
+use keyval_os::output;
+use keyval_tools::{backup, config, ctl, migrate};
 use keyval_types::FeatureLevel;
 
 /// What `--version` prints after the program's name.
@@ -79,14 +75,6 @@ pub fn run() -> ExitCode {
         Command::Bench(arguments) => keyval_bench::run(&arguments),
         Command::Completions(arguments) => exit_code(manual::print_completions(&arguments, Arguments::command())),
         Command::Man(arguments) => exit_code(manual::write_man_pages(&arguments, Arguments::command())),
-    }
-}
-
-/// Prints output that is meant to be saved, so that a full disk is an error. A reader that has exited is none.
-fn print_file(contents: &[u8]) -> Result<(), String> {
-    match io::stdout().write_all(contents).and_then(|()| io::stdout().flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot write the output: {error}")),
-        _ => Ok(()),
     }
 }
 

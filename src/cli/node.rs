@@ -8,10 +8,10 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::log::{self, StartupLog};
-use super::output::say;
-use super::parent;
 use crate::actors;
-use crate::settings::{LogFormat, Settings, Sources};
+use keyval_os::output::say;
+use keyval_os::parent;
+use keyval_settings::{LogFormat, Settings, Sources};
 
 /// Arguments of `keyval node`. Flags override the environment, which overrides the settings file and the defaults.
 #[derive(Debug, Args)]
@@ -62,12 +62,12 @@ pub(super) struct Arguments {
     /// inherit it from the environment.
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME", env = "KEYVAL_PLANT")]
-    plant: Option<crate::planted::Bug>,
+    plant: Option<keyval_faults::planted::Bug>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
     let mut warnings = Vec::new();
-    let (settings, format) = Settings::load_with_log_format(&arguments.sources(), &mut warnings);
+    let (settings, format) = keyval_settings::load_with_log_format(&arguments.sources(), &mut warnings);
     let startup_log = StartupLog { is_json: format == Some(LogFormat::Json) && !arguments.check };
     warnings.iter().for_each(|warning| startup_log.warn(warning));
     match settings.map_err(|error| error.to_string()).and_then(|settings| start(arguments, settings)) {
@@ -85,13 +85,16 @@ fn start(arguments: &Arguments, settings: Settings) -> Result<ExitCode, String> 
     }
     let filter = log::filter(&settings.log)?;
     if arguments.check {
-        settings.tls.files().map(|files| files.load()).transpose().map_err(|error| error.to_string())?;
+        keyval_settings::tls_files(&settings.tls)
+            .map(|files| files.load())
+            .transpose()
+            .map_err(|error| error.to_string())?;
         settings.entries().iter().for_each(|(key, value)| say(format_args!("{key} = {value:?}")));
         return Ok(ExitCode::SUCCESS);
     }
     log::install(settings.log.format, filter);
     #[cfg(feature = "planted")]
-    crate::planted::plant(arguments.plant);
+    keyval_faults::planted::plant(arguments.plant);
     Ok(actors::run(settings))
 }
 

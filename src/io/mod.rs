@@ -1,15 +1,15 @@
-//! The operating system, ignorant of every protocol: the clock, memory, sockets, files, and the journal on disk.
+//! The node's sockets and streams, without any protocol, and the released paths of the other operating-system helpers.
 
-pub mod clock;
-#[cfg(test)]
-pub mod disk;
-pub mod doubt;
 pub mod handshake_thread;
-pub mod journal;
-mod preallocated;
 pub mod privacy;
 pub mod sockets;
 pub mod streams;
 pub mod tls;
 
 pub use keyval_os::{allocator, files};
+pub use keyval_storage::{doubt, journal};
+
+/// The monotonic clock and the wall clock.
+pub mod clock {
+    pub use keyval_os::clock::{now, wall_ms};
+}

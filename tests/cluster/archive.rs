@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval::archive::Embedded;
-use keyval::types::RangeId;
+use keyval_storage::archive::Embedded;
+use keyval_types::RangeId;
 
 use crate::backup;
 use crate::client::{Client, Reply};

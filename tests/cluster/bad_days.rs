@@ -97,7 +97,7 @@ impl Told {
     fn listen(&mut self, mesh: &Mesh, siege: &Siege, at: usize) {
         let mut client = mesh.client(at);
         for key in (0..KEYS).map(|key| siege.key(key)) {
-            let slot = format!("slot:{}", keyval::types::Slot::of_key(key.as_bytes()));
+            let slot = format!("slot:{}", keyval_types::Slot::of_key(key.as_bytes()));
             let Ok(Reply::Bulk(text)) = client.ask(&["MESH", "EXPLAIN", &slot]) else { continue };
             let explanation: Value = serde_json::from_str(&text).expect("JSON");
             let events = explanation["events"].as_array().into_iter().flatten();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use keyval::archive::Embedded;
+use keyval_storage::archive::Embedded;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};

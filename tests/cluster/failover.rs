@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval::sim::clock::Time;
-use keyval::types::{RangeId, SLOTS, Slot};
+use keyval_sim::clock::Time;
+use keyval_types::{RangeId, SLOTS, Slot};
 
 use crate::client::{Client, Reply};
 use crate::leader::Worker;

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use keyval::types::FeatureLevel;
+use keyval_types::FeatureLevel;
 use serde_json::Value;
 
 use crate::backup::{keyval, verify};

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::Duration;
 
-use keyval::archive::Embedded;
+use keyval_storage::archive::Embedded;
 
 use crate::client::Reply;
 use crate::mesh::{Mesh, Plan, binary, until};

@@ -48,7 +48,7 @@ mod paused_holder;
 mod pinned;
 mod pipelines;
 mod places;
-#[path = "../../src/archive/postgres/server.rs"]
+#[path = "../../crates/storage/src/archive/postgres/server.rs"]
 mod postgres;
 mod programs;
 mod pubsub;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use keyval::sim::clock::Time;
+use keyval_sim::clock::Time;
 
 use crate::mesh::{Mesh, Plan, until};
 use crate::siege::Siege;

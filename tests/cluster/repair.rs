@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use keyval::types::Slot;
+use keyval_types::Slot;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan, until};

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use keyval::types::FeatureLevel;
+use keyval_types::FeatureLevel;
 use serde_json::Value;
 
 use crate::backup::verify;

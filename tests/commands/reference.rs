@@ -1,7 +1,7 @@
 //! Runs the scripts on a real Valkey.
 
 use bytes::Bytes;
-use keyval::messages::client::Reply;
+use keyval_messages::client::Reply;
 
 use crate::resp::{Value, parse};
 use crate::speaker::Speaker;

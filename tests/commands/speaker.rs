@@ -5,8 +5,8 @@ use std::error::Error;
 
 use bytes::{Bytes, BytesMut};
 use goldenscript::{Command, Context, Runner};
-use keyval::messages::client::Reply;
-use keyval::resp::{Limits, Parser};
+use keyval_engine::resp::{Limits, Parser};
+use keyval_messages::client::Reply;
 
 /// One who answers commands.
 pub trait Speaker {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use keyval::commands::{Spec, TABLE};
-use keyval::messages::client::Reply;
+use keyval_commands::{Spec, TABLE};
+use keyval_messages::client::Reply;
 
 use crate::speaker::{Speaker, shown};
 use crate::valkey::Valkey;

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use keyval::commands::connection::run;
-use keyval::commands::key_walk::{KeyWalk, Step};
-use keyval::commands::statistics::CommandStats;
-use keyval::commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
-use keyval::commands::{Plan, Reach, admit, errors, plan};
-use keyval::keyspace::Keyspace;
-use keyval::machines::dictionary::Dictionary;
-use keyval::machines::election::Published;
-use keyval::messages::chain::Change;
-use keyval::messages::client::{Reply, Request};
-use keyval::messages::election::Seats;
-use keyval::messages::ownership::{
+use keyval_commands::connection::run;
+use keyval_commands::key_walk::{KeyWalk, Step};
+use keyval_commands::statistics::CommandStats;
+use keyval_commands::view::{ClientInfo, ConnectionState, Door, Facts, Identity, View, headed};
+use keyval_commands::{Plan, Reach, admit, errors, plan};
+use keyval_engine::commands::execute;
+use keyval_engine::keyspace::Keyspace;
+use keyval_engine::resp::{Protocol, decode, encode_flat};
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::election::Published;
+use keyval_messages::chain::Change;
+use keyval_messages::client::{Reply, Request};
+use keyval_messages::election::Seats;
+use keyval_messages::ownership::{
     Addresses, Candidate, Chain, Holder, HolderState, Member, MeshSettings, Role, Standing,
 };
-use keyval::resp::{Protocol, decode, encode_flat};
-use keyval::types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
-use keyval_engine::commands::execute;
+use keyval_types::{Eviction, Incarnation, MeshId, NodeId, Now, Slot, Term, Version};
 
 use crate::speaker::Speaker;
 

@@ -1,11 +1,11 @@
 //! The records in which each type is stored. Replication, both archives and backups carry them as they are.
 
 use bytes::Bytes;
-use keyval::keyspace::Keyspace;
-use keyval::messages::changes::{put_change, read_all};
-use keyval::messages::client::Reply;
-use keyval::types::Now;
 use keyval_engine::commands::{Args, Call, ChangeLog, Options, ReplyWriter, Txn};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::changes::{put_change, read_all};
+use keyval_messages::client::Reply;
+use keyval_types::Now;
 
 use crate::golden::Golden;
 

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval::keyspace::Keyspace;
-use keyval::messages::changes::{put_change, read_all};
-use keyval::messages::client::Reply;
-use keyval::messages::cross_range::{
+use keyval_engine::commands::ChangeLog;
+use keyval_engine::keyspace::Keyspace;
+use keyval_engine::keyspace::Ledger;
+use keyval_messages::changes::{put_change, read_all};
+use keyval_messages::client::Reply;
+use keyval_messages::cross_range::{
     AttemptId, Decision, Intent, LockSet, LockToken, ParticipantReply, ParticipantRequest, REQUEST_NAME, Step,
     StepResult,
 };
-use keyval::messages::pubsub::Publication;
-use keyval::types::RangeId;
-use keyval_engine::commands::ChangeLog;
-use keyval_engine::keyspace::Ledger;
+use keyval_messages::pubsub::Publication;
+use keyval_types::RangeId;
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;

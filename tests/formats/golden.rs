@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-use keyval::wire::codec;
+use keyval_wire::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::BytesMut;
-use keyval::messages::joining::{JoinAnswer, JoinMessage};
-use keyval::messages::peer::{Answer, Credentials, Lane, PeerRefusal, Proof};
-use keyval::types::{Incarnation, NodeId};
-use keyval::wire::handshake::{Called, Caller, Known, key_of_password};
+use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::peer::{Answer, Credentials, Lane, PeerRefusal, Proof};
+use keyval_types::{Incarnation, NodeId};
+use keyval_wire::handshake::{Called, Caller, Known, key_of_password};
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;

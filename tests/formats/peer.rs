@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use bytes::BytesMut;
-use keyval::messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
-use keyval::messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
-use keyval::messages::election::{ElectionMessage, Entry, MessageKind, Payload};
-use keyval::messages::events::EventKind;
-use keyval::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
-use keyval::messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
-use keyval::messages::monitoring::{MonitoringMessage, ReportRequest};
-use keyval::messages::ownership::{Order, OwnershipMessage};
-use keyval::messages::peer::PeerMessage;
-use keyval::messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
-use keyval::messages::tasks::Task;
-use keyval::messages::writes::{WriteRef, Writes, put_write};
-use keyval::types::{Epoch, Incarnation, Sequence};
-use keyval::wire::codec;
-use keyval::wire::frame::{self, Frames};
 use keyval_engine::commands::blocking::{BlockingReply, WaiterId};
 use keyval_engine::commands::transaction;
+use keyval_messages::chain::{ChainFrame, ChainMessage, Change, Contents, Counted, Recipe, Write};
+use keyval_messages::client::{NotApplied, Outcome, RelayMessage, Reply, Request};
+use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload};
+use keyval_messages::events::EventKind;
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+use keyval_messages::heartbeat::{AskId, Beacon, Grant, HeartbeatMessage, Levels, Progress, Silence};
+use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
+use keyval_messages::ownership::{Order, OwnershipMessage};
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::pubsub::{Announcement, Interest, PubSubMessage, Publication, Topic};
+use keyval_messages::tasks::Task;
+use keyval_messages::writes::{WriteRef, Writes, put_write};
+use keyval_types::{Epoch, Incarnation, Sequence};
+use keyval_wire::codec;
+use keyval_wire::frame::{self, Frames};
 
 use crate::golden::{Cases, Golden, case, wrap};
 use crate::samples::*;
@@ -312,7 +312,7 @@ fn pubsub_messages_keep_their_bytes() {
     };
     let announcements = variants!(Announcement:
         Published(Publication { is_sharded: true, channel: KEY, message: DATA }),
-        Changed { keys: vec![KEY], writer: Some((keyval::types::NodeId(3), 17)) },
+        Changed { keys: vec![KEY], writer: Some((keyval_types::NodeId(3), 17)) },
         Flushed,
         Command(DATA),
     );

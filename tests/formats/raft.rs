@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyval::machines::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
-use keyval::messages::config::ConfigChange;
-use keyval::messages::election::{Entry, HardState, Payload, SeatsChange};
-use keyval::messages::events::EventKind;
-use keyval::messages::ownership::{
+use keyval_acl::{User, UserChange, UserEdit};
+use keyval_machines::dictionary::{Dictionary, decode_snapshot, encode_snapshot};
+use keyval_machines::history::{History, Topic};
+use keyval_messages::config::ConfigChange;
+use keyval_messages::election::{Entry, HardState, Payload, SeatsChange};
+use keyval_messages::events::EventKind;
+use keyval_messages::ownership::{
     Applied, Cause, Command, Franchise, GiveUp, Holder, HolderState, OnTotalLoss, Part, Pause, ReplicationMode, Role,
     SetChain, Standing,
 };
-use keyval::messages::peer::PeerKey;
-use keyval::messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
-use keyval::types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
-use keyval::wire::codec;
-use keyval_acl::{User, UserChange, UserEdit};
-use keyval_machines::history::{History, Topic};
+use keyval_messages::peer::PeerKey;
+use keyval_messages::scripts::{Function, Library, RestorePolicy, ScriptChange, ScriptFlags};
+use keyval_types::{Epoch, Eviction, FeatureLevel, KeyspaceEvents, NodeId, RangeId};
+use keyval_wire::codec;
 
 use crate::golden::{Golden, case, wrap};
 use crate::samples::*;
@@ -202,8 +202,7 @@ fn the_stored_peer_key_keeps_its_bytes_and_never_changes() {
 #[test]
 fn users_keep_their_bytes() {
     let rules = "on >p skip-sanitize-payload %R~a* &c db=0,3 +@read -get (~* &* +@all)".split(' ').map(str::as_bytes);
-    let user =
-        User::default().with_rules(&rules.collect::<Vec<_>>(), &keyval::commands::acl::find_name).expect("valid");
+    let user = User::default().with_rules(&rules.collect::<Vec<_>>(), &keyval_commands::acl::find_name).expect("valid");
     let edits = variants!(UserEdit:
         Replace([("old".into(), User::default())].into()),
         Put("app".into(), user.clone()),

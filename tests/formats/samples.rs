@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use keyval::messages::chain::{Change, Value};
-use keyval::messages::election::{Seats, Snapshot};
-use keyval::messages::events::{Event, EventKind, Observation, Observations};
-use keyval::messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
-use keyval::types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Sequence, Stamp, Term, Timing, Version};
+use keyval_messages::chain::{Change, Value};
+use keyval_messages::election::{Seats, Snapshot};
+use keyval_messages::events::{Event, EventKind, Observation, Observations};
+use keyval_messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
+use keyval_types::{Epoch, Incarnation, MeshId, NodeId, RangeId, Sequence, Stamp, Term, Timing, Version};
 
 use crate::golden::Cases;
 

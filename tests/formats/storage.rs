@@ -1,11 +1,11 @@
 //! What archives and backups store of the keys.
 
-use keyval::keyspace::Keyspace;
-use keyval::messages::archive::{Archived, Record};
-use keyval::messages::chain::Change;
-use keyval::messages::changes::{put_change, read_all};
-use keyval::messages::follow::{Followed, Headed, Place};
-use keyval::types::Generation;
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::Change;
+use keyval_messages::changes::{put_change, read_all};
+use keyval_messages::follow::{Followed, Headed, Place};
+use keyval_types::Generation;
 
 use crate::golden::{Golden, case};
 use crate::samples::*;

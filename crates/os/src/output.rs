@@ -69,6 +69,14 @@ pub fn table(rows: &[Vec<String>]) -> String {
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
+/// Prints output that is meant to be saved, so that a full disk is an error. A reader that has exited is none.
+pub fn print_file(contents: &[u8]) -> Result<(), String> {
+    match io::stdout().write_all(contents).and_then(|()| io::stdout().flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(format!("cannot write the output: {error}")),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

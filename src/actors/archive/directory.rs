@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::actors::archive::reader;
-use crate::archive::{Archive, Embedded, Postgres};
-use crate::io::clock;
-use crate::io::files;
-use crate::io::journal::Journal;
-use crate::messages::ownership::Role;
-use crate::settings::{ArchiveMode, Settings};
-use crate::types::NodeId;
+use keyval_messages::ownership::Role;
+use keyval_os::clock;
+use keyval_os::files;
+use keyval_settings::{ArchiveMode, Settings};
+use keyval_storage::archive::{Archive, Embedded, Postgres};
+use keyval_storage::journal::Journal;
+use keyval_types::NodeId;
 
 /// The archive's folder within the data directory.
 pub(crate) const ARCHIVE_DIR: &str = "archive";
@@ -32,8 +32,9 @@ pub fn open(settings: &Settings, journal: &Journal) -> Result<Option<Arc<dyn Arc
     let is_enabled = settings.archive.mode != ArchiveMode::Off && settings.node.role == Role::Drone;
     let database = (is_enabled && settings.archive.is_shared()).then(|| Postgres::new(&settings.archive.url.0, node));
     let database = database.transpose().map_err(|reason| format!("archive.url cannot be used: {reason}"))?;
-    let database =
-        database.map(|database| database.with_synchronous_commit(settings.archive.mode == ArchiveMode::Through));
+    let database = database.map(|database| {
+        keyval_storage::archive::with_synchronous_commit(database, settings.archive.mode == ArchiveMode::Through)
+    });
     let location = database.as_ref().map(|database| database.place().to_owned());
     let location = location.as_deref();
     let describe = |error: std::io::Error| format!("{}: {error}", directory.display());
@@ -190,7 +191,7 @@ fn move_aside(directory: &Path, reason: &str) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Secret;
+    use keyval_settings::Secret;
 
     fn settings(data_dir: &Path, mode: ArchiveMode, url: &str) -> Settings {
         let mut settings = Settings::default();

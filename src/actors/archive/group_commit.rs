@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::actors::state::archive::WriterMessage;
-use crate::messages::archive::Record;
+use keyval_messages::archive::Record;
 
 /// A group takes no further message at this size. Some backends accept at most 1 GiB at once.
 const MAX_GROUP_BYTES: usize = 64 << 20;
@@ -95,8 +95,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::messages::chain::{Change, Value};
-    use crate::types::RangeId;
+    use keyval_messages::chain::{Change, Value};
+    use keyval_types::RangeId;
 
     #[test]
     fn a_sync_waits_for_the_clients_that_the_last_one_released() {

@@ -1,4 +1,4 @@
-//! The threads that write a node's archive and read from it. The storage backends are in `crate::archive`.
+//! The threads that write a node's archive and read from it. The storage backends are in `keyval_storage::archive`.
 
 pub mod directory;
 mod group_commit;

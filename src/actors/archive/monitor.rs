@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 
 use super::writer::{flush, rewrite_range, sync};
 use crate::actors::state::node::Node;
-use crate::archive::Archive;
-use crate::types::MeshId;
+use keyval_storage::archive::Archive;
+use keyval_types::MeshId;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

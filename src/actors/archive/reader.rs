@@ -12,13 +12,13 @@ use tokio::sync::oneshot;
 use super::writer::{RETRY_DELAY, rewrite_range};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use crate::archive::{Archive, ArchiveError};
-use crate::keyspace::Keyspace;
-use crate::machines::store;
-use crate::messages::archive::Archived;
-use crate::messages::chain::Change;
-use crate::messages::status::{ArchiveChecked, ArchiveDamage};
-use crate::types::{Instant, RangeId};
+use keyval_engine::keyspace::Keyspace;
+use keyval_machines::store;
+use keyval_messages::archive::Archived;
+use keyval_messages::chain::Change;
+use keyval_messages::status::{ArchiveChecked, ArchiveDamage};
+use keyval_storage::archive::{Archive, ArchiveError};
+use keyval_types::{Instant, RangeId};
 
 /// How often [`with_retries`] retries an unavailable archive.
 const MAX_RETRIES: u32 = 20;
@@ -201,10 +201,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::archive::Memory;
-    use crate::messages::archive::Record;
-    use crate::messages::chain::Value;
-    use crate::types::Epoch;
+    use keyval_messages::archive::Record;
+    use keyval_messages::chain::Value;
+    use keyval_storage::archive::Memory;
+    use keyval_types::Epoch;
 
     /// An archive whose first reads fail.
     #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::types::Instant;
+use keyval_types::Instant;
 
 /// The write rate is measured over periods of at least this length.
 pub const PERIOD: Duration = Duration::from_secs(2);

@@ -17,12 +17,12 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::node::Node;
-use crate::archive::{Archive, ArchiveError};
-use crate::commands::statistics::LatencyEvent;
-use crate::machines::store;
-use crate::messages::archive::Record;
-use crate::settings::ArchiveMode;
-use crate::types::RangeId;
+use keyval_commands::statistics::LatencyEvent;
+use keyval_machines::store;
+use keyval_messages::archive::Record;
+use keyval_settings::ArchiveMode;
+use keyval_storage::archive::{Archive, ArchiveError};
+use keyval_types::RangeId;
 
 /// The pause between attempts on an unavailable archive.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -16,14 +16,14 @@ use keyval_acl::{User, UserChange, UserEdit};
 use super::script_orders::{send_order, uncertain};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::commands::acl::{AclAction, describe_log, find_name};
-use crate::commands::client_control::Action;
-use crate::commands::connection::{self, Ran};
-use crate::commands::view::{ConnectionState, View};
-use crate::commands::{Spec, errors};
-use crate::messages::client::{Reply, WordList};
-use crate::messages::ownership::Order;
-use crate::types::FeatureLevel;
+use keyval_commands::acl::{AclAction, describe_log, find_name};
+use keyval_commands::client_control::Action;
+use keyval_commands::connection::{self, Ran};
+use keyval_commands::view::{ConnectionState, View};
+use keyval_commands::{Spec, errors};
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::ownership::Order;
+use keyval_types::FeatureLevel;
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,11 +18,11 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::actors::state::security;
-use crate::commands::mesh;
-use crate::messages::client::Reply;
-use crate::messages::ownership::Order;
-use crate::messages::status::ArchiveChecked;
-use crate::types::RangeId;
+use keyval_commands::mesh;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_messages::status::ArchiveChecked;
+use keyval_types::RangeId;
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -8,7 +8,7 @@ use actix_rt::time::timeout;
 use crate::actors::client::session::Announce;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use crate::commands::topology::Announcer;
+use keyval_commands::topology::Announcer;
 
 pub(super) async fn run(node: Arc<Node>, gateways: Vec<Recipient<Announce>>) {
     let mut announcer = Announcer::default();

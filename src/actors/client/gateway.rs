@@ -32,11 +32,11 @@ use crate::actors::state::messages::{Close, Evict, Unblock, UsersChanged};
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
-use crate::commands::errors;
-use crate::commands::view::Door;
 use crate::io::streams::{Listener, Parcel, Stream};
-use crate::messages::client::Reply;
-use crate::resp::{self, Protocol};
+use keyval_commands::errors;
+use keyval_commands::view::Door;
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 

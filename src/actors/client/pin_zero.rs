@@ -5,8 +5,8 @@ use tokio::sync::oneshot;
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::VerifyRequest;
 use crate::actors::state::node::Node;
-use crate::messages::ownership::Order;
-use crate::types::Database;
+use keyval_messages::ownership::Order;
+use keyval_types::Database;
 
 const KEY: &str = "databases.pin_zero";
 

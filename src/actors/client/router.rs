@@ -23,13 +23,13 @@ use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
-use crate::commands::blocking::WaiterId;
-use crate::machines::door::{self, Effect, Input};
-use crate::machines::{heartbeat, ownership};
-use crate::messages::client::{RelayMessage, Reply, Request};
-use crate::messages::heartbeat::Silence;
-use crate::messages::peer::PeerMessage;
-use crate::types::{NodeId, Version};
+use keyval_commands::blocking::WaiterId;
+use keyval_machines::door::{self, Effect, Input};
+use keyval_machines::{heartbeat, ownership};
+use keyval_messages::client::{RelayMessage, Reply, Request};
+use keyval_messages::heartbeat::Silence;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{NodeId, Version};
 
 /// A batch of commands from a session.
 #[derive(Debug, Message)]

@@ -12,9 +12,9 @@ use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::Node;
-use crate::messages::client::Reply;
-use crate::messages::ownership::Order;
-use crate::messages::scripts::{ScriptChange, Scripts};
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_messages::scripts::{ScriptChange, Scripts};
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use super::script_orders::send_order;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
-use crate::commands::sentinel::{Roles, pending_record, switch_message};
-use crate::messages::config::ConfigChange;
-use crate::messages::ownership::Order;
+use keyval_commands::sentinel::{Roles, pending_record, switch_message};
+use keyval_messages::config::ConfigChange;
+use keyval_messages::ownership::Order;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

@@ -11,12 +11,12 @@ use super::script_orders::{send_order, uncertain};
 use crate::actors::control::tasks;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
-use crate::commands::server::ServerAction;
-use crate::messages::client::Reply;
-use crate::messages::config::ConfigChange;
-use crate::messages::ownership::Order;
-use crate::messages::tasks::Task;
-use crate::types::{NodeId, Version};
+use keyval_commands::server::ServerAction;
+use keyval_messages::client::Reply;
+use keyval_messages::config::ConfigChange;
+use keyval_messages::ownership::Order;
+use keyval_messages::tasks::Task;
+use keyval_types::{NodeId, Version};
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

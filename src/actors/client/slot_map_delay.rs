@@ -11,7 +11,7 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 
 use crate::actors::state::node::Node;
-use crate::types::{Instant, NodeId};
+use keyval_types::{Instant, NodeId};
 
 /// Just under the one second after which clients give up on the reply.
 const MAX_DELAY: Duration = Duration::from_millis(900);

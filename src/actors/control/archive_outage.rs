@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::types::Instant;
+use keyval_types::Instant;
 
 /// The wait after a recovery is at most 63 times the patience.
 const MAX_RELAPSES: u32 = 6;

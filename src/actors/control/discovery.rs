@@ -14,8 +14,8 @@ use actix_rt::time::sleep;
 
 use crate::actors::peer::handshake::{ConnectError, connect_to_address, resolve};
 use crate::actors::state::node::Node;
-use crate::messages::peer::{Lane, PeerRefusal};
-use crate::wire::handshake::Side;
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_wire::handshake::Side;
 
 /// The bounds of the backoff between probes while members are unreachable.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);

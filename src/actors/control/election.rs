@@ -14,12 +14,12 @@ use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
-use crate::io::journal::Journal;
-use crate::machines::election::{self, Effect, Input};
-use crate::machines::{heartbeat, ownership};
-use crate::messages::election::Save;
-use crate::messages::monitoring::MonitoringMessage;
-use crate::messages::peer::PeerMessage;
+use keyval_machines::election::{self, Effect, Input};
+use keyval_machines::{heartbeat, ownership};
+use keyval_messages::election::Save;
+use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::peer::PeerMessage;
+use keyval_storage::journal::Journal;
 
 pub struct Election {
     node: Arc<Node>,

@@ -17,11 +17,11 @@ use crate::actors::state::activity;
 use crate::actors::state::long_steps::StepWatch;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
-use crate::machines::heartbeat::{self, Effect, Input};
-use crate::machines::{door, election, ownership, store};
-use crate::messages::heartbeat::ARCHIVE_FAILED;
-use crate::messages::peer::PeerMessage;
-use crate::types::Instant;
+use keyval_machines::heartbeat::{self, Effect, Input};
+use keyval_machines::{door, election, ownership, store};
+use keyval_messages::heartbeat::ARCHIVE_FAILED;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::Instant;
 
 pub struct Heartbeat {
     node: Arc<Node>,

@@ -17,11 +17,11 @@ use crate::actors::runtime::machine_actor::{Driver, MachineActor};
 use crate::actors::runtime::macros::{machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use crate::machines::joining::{self, Effect, Input};
-use crate::messages::joining::{JoinAnswer, JoinMessage};
-use crate::messages::peer::{Lane, PeerRefusal};
-use crate::types::MeshId;
-use crate::wire::frame::{self, Frames};
+use keyval_machines::joining::{self, Effect, Input};
+use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::MeshId;
+use keyval_wire::frame::{self, Frames};
 
 /// Long enough for the commander to commit the admission before it replies.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);

@@ -15,10 +15,10 @@ use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::environment::Simulated;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use crate::commands::statistics::LatencyEvent;
-use crate::io::journal::{Journal, JournalError};
-use crate::machines::election::Input;
-use crate::messages::election::Save;
+use keyval_commands::statistics::LatencyEvent;
+use keyval_machines::election::Input;
+use keyval_messages::election::Save;
+use keyval_storage::journal::{Journal, JournalError};
 
 /// The pause between attempts on a full or read-only disk.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -17,13 +17,13 @@ use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::{JoinRequest, OrderRequest, ReportWanted, VerifyRequest};
 use crate::actors::state::node::Node;
-use crate::machines::ownership::{self, Effect, Input};
-use crate::machines::{election, heartbeat, store};
-use crate::messages::joining::JoinAnswer;
-use crate::messages::ownership::OwnershipMessage;
-use crate::messages::peer::{PeerKey, PeerMessage};
-use crate::messages::status::Verification;
-use crate::types::RangeId;
+use keyval_machines::ownership::{self, Effect, Input};
+use keyval_machines::{election, heartbeat, store};
+use keyval_messages::joining::JoinAnswer;
+use keyval_messages::ownership::OwnershipMessage;
+use keyval_messages::peer::{PeerKey, PeerMessage};
+use keyval_messages::status::Verification;
+use keyval_types::RangeId;
 
 pub struct Ownership {
     node: Arc<Node>,

@@ -1,11 +1,11 @@
 //! Reads the last committed dictionary from the journal, without starting the election machine.
 
-use crate::io::journal::Journal;
-use crate::machines::dictionary::Dictionary;
-use crate::messages::election::{Payload, Recovered};
-use crate::messages::ownership::Command;
-use crate::messages::peer::PeerKey;
-use crate::wire::codec;
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::election::{Payload, Recovered};
+use keyval_messages::ownership::Command;
+use keyval_messages::peer::PeerKey;
+use keyval_storage::journal::Journal;
+use keyval_wire::codec;
 
 /// The dictionary as of the last entry known to be committed, or `None` if the node has none yet.
 pub fn committed_dictionary(recovered: &Recovered) -> Result<Option<Dictionary>, String> {

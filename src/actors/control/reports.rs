@@ -12,13 +12,13 @@ use crate::actors::state::activity;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::node::Node;
 use crate::actors::store::large_keys;
-use crate::commands::mesh::{self, MAX_REPORT_ENTRIES};
-use crate::messages::activity::{KeyReport, SlowCommand};
-use crate::messages::client::Reply;
-use crate::messages::monitoring::{MonitoringMessage, ReportRequest};
-use crate::messages::peer::PeerMessage;
-use crate::messages::status::NodeName;
-use crate::types::{FeatureLevel, NodeId};
+use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
+use keyval_messages::activity::{KeyReport, SlowCommand};
+use keyval_messages::client::Reply;
+use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::status::NodeName;
+use keyval_types::{FeatureLevel, NodeId};
 
 /// How long a client waits for a node that is frozen or cut off.
 const TIMEOUT: Duration = Duration::from_millis(900);

@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 use crate::actors::archive::writer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::machines::store;
-use crate::messages::ownership::{Member, OwnershipMessage};
-use crate::messages::peer::PeerMessage;
-use crate::messages::tasks::Task;
-use crate::types::{NodeId, Version};
+use keyval_machines::store;
+use keyval_messages::ownership::{Member, OwnershipMessage};
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::tasks::Task;
+use keyval_types::{NodeId, Version};
 
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 

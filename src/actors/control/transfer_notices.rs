@@ -6,9 +6,9 @@ use std::time::Duration;
 use actix_rt::time::sleep;
 
 use crate::actors::state::node::Node;
-use crate::messages::heartbeat::HeartbeatMessage;
-use crate::messages::peer::{Lane, PeerMessage};
-use crate::types::FeatureLevel;
+use keyval_messages::heartbeat::HeartbeatMessage;
+use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_types::FeatureLevel;
 
 const NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 

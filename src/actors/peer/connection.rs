@@ -17,10 +17,10 @@ use crate::actors::state::large_transfers::MAX_ALLOWANCE;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameBuffer, FrameKind, Outbox, Taken};
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::chain::ChainFrame;
-use crate::messages::peer::{Lane, PeerMessage};
-use crate::types::{Incarnation, NodeId};
-use crate::wire::frame::{self, FrameError, Frames};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_types::{Incarnation, NodeId};
+use keyval_wire::frame::{self, FrameError, Frames};
 
 /// The read buffer returns to this size once it is empty.
 const INITIAL_BUFFER_BYTES: usize = 16 << 10;

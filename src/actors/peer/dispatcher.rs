@@ -20,12 +20,12 @@ use crate::actors::store::forwarded::{BatchEvent, sender_of};
 use crate::actors::store::peer_bundles;
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
-use crate::machines::{door, store};
-use crate::messages::chain::ChainFrame;
-use crate::messages::client::{NotApplied, Outcome, RelayMessage};
-use crate::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
-use crate::messages::peer::PeerMessage;
-use crate::types::{Instant, NodeId};
+use keyval_machines::{door, store};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Instant, NodeId};
 
 const MAILBOX_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -24,9 +24,9 @@ use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
 use crate::actors::store::forwarded::{BatchEvent, sender_of};
-use crate::machines::{door, election, heartbeat, store};
-use crate::messages::peer::Lane;
-use crate::types::{FeatureLevel, NodeId};
+use keyval_machines::{door, election, heartbeat, store};
+use keyval_messages::peer::Lane;
+use keyval_types::{FeatureLevel, NodeId};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

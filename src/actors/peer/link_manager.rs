@@ -16,8 +16,8 @@ use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::addresses::Stores;
-use crate::messages::peer::Lane;
-use crate::types::NodeId;
+use keyval_messages::peer::Lane;
+use keyval_types::NodeId;
 
 pub struct LinkManager {
     node: Arc<Node>,

@@ -23,11 +23,11 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::addresses::Stores;
 use crate::io::streams::{Listener, Stream};
-use crate::machines::store;
-use crate::messages::joining::{JoinAnswer, JoinMessage};
-use crate::messages::peer::{Lane, PeerRefusal};
-use crate::types::NodeId;
-use crate::wire::frame::{self, Frames, HANDSHAKE_LIMIT};
+use keyval_machines::store;
+use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::NodeId;
+use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
 /// The limit on concurrent handshakes.
 const MAX_HANDSHAKES: usize = 512;

@@ -25,10 +25,10 @@ use tokio::sync::Notify;
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::MAILBOX_CAPACITY;
 use crate::actors::runtime::read_batching;
-use crate::io::clock;
 use crate::io::streams::Stream;
-use crate::messages::peer::PROTOCOL;
-use crate::types::{FeatureLevel, Instant, Now};
+use keyval_messages::peer::PROTOCOL;
+use keyval_os::clock;
+use keyval_types::{FeatureLevel, Instant, Now};
 
 /// The world in which a node runs.
 #[derive(Clone)]

@@ -15,8 +15,8 @@ use actix::{Actor, ActorFuture, AsyncContext, Context, Handler, Message, SpawnHa
 use tokio::task::yield_now;
 
 use crate::actors::runtime::mailbox::deliver;
-use crate::machines::Machine;
-use crate::types::{Instant, Now};
+use keyval_machines::Machine;
+use keyval_types::{Instant, Now};
 
 /// After this many messages from other threads, an actor yields to the other tasks of its thread.
 const MAX_CONSECUTIVE_MESSAGES: u32 = 32;

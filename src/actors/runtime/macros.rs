@@ -54,7 +54,7 @@ macro_rules! machine_accessors {
     ($machine:ty, timer: $timer:expr) => {
         type Machine = $machine;
 
-        fn now(&self) -> $crate::types::Now {
+        fn now(&self) -> keyval_types::Now {
             self.node.now()
         }
 
@@ -62,7 +62,7 @@ macro_rules! machine_accessors {
             &mut self.driver
         }
 
-        fn timer() -> <$machine as $crate::machines::Machine>::Input {
+        fn timer() -> <$machine as keyval_machines::Machine>::Input {
             $timer
         }
     };

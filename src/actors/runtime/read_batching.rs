@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
-use crate::io::clock;
-use crate::types::Instant;
+use keyval_os::clock;
+use keyval_types::Instant;
 
 /// Active clients are counted per window of this length.
 const WINDOW: Duration = Duration::from_millis(1);

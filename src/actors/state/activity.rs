@@ -15,10 +15,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
-use crate::commands::keyspace_census::KeyCounts;
-use crate::commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
-use crate::messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
 pub use counters::WorkerActivity;
+use keyval_commands::keyspace_census::KeyCounts;
+use keyval_commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
+use keyval_messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
 pub use logs::Logs;
 pub use transactions::TransactionCounters;
 

@@ -10,7 +10,7 @@ use crate::actors::state::messages::{
     Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, ReportWanted, RosterChanged, Unblock, UsersChanged,
     VerifyRequest,
 };
-use crate::machines::{door, heartbeat, ownership, store};
+use keyval_machines::{door, heartbeat, ownership, store};
 
 /// The actors that run for the whole life of the process.
 pub struct Actors {

@@ -6,8 +6,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use tokio::sync::oneshot;
 
-use crate::archive::Archive;
-use crate::messages::archive::Record;
+use keyval_messages::archive::Record;
+use keyval_storage::archive::Archive;
 
 /// A request to the archive writer.
 #[derive(Debug)]

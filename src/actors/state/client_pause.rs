@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::commands::client_control::PauseMode;
-use crate::types::Instant;
+use keyval_commands::client_control::PauseMode;
+use keyval_types::Instant;
 
 /// The instants until which commands are held. Overlapping pauses add up to the longest and strictest.
 #[derive(Debug, Default)]

@@ -13,11 +13,11 @@ use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
-use crate::messages::client::RelayMessage;
-use crate::messages::forwarding::BatchMessage;
-use crate::messages::peer::{Lane, PeerMessage};
-use crate::types::{Incarnation, Instant, NodeId};
-use crate::wire::frame;
+use keyval_messages::client::RelayMessage;
+use keyval_messages::forwarding::BatchMessage;
+use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_types::{Incarnation, Instant, NodeId};
+use keyval_wire::frame;
 
 /// The outboxes of one peer's three lanes.
 #[derive(Clone, Debug)]
@@ -209,9 +209,9 @@ fn kind(message: &PeerMessage) -> FrameKind {
 mod tests {
     use super::*;
     use crate::actors::state::outbox::FrameBuffer;
-    use crate::messages::chain::{ChainFrame, ChainMessage};
-    use crate::messages::election::{ElectionMessage, MessageKind};
-    use crate::types::{Epoch, RangeId, Term};
+    use keyval_messages::chain::{ChainFrame, ChainMessage};
+    use keyval_messages::election::{ElectionMessage, MessageKind};
+    use keyval_types::{Epoch, RangeId, Term};
 
     fn entry(last_received: u64) -> Inbound {
         let replies = Outbox::for_lane(Lane::Control, LinkState::Up);

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::actors::runtime::sync::lock;
-use crate::machines::heartbeat::{Clocks, Leases};
-use crate::messages::heartbeat::{Full, Progress};
-use crate::types::{Instant, MeshId, NodeId};
+use keyval_machines::heartbeat::{Clocks, Leases};
+use keyval_messages::heartbeat::{Full, Progress};
+use keyval_types::{Instant, MeshId, NodeId};
 
 /// A value that one thread replaces and any thread reads.
 #[derive(Default)]

@@ -10,9 +10,9 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::command_stats;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
-use crate::commands::connection::Need;
-use crate::commands::statistics::LogKind;
-use crate::commands::view::Facts;
+use keyval_commands::connection::Need;
+use keyval_commands::statistics::LogKind;
+use keyval_commands::view::Facts;
 
 pub fn facts(node: &Node) -> Facts {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
-use crate::messages::activity::LargeKey;
-use crate::types::Instant;
+use keyval_messages::activity::LargeKey;
+use keyval_types::Instant;
 
 /// A result is reused for this many times as long as its scan took, so that a client that polls does not keep a node scanning.
 const REUSE_FACTOR: u32 = 10;

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::health::Latest;
-use crate::types::{Instant, NodeId};
+use keyval_types::{Instant, NodeId};
 
 /// A node counts as busy for at least this long after its last progress.
 const MIN_ALLOWANCE: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::large_transfers::MAX_ALLOWANCE;
-use crate::types::Instant;
+use keyval_types::Instant;
 
 /// Counts the beginnings and ends of one worker's steps, so it is odd during a step. It has a cache line of its own.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
 
 use crate::actors::runtime::sync::lock;
-use crate::types::{Instant, NodeId};
+use keyval_types::{Instant, NodeId};
 
 #[derive(Debug, Default)]
 pub struct LostPeers {

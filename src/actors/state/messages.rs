@@ -7,13 +7,13 @@ use actix::Message;
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::exit::Exit;
-use crate::commands::blocking::Interruption;
-use crate::machines::election::Published;
-use crate::messages::joining::JoinAnswer;
-use crate::messages::monitoring::ReportRequest;
-use crate::messages::ownership::{Candidate, Order};
-use crate::messages::status::Verification;
-use crate::types::NodeId;
+use keyval_commands::blocking::Interruption;
+use keyval_machines::election::Published;
+use keyval_messages::joining::JoinAnswer;
+use keyval_messages::monitoring::ReportRequest;
+use keyval_messages::ownership::{Candidate, Order};
+use keyval_messages::status::Verification;
+use keyval_types::NodeId;
 
 /// Asks the supervisor to exit the process.
 #[derive(Clone, Debug, Message)]

@@ -17,8 +17,8 @@ use bytes::BytesMut;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
-use crate::messages::peer::Lane;
-use crate::wire::frame::FrameError;
+use keyval_messages::peer::Lane;
+use keyval_wire::frame::FrameError;
 
 /// A larger buffer is freed if less than a quarter of it was used.
 const LARGE_BUFFER_BYTES: usize = 256 << 10;

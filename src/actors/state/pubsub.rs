@@ -18,10 +18,10 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::connections;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
-use crate::machines::dictionary::Dictionary;
-use crate::messages::peer::PeerMessage;
-use crate::messages::pubsub::{Announcement, PubSubMessage, Topic};
-use crate::types::{Incarnation, Instant, NodeId};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
+use keyval_types::{Incarnation, Instant, NodeId};
 
 #[derive(Debug)]
 pub struct PubSub {

@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::commands::sentinel::basis;
-use crate::machines::election::Published;
+use keyval_commands::sentinel::basis;
+use keyval_machines::election::Published;
 
 const MAX_NAMES: usize = 64;
 const MAX_NAME_BYTES: usize = 256;

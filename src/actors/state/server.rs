@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
 use crate::actors::runtime::sync::lock;
-use crate::commands::view::Facts;
 use crate::io::sockets;
-use crate::messages::config::RuntimeConfig;
-use crate::settings::Settings;
-use crate::types::{Instant, NodeId, Now};
+use keyval_commands::view::Facts;
+use keyval_messages::config::RuntimeConfig;
+use keyval_settings::Settings;
+use keyval_types::{Instant, NodeId, Now};
 
 /// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
 const MIN_RESERVED_FILES: u64 = 256;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use crate::types::Database;
+use keyval_types::Database;
 
 /// Written by one worker and read by any thread.
 #[derive(Debug, Default)]

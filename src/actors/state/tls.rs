@@ -16,11 +16,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::health::Latest;
-use crate::io::clock;
 use crate::io::handshake_thread::HandshakeThread;
 use crate::io::streams::Stream;
-use crate::settings::{TlsMode, TlsSettings};
-use crate::types::NodeId;
+use keyval_os::clock;
+use keyval_settings::{TlsMode, TlsSettings};
+use keyval_types::NodeId;
 
 /// How often the files are compared with their last contents.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ pub struct Tls {
 impl Tls {
     /// Loads the files and starts watching them. None if TLS is off.
     pub fn open(settings: &TlsSettings) -> Result<Option<Arc<Self>>, FileError> {
-        let Some(files) = settings.files() else { return Ok(None) };
+        let Some(files) = keyval_settings::tls_files(settings) else { return Ok(None) };
         let contents = files.contents();
         let start = |name| HandshakeThread::start(name).expect("a thread can be spawned at startup");
         let tls = Arc::new(Self {

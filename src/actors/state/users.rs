@@ -11,7 +11,7 @@ use keyval_acl::log::Log;
 use keyval_engine::commands::permissions::FastPermissions;
 
 use crate::actors::runtime::sync::lock;
-use crate::types::Instant;
+use keyval_types::Instant;
 
 /// The delay of the reply to a failed login.
 pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);

@@ -18,10 +18,10 @@ use crate::actors::store::bundle::Bundle;
 use crate::actors::store::forwarded::{BatchEvent, CHECK_INTERVAL, WatchForwarded};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
-use crate::machines::store::{self, Effect, Input};
-use crate::messages::chain::ChainFrame;
-use crate::messages::client::Request;
-use crate::types::{Incarnation, NodeId};
+use keyval_machines::store::{self, Effect, Input};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::client::Request;
+use keyval_types::{Incarnation, NodeId};
 
 /// A batch of requests.
 #[derive(Debug, Message)]

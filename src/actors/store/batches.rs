@@ -4,7 +4,7 @@ use actix::Message;
 
 use crate::actors::store::actor::Batch;
 use crate::actors::store::waiting::{Requester, Run};
-use crate::messages::client::Request;
+use keyval_messages::client::Request;
 
 /// The outcomes that one store produced for a router's batch in one turn.
 #[derive(Debug, Message)]

@@ -17,12 +17,12 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 use crate::actors::store::peer_bundles::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerOrigin};
 use crate::actors::store::worker::Worker;
-use crate::machines::store::{GROUP, Store};
-use crate::messages::chain::COPIED;
-use crate::messages::client::Reply;
-use crate::messages::forwarding::MAX_BATCH_COMMANDS;
-use crate::resp::Protocol;
-use crate::types::{Database, Now};
+use keyval_engine::resp::Protocol;
+use keyval_machines::store::{GROUP, Store};
+use keyval_messages::chain::COPIED;
+use keyval_messages::client::Reply;
+use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
+use keyval_types::{Database, Now};
 
 /// A session's commands for one worker or node, and their replies.
 #[derive(Debug, Message)]

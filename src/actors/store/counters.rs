@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::actors::store::worker::Worker;
-use crate::keyspace::Keyspace;
-use crate::machines::store::{Gone, Store, Transfers};
-use crate::types::{Database, Instant, RangeId};
+use keyval_engine::keyspace::Keyspace;
+use keyval_machines::store::{Gone, Store, Transfers};
+use keyval_types::{Database, Instant, RangeId};
 
 const MAX_AGE: Duration = Duration::from_secs(1);
 

@@ -22,15 +22,15 @@ use crate::actors::store::bundle::{Answer, Bundle, Cost, Loss};
 use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Peer;
 use crate::actors::store::worker::Worker;
-use crate::machines::dictionary::Dictionary;
-use crate::machines::heartbeat;
-use crate::messages::client::Reply;
-use crate::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
-use crate::messages::heartbeat::Silence;
-use crate::messages::ownership::Standing;
-use crate::messages::peer::PeerMessage;
-use crate::resp::Protocol;
-use crate::types::{Instant, NodeId, Version};
+use keyval_engine::resp::Protocol;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::heartbeat;
+use keyval_messages::client::Reply;
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
+use keyval_messages::heartbeat::Silence;
+use keyval_messages::ownership::Standing;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Instant, NodeId, Version};
 
 /// How often outstanding bundles are compared with the clock and the dictionary.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);

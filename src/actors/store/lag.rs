@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::types::{Instant, RangeId};
+use keyval_types::{Instant, RangeId};
 
 /// With this many samples waiting, the newest absorbs later ones. That can only overstate the lag.
 const MAX_SAMPLES: usize = 64;

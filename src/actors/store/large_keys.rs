@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
-use crate::commands::mesh::MAX_REPORT_ENTRIES;
-use crate::messages::activity::{KeyName, LargeKey};
-use crate::types::RangeId;
+use keyval_commands::mesh::MAX_REPORT_ENTRIES;
+use keyval_messages::activity::{KeyName, LargeKey};
+use keyval_types::RangeId;
 
 const KEYS_PER_STEP: usize = 4096;
 

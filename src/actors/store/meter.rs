@@ -9,8 +9,8 @@ use rustc_hash::FxHashMap;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::WorkerActivity;
 use crate::actors::store::worker::Worker;
-use crate::commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
-use crate::machines::store::Store;
+use keyval_commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
+use keyval_machines::store::Store;
 
 /// A command, as the statistics see it.
 #[derive(Clone, Copy, Debug, Default)]

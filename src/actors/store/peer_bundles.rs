@@ -15,12 +15,12 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::waiting::reply_too_long;
-use crate::messages::client::Reply;
-use crate::messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
-use crate::messages::peer::PeerMessage;
-use crate::resp::{self, Protocol};
-use crate::types::{Database, RangeId};
-use crate::wire::frame::DATA_LIMIT;
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Database, RangeId};
+use keyval_wire::frame::DATA_LIMIT;
 
 /// A longer string travels as a value, so that the client's node can write it in pieces.
 pub(super) const MAX_ENCODED_BYTES: usize = 16 << 10;

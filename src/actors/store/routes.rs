@@ -2,9 +2,9 @@
 //!
 //! A route is a guess from the dictionary. The store that receives the command decides whether it may run it.
 
-use crate::machines::dictionary::Dictionary;
-use crate::messages::ownership::Holder;
-use crate::types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::ownership::Holder;
+use keyval_types::{FeatureLevel, Incarnation, NodeId, RangeId, Version};
 
 /// The receiver of a bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

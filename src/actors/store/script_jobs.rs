@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
-use crate::machines::store::{Input, ScriptJob};
+use keyval_machines::store::{Input, ScriptJob};
 
 /// How often a running script renews the node's allowance, which lasts over a second.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

@@ -17,12 +17,12 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::{Answer, Bundle};
-use crate::commands::errors;
-use crate::machines::store::Outcomes;
-use crate::messages::client::{Outcome, RelayMessage, Reply};
-use crate::messages::peer::PeerMessage;
-use crate::types::NodeId;
-use crate::wire::frame::DATA_LIMIT;
+use keyval_commands::errors;
+use keyval_machines::store::Outcomes;
+use keyval_messages::client::{Outcome, RelayMessage, Reply};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::NodeId;
+use keyval_wire::frame::DATA_LIMIT;
 
 /// The sender of a batch, on any thread.
 #[derive(Clone, Debug)]

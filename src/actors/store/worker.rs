@@ -31,11 +31,11 @@ use crate::actors::store::meter::CommandIds;
 use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Routes;
 use crate::actors::store::waiting::{Requester, Waiting};
-use crate::machines::store::{Effect, GROUP, Input, Store, Way};
-use crate::machines::{Machine, door, heartbeat, ownership};
-use crate::messages::chain::{ChainFrame, ChainMessage};
-use crate::messages::peer::PeerMessage;
-use crate::types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
+use keyval_machines::store::{Effect, GROUP, Input, Store, Way};
+use keyval_machines::{Machine, door, heartbeat, ownership};
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);

@@ -20,15 +20,15 @@ use crate::actors::state::messages::Shutdown;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::state::security;
 use crate::actors::state::tls::Tls;
-use crate::archive::Archive;
-use crate::io::journal::Journal;
 use crate::io::streams::Listener;
-use crate::machines::dictionary::Dictionary;
-use crate::machines::election;
-use crate::messages::ownership::Role;
-use crate::messages::peer::PeerKey;
-use crate::settings::Settings;
-use crate::types::MeshId;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::election;
+use keyval_messages::ownership::Role;
+use keyval_messages::peer::PeerKey;
+use keyval_settings::Settings;
+use keyval_storage::archive::Archive;
+use keyval_storage::journal::Journal;
+use keyval_types::MeshId;
 
 /// Everything that is opened before the first actor starts.
 pub struct Resources {

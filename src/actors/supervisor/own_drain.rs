@@ -14,8 +14,8 @@ use actix_rt::time::sleep;
 
 use super::shutdown::order;
 use crate::actors::state::node::Node;
-use crate::io::files;
-use crate::messages::ownership::Order;
+use keyval_messages::ownership::Order;
+use keyval_os::files;
 
 const NOTE_FILE: &str = "leaving";
 

@@ -16,10 +16,10 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
-use crate::machines::election;
-use crate::messages::ownership::Order;
-use crate::messages::peer::Lane;
-use crate::settings::OnTerm;
+use keyval_machines::election;
+use keyval_messages::ownership::Order;
+use keyval_messages::peer::Lane;
+use keyval_settings::OnTerm;
 
 /// How long a commander waits for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);

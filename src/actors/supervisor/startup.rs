@@ -24,11 +24,11 @@ use crate::actors::state::node::Node;
 use crate::actors::state::pubsub;
 use crate::actors::store::actor::Store;
 use crate::actors::store::addresses::Stores;
-use crate::archive::Archive;
-use crate::io::journal::Journal;
-use crate::machines::{election, store};
-use crate::messages::election::Recovered;
-use crate::settings::ArchiveMode;
+use keyval_machines::{election, store};
+use keyval_messages::election::Recovered;
+use keyval_settings::ArchiveMode;
+use keyval_storage::archive::Archive;
+use keyval_storage::journal::Journal;
 
 /// Starts every actor that does not depend on the mesh. The ports are served last, once all addresses are known.
 pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn Archive>>, listeners: Listeners) {

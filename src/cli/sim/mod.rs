@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::output::{self, hexadecimal};
-use crate::sim::script;
-use crate::sim::swarm::{Harm, Options, Outcome};
-use crate::sim::trace::Keep;
+use keyval_os::output::{self, hexadecimal};
+use keyval_sim::script;
+use keyval_sim::swarm::{Harm, Options, Outcome};
+use keyval_sim::trace::Keep;
 
 /// Run a mesh in the deterministic simulator
 #[derive(Debug, Args)]
@@ -100,14 +100,14 @@ pub struct MeshArgs {
     /// Plant this bug in the state machines; `keyval sim plants` lists the bugs
     #[cfg(feature = "planted")]
     #[arg(long, value_name = "NAME")]
-    plant: Option<crate::planted::Bug>,
+    plant: Option<keyval_faults::planted::Bug>,
 }
 
 impl MeshArgs {
     /// What a seed is played with. A bug that is to be planted is planted from now on.
     fn options(&self, keep: Keep) -> Options {
         #[cfg(feature = "planted")]
-        crate::planted::plant(self.plant);
+        keyval_faults::planted::plant(self.plant);
         Options {
             harm: Duration::from_secs_f64(self.minutes * 60.0),
             nodes: self.nodes,
@@ -203,8 +203,8 @@ mod tests {
     use clap::{Command, FromArgMatches};
 
     use super::*;
-    use crate::planted::{Bug, plant_in_thread};
-    use crate::sim::swarm::play;
+    use keyval_faults::planted::{Bug, plant_in_thread};
+    use keyval_sim::swarm::play;
 
     fn read(words: &[String]) -> MeshArgs {
         let command = MeshArgs::augment_args(Command::new("sim").no_binary_name(true));

@@ -20,10 +20,10 @@ use sha2::{Digest, Sha256};
 use super::MeshArgs;
 use super::shrink::shrunk;
 use super::tally::{Counts, Tally};
-use crate::cli::output;
-use crate::cli::output::hexadecimal;
-use crate::sim::swarm::{Options, Outcome, play};
-use crate::sim::trace::Keep;
+use keyval_os::output;
+use keyval_os::output::hexadecimal;
+use keyval_sim::swarm::{Options, Outcome, play};
+use keyval_sim::trace::Keep;
 
 /// Arguments of `keyval sim run`.
 #[derive(Debug, Args)]

@@ -3,9 +3,9 @@
 use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
 
-use crate::cli::output;
-use crate::sim::script::ByHand;
-use crate::sim::trace::Keep;
+use keyval_os::output;
+use keyval_sim::script::ByHand;
+use keyval_sim::trace::Keep;
 
 const GREETING: &str =
     "A simulated mesh. Start with `mesh nodes=3 copies=2`; `help` lists the commands, and `quit` exits.";

@@ -10,8 +10,8 @@ use std::process::{Command, ExitCode, Stdio};
 use clap::Args;
 
 use super::MeshArgs;
-use crate::cli::output;
-use crate::sim::swarm::{Harm, harms, most_nodes};
+use keyval_os::output;
+use keyval_sim::swarm::{Harm, harms, most_nodes};
 
 /// Arguments of `keyval sim shrink`.
 #[derive(Debug, Args)]

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::io::files;
+use keyval_os::files;
 use serde::{Deserialize, Serialize};
 
 use super::run::{Total, print_counts};

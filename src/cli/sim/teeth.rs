@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::run::{play_many, seeds};
-use crate::planted::{Bug, plant};
-use crate::sim::swarm::{Options, play};
+use keyval_faults::planted::{Bug, plant};
+use keyval_sim::swarm::{Options, play};
 
 /// Arguments of `keyval sim teeth`.
 #[derive(Debug, Args)]

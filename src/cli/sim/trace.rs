@@ -9,14 +9,14 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::{MeshArgs, not_done};
-use crate::cli::output;
-use crate::messages::chain::ChainMessage;
-use crate::messages::election::MessageKind;
-use crate::messages::heartbeat::HeartbeatMessage;
-use crate::messages::peer::PeerMessage;
-use crate::sim::script::ByHand;
-use crate::sim::swarm::play;
-use crate::sim::trace::{Happening, Keep, What, first_word};
+use keyval_messages::chain::ChainMessage;
+use keyval_messages::election::MessageKind;
+use keyval_messages::heartbeat::HeartbeatMessage;
+use keyval_messages::peer::PeerMessage;
+use keyval_os::output;
+use keyval_sim::script::ByHand;
+use keyval_sim::swarm::play;
+use keyval_sim::trace::{Happening, Keep, What, first_word};
 
 /// More arrows than this nobody can read, and few programs draw.
 const ARROWS: usize = 400;

@@ -11,7 +11,7 @@ mod sessions;
 use std::io;
 use std::time::Duration;
 
-use keyval::types::RangeId;
+use keyval_types::RangeId;
 
 use crate::client::{Client, Reply};
 use crate::mesh::{Mesh, Plan};

@@ -212,7 +212,7 @@ fn a_url_without_sslmode_encrypts() {
 #[test]
 fn a_role_with_rights_on_the_tables_needs_nothing_else() {
     let Some(server) = Server::start() else { return };
-    let creator = keyval::archive::Postgres::new(&server.url(), keyval::types::NodeId(1));
+    let creator = keyval_storage::archive::Postgres::new(&server.url(), keyval_types::NodeId(1));
     creator.expect("a valid URL").disown().expect("the tables are created");
     server.execute(
         "CREATE ROLE limited LOGIN; REVOKE CREATE ON SCHEMA public FROM PUBLIC; GRANT SELECT ON keyval_format TO limited;

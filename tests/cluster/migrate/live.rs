@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use keyval::types::Slot;
+use keyval_types::Slot;
 use rustix::process::Signal;
 
 use super::sources::{self, Cluster, port, until_reply_has};
@@ -190,7 +190,7 @@ fn expiry_on_the_source_does_not_hold_up_the_cut_over_and_wait_does_not_count_th
     }
     let tool = Tool::follow(&server.address, &mesh.nodes[0].client, &[]);
     run(client, "SET a 1");
-    assert_eq!(client.call(&["WAIT", "1", "1500"]).unwrap(), keyval::messages::client::Reply::Integer(0));
+    assert_eq!(client.call(&["WAIT", "1", "1500"]).unwrap(), keyval_messages::client::Reply::Integer(0));
     tool.cut_over();
     Tool::start(&server.address, &mesh.nodes[0].client, &["--verify"]).succeeds();
 }

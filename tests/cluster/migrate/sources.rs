@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::path::Path;
 
-use keyval::messages::client::Reply;
+use keyval_messages::client::Reply;
 
 use crate::mesh::until;
 use crate::rdb::TIMEOUT;

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use keyval::messages::client::Reply;
 use keyval_client::Client;
+use keyval_messages::client::Reply;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 

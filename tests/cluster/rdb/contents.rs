@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use keyval::messages::client::Reply;
 use keyval_client::Client;
+use keyval_messages::client::Reply;
 
 use super::connect;
 

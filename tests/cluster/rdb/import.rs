@@ -76,7 +76,7 @@ fn an_import_survives_the_death_of_the_node_that_it_was_given() {
     let client = &mut connect(survivor);
     run(client, "SELECT 1");
     until("the list is being staged", TIMEOUT, || {
-        client.call(&["DBSIZE"]).is_ok_and(|size| size != keyval::messages::client::Reply::Integer(0))
+        client.call(&["DBSIZE"]).is_ok_and(|size| size != keyval_messages::client::Reply::Integer(0))
     });
     mesh.kill(head);
     assert_eq!(import.join().unwrap().succeeded().json["keys"], 302);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use keyval::messages::client::Reply;
+use keyval_messages::client::Reply;
 
 use super::data::{repeat, run};
 use super::server::{Program, Server};

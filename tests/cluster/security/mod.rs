@@ -13,9 +13,9 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use keyval::messages::client::Reply;
-use keyval::messages::status::Status;
 use keyval_client::{Client, ClientError};
+use keyval_messages::client::Reply;
+use keyval_messages::status::Status;
 use keyval_tls::Connector;
 
 use crate::mesh::{Mesh, Plan, binary, until, until_every};

@@ -5,9 +5,9 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
 use bytes::BytesMut;
-use keyval::messages::peer::{Lane, PROTOCOL, PeerRefusal};
-use keyval::types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
-use keyval::wire::handshake::{Caller, Known, key_of_password};
+use keyval_messages::peer::{Lane, PROTOCOL, PeerRefusal};
+use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
+use keyval_wire::handshake::{Caller, Known, key_of_password};
 
 use super::*;
 use crate::upgrade::builds;

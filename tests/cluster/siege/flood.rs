@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use keyval::cli::chaos::route::Route;
-use keyval::types::Slot;
+use keyval_types::Slot;
 
 use super::{PATIENCE, route};
 use crate::client::{Client, Reply};

@@ -11,7 +11,7 @@ use keyval::cli::chaos::route::{Manners, Route};
 use keyval::cli::chaos::siege::Load;
 use keyval::cli::chaos::verdict::Verdict;
 use keyval::cli::chaos::{account, siege};
-use keyval::sim::clock::Time;
+use keyval_sim::clock::Time;
 
 use crate::mesh::{Mesh, until};
 pub use account::Gap;

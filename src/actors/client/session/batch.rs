@@ -6,11 +6,11 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::large_reply::LargeReply;
-use crate::commands::key_walk::{KeyWalk, Step};
-use crate::commands::{Merge, Spec, errors, transaction};
-use crate::messages::client::{Reply, Request, WordList};
-use crate::resp::Protocol;
-use crate::types::RangeId;
+use keyval_commands::key_walk::{KeyWalk, Step};
+use keyval_commands::{Merge, Spec, errors, transaction};
+use keyval_engine::resp::Protocol;
+use keyval_messages::client::{Reply, Request, WordList};
+use keyval_types::RangeId;
 
 /// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
 const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
@@ -433,7 +433,7 @@ fn filter_position(range: RangeId) -> (usize, u64) {
 mod tests {
     use super::super::large_value::PIECE;
     use super::*;
-    use crate::resp;
+    use keyval_engine::resp;
 
     fn request(write: bool) -> Request {
         Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }

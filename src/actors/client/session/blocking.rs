@@ -10,11 +10,11 @@ use super::scripting::Suspension;
 use crate::actors::client::router::{BlockingAnswer, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::Unblock;
-use crate::commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use crate::commands::{Flags, Plan, Reach, Spec, plan_in};
-use crate::machines::{Machine, door};
-use crate::messages::client::{Reply, WordList, Words};
-use crate::types::{FeatureLevel, Instant};
+use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
+use keyval_commands::{Flags, Plan, Reach, Spec, plan_in};
+use keyval_machines::{Machine, door};
+use keyval_messages::client::{Reply, WordList, Words};
+use keyval_types::{FeatureLevel, Instant};
 
 /// A session's state for blocking commands.
 #[derive(Default)]

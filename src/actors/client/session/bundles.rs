@@ -22,12 +22,12 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::forwarded::Contents;
 use crate::actors::store::routes::Destination;
-use crate::commands::errors;
-use crate::machines::store::GROUP;
-use crate::messages::chain::COPIED;
-use crate::messages::client::Reply;
-use crate::resp;
-use crate::types::{Instant, RangeId};
+use keyval_commands::errors;
+use keyval_engine::resp;
+use keyval_machines::store::GROUP;
+use keyval_messages::chain::COPIED;
+use keyval_messages::client::Reply;
+use keyval_types::{Instant, RangeId};
 
 /// How long a worker may take to return a bundle, beyond the longest time that a store lets a write wait.
 const GRACE: Duration = Duration::from_secs(1);

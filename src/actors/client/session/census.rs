@@ -15,9 +15,9 @@ use crate::actors::client::router::{Query, Router};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use crate::commands::Spec;
-use crate::commands::keyspace_census::{self, reports_keyspace};
-use crate::messages::client::{Request, WordList};
+use keyval_commands::Spec;
+use keyval_commands::keyspace_census::{self, reports_keyspace};
+use keyval_messages::client::{Request, WordList};
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);

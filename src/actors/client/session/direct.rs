@@ -8,9 +8,9 @@ use super::large_value::PIECE;
 use super::pipeline::Turn;
 use super::statistics::{Run, Summary};
 use crate::actors::runtime::read_batching;
-use crate::machines::store::{GROUP, Store, Way};
-use crate::resp;
-use crate::types::Instant;
+use keyval_engine::resp;
+use keyval_machines::store::{GROUP, Store, Way};
+use keyval_types::Instant;
 
 /// A longer command is not copied just to prefetch its key together with those of other clients.
 const MAX_ANNOUNCED_BYTES: usize = 2 << 10;

@@ -7,8 +7,8 @@ use keyval_machines::direct::{Client, DirectTransaction, Execution, TransactionL
 
 use super::Session;
 use super::pipeline::Turn;
-use crate::machines::store::{GROUP, Store};
-use crate::messages::client::Reply;
+use keyval_machines::store::{GROUP, Store};
+use keyval_messages::client::Reply;
 
 impl Session {
     /// Executes a few transactions from the front of `input`. Returns their length in bytes.

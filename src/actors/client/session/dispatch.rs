@@ -17,18 +17,18 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
-use crate::commands::acl;
-use crate::commands::connection::{self as connection_commands, Need};
-use crate::commands::errors;
-use crate::commands::sentinel;
-use crate::commands::server::runs_alone;
-use crate::commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
-use crate::commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
-use crate::machines::election::Published;
-use crate::messages::client::{Reply, Request, WordList};
-use crate::resp::{self, Limits, Protocol};
-use crate::settings::Settings;
-use crate::types::{Database, NodeId, RangeId, Version};
+use keyval_commands::acl;
+use keyval_commands::connection::{self as connection_commands, Need};
+use keyval_commands::errors;
+use keyval_commands::sentinel;
+use keyval_commands::server::runs_alone;
+use keyval_commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
+use keyval_commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
+use keyval_engine::resp::{self, Limits, Protocol};
+use keyval_machines::election::Published;
+use keyval_messages::client::{Reply, Request, WordList};
+use keyval_settings::Settings;
+use keyval_types::{Database, NodeId, RangeId, Version};
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]

@@ -8,8 +8,8 @@ use bytes::BytesMut;
 use keyval_engine::resp::encode_aggregate_header;
 
 use super::large_value::LargeValue;
-use crate::messages::client::Reply;
-use crate::resp::{self, Protocol};
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 
 /// The part of a reply that is not encoded yet. Usually nothing.
 #[derive(Debug, Default)]

@@ -4,8 +4,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::messages::client::Reply;
-use crate::resp::{self, Protocol};
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 
 /// A value of more bytes is written in pieces of so many.
 pub const PIECE: usize = 256 << 10;

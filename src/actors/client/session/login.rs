@@ -24,10 +24,10 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
-use crate::commands::{Spec, Work, acl, connection, errors, mesh, resolve};
-use crate::messages::client::{Reply, WordList};
-use crate::messages::pubsub::Topic;
-use crate::types::{Database, Instant};
+use keyval_commands::{Spec, Work, acl, connection, errors, mesh, resolve};
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::pubsub::Topic;
+use keyval_types::{Database, Instant};
 
 /// The delay of a failed login doubles this many times on one connection.
 const MAX_DELAY_DOUBLINGS: u32 = 4;

@@ -51,16 +51,16 @@ use crate::actors::state::messages::Evict;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
-use crate::commands::errors;
-use crate::commands::transaction::Transaction;
 use crate::io::streams::{Reader, Stream, Writer};
-use crate::messages::client::{Reply, Request, WordList};
-use crate::resp::{self, Parser};
 use batch::Batch;
 use blocking::Blocking;
 use bundles::Bundles;
 use dispatch::Connection;
 use draining::Draining;
+use keyval_commands::errors;
+use keyval_commands::transaction::Transaction;
+use keyval_engine::resp::{self, Parser};
+use keyval_messages::client::{Reply, Request, WordList};
 use login::Login;
 use pubsub::Listening;
 use read_ahead::ReadAhead;
@@ -73,7 +73,7 @@ pub use topology::Announce;
 use topology::Notices;
 
 /// The most commands, or requests to ranges, in one batch. It bounds the replies held for a client that does not read.
-const MAX_BATCH_COMMANDS: usize = crate::messages::forwarding::MAX_BATCH_COMMANDS;
+const MAX_BATCH_COMMANDS: usize = keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 
 /// No more commands are executed while this much output waits.
 const MAX_UNREAD_BYTES: usize = 256 << 10;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use keyval_machines::broker::Scope;
 
 use super::Session;
-use crate::commands::statistics::monitor_line;
-use crate::commands::{Flags, Spec};
-use crate::types::FeatureLevel;
+use keyval_commands::statistics::monitor_line;
+use keyval_commands::{Flags, Spec};
+use keyval_types::FeatureLevel;
 
 impl Session {
     /// As in Valkey, a second `MONITOR` has no reply.

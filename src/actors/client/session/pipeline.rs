@@ -12,9 +12,9 @@ use bytes::{Buf, BytesMut};
 
 use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::read_batching;
-use crate::machines::store::GROUP;
-use crate::resp::ProtocolError;
-use crate::types::Now;
+use keyval_engine::resp::ProtocolError;
+use keyval_machines::store::GROUP;
+use keyval_types::Now;
 
 /// After this much input, the buffer has grown for it, and is replaced.
 const LONG_INPUT_BYTES: usize = 128 << 10;

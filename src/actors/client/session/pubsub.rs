@@ -17,12 +17,12 @@ use super::{MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::pubsub::confirmation;
 use crate::actors::state::pushes::Pushed;
-use crate::commands::pubsub::tracking::{self, Mode, Tracking};
-use crate::commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
-use crate::commands::{Spec, errors};
-use crate::messages::client::{Reply, WordList};
-use crate::messages::pubsub::{Publication, Topic};
-use crate::types::FeatureLevel;
+use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
+use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
+use keyval_commands::{Spec, errors};
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::pubsub::{Publication, Topic};
+use keyval_types::FeatureLevel;
 
 /// How often a held `PUBLISH` checks whether it can go.
 const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);

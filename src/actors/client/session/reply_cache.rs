@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::commands::view::Door;
-use crate::machines::election::Published;
-use crate::resp::Protocol;
+use keyval_commands::view::Door;
+use keyval_engine::resp::Protocol;
+use keyval_machines::election::Published;
 
 /// Which reply: the command by its name in the table, for which listener, to one that only reads or not, in which protocol.
 type Label = (&'static str, Door, bool, Protocol);

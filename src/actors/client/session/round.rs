@@ -17,9 +17,9 @@ use super::large_value::PIECE;
 use super::statistics::Sent;
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::store::routes::{Destination, Routes};
-use crate::machines::dictionary::Dictionary;
-use crate::resp::{self, Protocol};
-use crate::types::RangeId;
+use keyval_engine::resp::{self, Protocol};
+use keyval_machines::dictionary::Dictionary;
+use keyval_types::RangeId;
 
 /// Connection commands that neither depend on nor affect the commands around them, so they need not end a round.
 const INDEPENDENT_COMMANDS: [&[u8]; 2] = [b"ping", b"echo"];

@@ -15,11 +15,11 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
-use crate::commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
-use crate::commands::{Spec, errors};
-use crate::machines::dictionary::Dictionary;
-use crate::messages::client::{Reply, WordList};
-use crate::types::FeatureLevel;
+use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
+use keyval_commands::{Spec, errors};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::client::{Reply, WordList};
+use keyval_types::FeatureLevel;
 
 /// Whether a session may start commands, as far as scripts and blocking commands are concerned.
 #[derive(Debug, Default)]

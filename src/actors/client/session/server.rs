@@ -1,14 +1,14 @@
-//! The session's part of the commands that [run alone](crate::commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
+//! The session's part of the commands that [run alone](keyval_commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
 
 use actix::{Context, Handler, Message};
 
 use super::Session;
 use super::scripting::{Resume, Suspension};
 use crate::actors::client::server_actions;
-use crate::commands::Spec;
-use crate::commands::client_control::Action;
-use crate::commands::connection::{self, Ran};
-use crate::messages::client::WordList;
+use keyval_commands::Spec;
+use keyval_commands::client_control::Action;
+use keyval_commands::connection::{self, Ran};
+use keyval_messages::client::WordList;
 
 /// The idle timeout has changed, so the session must set its deadline again.
 #[derive(Clone, Copy, Debug, Message)]

@@ -16,11 +16,11 @@ use bytes::Bytes;
 
 use super::Session;
 use crate::actors::store::meter::Metered;
-use crate::commands::lookup;
-use crate::commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind, reply_bytes};
-use crate::messages::client::Reply;
-use crate::types::Instant;
 pub(super) use in_flight::InFlight;
+use keyval_commands::lookup;
+use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind, reply_bytes};
+use keyval_messages::client::Reply;
+use keyval_types::Instant;
 pub(super) use round::{RoundTimes, Sent};
 pub(super) use run::Run;
 

@@ -1,13 +1,13 @@
-//! Performs the steps of the connection's [`Transaction`](crate::commands::transaction::Transaction).
+//! Performs the steps of the connection's [`Transaction`](keyval_commands::transaction::Transaction).
 
 use bytes::Bytes;
 
 use super::Session;
 use crate::actors::client::router::Notify;
 use crate::actors::runtime::mailbox::deliver;
-use crate::commands::Spec;
-use crate::commands::transaction::{Continuation, Routing, Step};
-use crate::messages::client::{Reply, WordList};
+use keyval_commands::Spec;
+use keyval_commands::transaction::{Continuation, Routing, Step};
+use keyval_messages::client::{Reply, WordList};
 
 impl Session {
     /// Runs a transaction command, or queues any other.

@@ -10,10 +10,10 @@ use super::error::{ApiError, ApiResult};
 use super::mesh::json_response;
 use super::session::{Command, command};
 use crate::actors::client::admin;
-use crate::commands::mesh;
-use crate::messages::client::Reply;
-use crate::messages::ownership::Order;
-use crate::types::Database;
+use keyval_commands::mesh;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_types::Database;
 
 /// A node is given by name or id.
 #[derive(Deserialize)]

@@ -18,9 +18,9 @@ use crate::actors::client::{admin, gateway};
 use crate::actors::console::login::Credentials;
 use crate::actors::console::site;
 use crate::actors::state::node::Node;
-use crate::commands::{acl, errors, resolve};
-use crate::messages::client::Reply;
-use crate::types::Database;
+use keyval_commands::{acl, errors, resolve};
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 
 pub struct Caller {
     backend: Data<Backend>,

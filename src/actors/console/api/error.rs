@@ -7,7 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
 use serde_json::json;
 
-use crate::messages::client::Reply;
+use keyval_messages::client::Reply;
 
 pub type ApiResult<T> = Result<T, ApiError>;
 

@@ -8,10 +8,10 @@ use serde_json::{Map, Value, json};
 use super::caller::Caller;
 use super::error::{ApiError, ApiResult};
 use super::session::{self, Command, Session, command};
-use crate::commands::KeyMap;
-use crate::messages::activity::{KeyName, escape};
-use crate::messages::client::Reply;
-use crate::types::Database;
+use keyval_commands::KeyMap;
+use keyval_messages::activity::{KeyName, escape};
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 
 /// A search returns once it has this many keys, or has taken this many steps.
 const KEYS_PER_SEARCH: usize = 100;

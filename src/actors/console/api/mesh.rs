@@ -8,9 +8,9 @@ use serde_json::json;
 use super::caller::Caller;
 use super::error::ApiResult;
 use super::session::{self, Command, command};
-use crate::messages::activity::escape;
-use crate::messages::client::Reply;
-use crate::types::Database;
+use keyval_messages::activity::escape;
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 
 #[derive(Deserialize)]
 pub struct Events {

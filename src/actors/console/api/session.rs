@@ -9,8 +9,8 @@ use tokio::net::UnixStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, ApiResult};
-use crate::messages::client::Reply;
-use crate::resp::{self, Protocol};
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 
 /// Longer than a command waits for a failover by default, and shorter than the limit for the HTTP response.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -8,7 +8,7 @@ use super::caller::Caller;
 use super::error::{ApiError, ApiResult};
 use super::keys::{KeyParameters, OpenKey, no_such_key};
 use super::session::{self, command};
-use crate::messages::activity::KeyName;
+use keyval_messages::activity::KeyName;
 
 /// The size of a page of a string or of one cell.
 const PAGE_BYTES: usize = 16 << 10;

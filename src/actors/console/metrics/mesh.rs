@@ -8,8 +8,8 @@ use keyval_machines::availability::Availability;
 use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
-use crate::commands::view::Facts;
-use crate::machines::election::Published;
+use keyval_commands::view::Facts;
+use keyval_machines::election::Published;
 
 pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     let Some(published) = node.observed() else { return Ok(()) };

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::security::tls_status;
-use crate::commands::view::{Facts, KEYVAL_VERSION};
+use keyval_commands::view::{Facts, KEYVAL_VERSION};
 
 pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     out.info("node_info", "The node's name and version.", &[("name", &node.me.name), ("version", KEYVAL_VERSION)])?;

@@ -6,7 +6,7 @@ use std::sync::{Mutex, OnceLock};
 use keyval_engine::commands::tally::{Lookups, ScriptCalls};
 
 use super::hot_keys::HotKeys;
-use crate::commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
+use keyval_commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
 
 #[derive(Default)]
 struct Counter(AtomicU64);

@@ -8,7 +8,7 @@ use std::hash::BuildHasher;
 use keyval_engine::commands::tally::MAX_SAMPLED_KEY_BYTES;
 use rustc_hash::FxBuildHasher;
 
-use crate::types::Instant;
+use keyval_types::Instant;
 
 const SETS: usize = 32;
 const ENTRIES_PER_SET: usize = 8;

@@ -4,8 +4,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::actors::runtime::sync::lock;
-use crate::commands::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
-use crate::types::{Instant, Now};
+use keyval_commands::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
+use keyval_types::{Instant, Now};
 
 #[derive(Default)]
 pub struct Logs {

@@ -1,8 +1,8 @@
 //! Combines a node's own settings with the parameters of `CONFIG SET`.
 
 use super::Node;
-use crate::messages::config::RuntimeConfig;
-use crate::settings::Settings;
+use keyval_messages::config::RuntimeConfig;
+use keyval_settings::Settings;
 
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` in place of its own.
@@ -17,7 +17,7 @@ impl Node {
         settings.memory.policy = config.eviction.unwrap_or(settings.memory.policy);
         settings.client.max_clients = self.server.max_clients();
         settings.client.idle_timeout = self.server.idle_timeout();
-        let statistics = self.settings.statistics().with(config);
+        let statistics = keyval_settings::statistics(&self.settings).with(config);
         (settings.commandlog, settings.latency) = ((&statistics).into(), (&statistics).into());
         settings
     }
@@ -25,7 +25,7 @@ impl Node {
     /// Applies the limits of clients and logs, and logs each of this node's settings that the mesh overrides.
     pub(super) fn apply_config(&self, config: &RuntimeConfig) {
         self.server.apply_client_limits(&self.settings, config);
-        self.activity.logs.configure(self.settings.statistics().with(config));
+        self.activity.logs.configure(keyval_settings::statistics(&self.settings).with(config));
         let entries = self.settings.entries().into_iter().zip(self.settings_with(config).entries());
         for ((key, own), (_, effective)) in entries.filter(|(own, effective)| own != effective) {
             tracing::info!("{key} = {own} has no effect: CONFIG SET has made it {effective}");

@@ -9,10 +9,10 @@ use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{Close, Shutdown};
-use crate::machines::dictionary::Dictionary;
-use crate::messages::peer::PeerRefusal;
-use crate::settings::OnTerm;
-use crate::types::{Instant, NodeId, Version};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::peer::PeerRefusal;
+use keyval_settings::OnTerm;
+use keyval_types::{Instant, NodeId, Version};
 
 /// How long clients have to read their last replies after the client ports close.
 pub const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);

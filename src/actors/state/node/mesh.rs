@@ -10,9 +10,9 @@ use tokio::sync::futures::Notified;
 
 use super::Node;
 use crate::actors::runtime::sync::{read, write};
-use crate::machines::election::Published;
-use crate::machines::heartbeat::Adoption;
-use crate::types::{MeshId, NodeId, Timing};
+use keyval_machines::election::Published;
+use keyval_machines::heartbeat::Adoption;
+use keyval_types::{MeshId, NodeId, Timing};
 
 #[derive(Default)]
 pub(super) struct MeshView {

@@ -38,15 +38,15 @@ use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::tls::Tls;
 use crate::actors::state::users::NodeUsers;
-use crate::commands::view::Identity;
-use crate::machines::chronicle::Chronicle;
-use crate::machines::election;
-use crate::messages::ownership::Candidate;
-use crate::settings::Settings;
-use crate::types::{Instant, Now};
 use events::MeshCounters;
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
+use keyval_commands::view::Identity;
+use keyval_machines::chronicle::Chronicle;
+use keyval_machines::election;
+use keyval_messages::ownership::Candidate;
+use keyval_settings::Settings;
+use keyval_types::{Instant, Now};
 use mesh::MeshView;
 use peer_keys::PeerKeys;
 
@@ -113,7 +113,7 @@ impl Node {
             transfers: TransferTracker::new(me.id),
             steps: (0..workers).map(|_| StepCounter::default()).collect(),
             peer_keys: PeerKeys::new(&settings),
-            activity: NodeActivity::new(workers, settings.statistics()),
+            activity: NodeActivity::new(workers, keyval_settings::statistics(&settings)),
             settings,
             environment,
             tls,

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use actix_rt::time::sleep;
 
 use super::Node;
-use crate::messages::peer::PeerKey;
-use crate::settings::Settings;
-use crate::types::FeatureLevel;
-use crate::wire::handshake::{Peer, key_of_password};
+use keyval_messages::peer::PeerKey;
+use keyval_settings::Settings;
+use keyval_types::FeatureLevel;
+use keyval_wire::handshake::{Peer, key_of_password};
 
 pub(super) struct PeerKeys {
     of_password: Option<PeerKey>,

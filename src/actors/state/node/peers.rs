@@ -7,12 +7,12 @@ use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::ReportWanted;
 use crate::actors::state::outbox::SendError;
-use crate::machines::{election, heartbeat, ownership};
-use crate::messages::heartbeat::HeartbeatMessage;
-use crate::messages::monitoring::MonitoringMessage;
-use crate::messages::peer::PeerMessage;
-use crate::types::{Incarnation, NodeId, Version};
-use crate::wire::handshake::Known;
+use keyval_machines::{election, heartbeat, ownership};
+use keyval_messages::heartbeat::HeartbeatMessage;
+use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Incarnation, NodeId, Version};
+use keyval_wire::handshake::Known;
 
 impl Node {
     /// Sends a message to a node, which may be this one. After an error, no byte of the message will be sent.

@@ -8,8 +8,8 @@ use super::Node;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::users::Knowledge;
-use crate::machines::dictionary::Dictionary;
-use crate::types::FeatureLevel;
+use keyval_machines::dictionary::Dictionary;
+use keyval_types::FeatureLevel;
 
 impl Node {
     /// The users, as far as this node knows them.

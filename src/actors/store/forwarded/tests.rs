@@ -9,8 +9,8 @@ use super::*;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::bundle::{ClientState, Origin};
 use crate::actors::store::peer_bundles::PeerOrigin;
-use crate::messages::peer::Lane;
-use crate::types::Database;
+use keyval_messages::peer::Lane;
+use keyval_types::Database;
 
 fn waiting(count: usize) -> Bundle {
     let outbox = Outbox::for_lane(Lane::Data, LinkState::Up);

@@ -8,9 +8,9 @@ use keyval_machines::direct::DirectTransaction;
 use super::{Measurement, Session, Summary};
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
-use crate::commands::statistics::{Excerpt, request_bytes};
-use crate::commands::transaction::Transaction;
-use crate::messages::client::Reply;
+use keyval_commands::statistics::{Excerpt, request_bytes};
+use keyval_commands::transaction::Transaction;
+use keyval_messages::client::Reply;
 
 pub(super) struct Queued {
     command: Metered,

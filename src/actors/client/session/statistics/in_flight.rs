@@ -19,11 +19,11 @@ use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::batch::Known;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
-use crate::commands::connection::awaits_earlier_commands;
-use crate::commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
-use crate::commands::{Spec, Work, lookup};
-use crate::messages::client::Reply;
-use crate::types::Instant;
+use keyval_commands::connection::awaits_earlier_commands;
+use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
+use keyval_commands::{Spec, Work, lookup};
+use keyval_messages::client::Reply;
+use keyval_types::Instant;
 
 /// A thread keeps this many unused [`InFlight`], unless their excerpts took more than [`MAX_SPARE_BYTES`].
 const MAX_SPARES: usize = 128;

@@ -9,8 +9,8 @@ use keyval_engine::resp::borrow_arguments;
 use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::bundle::{Bundle, Cost};
 use crate::actors::store::meter::Metered;
-use crate::commands::statistics::Excerpt;
-use crate::types::Instant;
+use keyval_commands::statistics::Excerpt;
+use keyval_types::Instant;
 
 /// A command of a round.
 #[derive(Clone, Copy, Debug)]

@@ -5,9 +5,9 @@ use smallvec::SmallVec;
 
 use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::meter::Metered;
-use crate::commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
-use crate::machines::store::GROUP;
-use crate::types::Instant;
+use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
+use keyval_machines::store::GROUP;
+use keyval_types::Instant;
 
 type Arguments<'a> = &'a [&'a [u8]];
 

@@ -1,0 +1,187 @@
+//! The one table of keys: name, where its value stands, how it is read and shown.
+
+use super::log_level::LogLevel;
+use super::sentinel::ServiceNames;
+use super::text::{self, Bytes, Drift, Text};
+use super::{Settings, redis_conf};
+
+/// A key as it is written in a file, `section.name`.
+pub struct Key {
+    /// Its whole name.
+    pub name: &'static str,
+    /// Whether it belongs to the node or to the mesh.
+    pub scope: Scope,
+    /// Whether its value is never shown.
+    pub secret: bool,
+    /// Whether it holds a list.
+    pub list: bool,
+    /// Puts a value in its place; what is wanted, where this is none.
+    pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
+    /// The value as it could be written in a file.
+    pub(super) show: fn(&Settings) -> String,
+}
+
+/// Whose a setting is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Each node has its own.
+    Node,
+    /// The founder's holds for all.
+    Mesh,
+    /// Laid down when the mesh is founded, for good.
+    Founding,
+}
+
+macro_rules! keys {
+    ($($scope:ident $name:literal $($place:ident).+ $(as $wrap:ident)?),* $(,)?) => {
+        const KEYS: &[Key] = &[$(Key {
+            name: $name,
+            scope: Scope::$scope,
+            secret: keys!(@secret $($place).+),
+            list: keys!(@list $($place).+),
+            read: |settings, text| {
+                settings.$($place).+ = keys!(@read settings.$($place).+, text $(, $wrap)?)?;
+                Ok(())
+            },
+            show: |settings| keys!(@show settings.$($place).+ $(, $wrap)?),
+        }),*];
+    };
+    (@read $default:expr, $text:ident) => { Text::read_with_default($text, &$default) };
+    (@read $default:expr, $text:ident, $wrap:ident) => { $wrap::read($text).map($wrap::into) };
+    (@show $value:expr) => { Text::show(&$value) };
+    (@show $value:expr, $wrap:ident) => { $wrap::from($value.clone()).show() };
+    (@secret client.password) => { true };
+    (@secret mesh.secret) => { true };
+    (@secret archive.url) => { true };
+    (@secret $($other:ident).+) => { false };
+    (@list mesh.join) => { true };
+    (@list sentinel.names) => { true };
+    (@list $($other:ident).+) => { false };
+}
+
+keys! {
+    Founding "clock_drift" times.clock_drift as Drift,
+    Founding "failure_timeout" times.failure_timeout,
+    Mesh "node_expiry" times.node_expiry,
+    Node "node.name" node.name,
+    Node "node.role" node.role,
+    Node "node.data_dir" node.data_dir,
+    Node "node.zone" node.zone,
+    Node "node.weight" node.weight,
+    Node "node.workers" node.workers,
+    Node "node.on_term" node.on_term,
+    Node "node.grace" node.grace,
+    Node "node.rejoin_after_drop" node.rejoin_after_drop,
+    Node "node.drained_file" node.drained_file,
+    Node "client.listen" client.listen,
+    Node "client.announce" client.announce,
+    Node "client.park" client.park,
+    Node "client.password" client.password,
+    Node "client.password_file" client.password_file,
+    Node "client.protected" client.protected,
+    Node "client.max_clients" client.max_clients,
+    Node "client.output_limit" client.output_limit as Bytes,
+    Node "client.query_limit" client.query_limit as Bytes,
+    Node "client.memory_limit" client.memory_limit as Bytes,
+    Node "client.idle_timeout" client.idle_timeout,
+    Node "acl.file" acl.file,
+    Node "acl.protect_monitoring" acl.protect_monitoring,
+    Node "sentinel.names" sentinel.names as ServiceNames,
+    Node "sentinel.open_discovery" sentinel.open_discovery,
+    Node "cluster.listen" cluster.listen,
+    Node "cluster.announce" cluster.announce,
+    Node "console.listen" console.listen,
+    Node "console.announce" console.announce,
+    Node "console.api" console_api,
+    Node "peer.listen" peer.listen,
+    Node "peer.announce" peer.announce,
+    Node "tls.cert" tls.cert,
+    Node "tls.key" tls.key,
+    Node "tls.ca" tls.ca,
+    Node "tls.mode" tls.mode,
+    Node "tls.require_client_cert" tls.require_client_cert,
+    Node "mesh.join" mesh.join,
+    Node "mesh.found" mesh.found,
+    Node "mesh.secret" mesh.secret,
+    Node "mesh.secret_file" mesh.secret_file,
+    Founding "mesh.ranges" mesh.ranges,
+    Mesh "replication.factor" replication.factor,
+    Mesh "replication.min_copies" replication.min_copies,
+    Mesh "replication.mode" replication.mode,
+    Mesh "replication.read_any" replication.read_any,
+    Mesh "replication.on_total_loss" replication.on_total_loss,
+    Mesh "replication.give_up" replication.give_up,
+    Mesh "replication.repair_after" replication.repair_after,
+    Mesh "databases.pin_zero" databases.pin_zero,
+    Node "memory.max" memory.max as Bytes,
+    Node "memory.policy" memory.policy,
+    Node "archive.mode" archive.mode,
+    Node "archive.url" archive.url,
+    Node "archive.url_file" archive.url_file,
+    Node "archive.window" archive.window,
+    Mesh "archive.wait_for_members" archive.wait_for_members,
+    Node "placement.budget" placement.budget as Bytes,
+    Mesh "election.voters" election.voters,
+    Node "chaos.commander_max_beacons" chaos.commander_max_beacons,
+    Node "commandlog.slower_than" commandlog.slower_than,
+    Node "commandlog.slow_max_len" commandlog.slow_max_len,
+    Node "commandlog.request_larger_than" commandlog.request_larger_than as Bytes,
+    Node "commandlog.large_request_max_len" commandlog.large_request_max_len,
+    Node "commandlog.reply_larger_than" commandlog.reply_larger_than as Bytes,
+    Node "commandlog.large_reply_max_len" commandlog.large_reply_max_len,
+    Node "latency.monitor_threshold" latency.monitor_threshold,
+    Node "latency.tracking" latency.tracking,
+    Node "latency.percentiles" latency.percentiles,
+    Node "log.level" log.level as LogLevel,
+    Node "log.format" log.format,
+}
+
+/// All keys.
+pub fn keys() -> &'static [Key] {
+    KEYS
+}
+
+/// Checks one value of a known key.
+pub fn check_value(name: &str, value: &str) -> Result<(), String> {
+    let key = KEYS.iter().find(|key| key.name == name).expect("a key of the table");
+    (key.read)(&mut Settings::default(), value)
+}
+
+/// A value of a mesh-wide setting in the lower case that a running mesh expects. An invalid value is left for the mesh to refuse.
+pub fn normalize(name: &str, value: &str) -> String {
+    let is_valid = KEYS.iter().any(|key| key.name == name && (key.read)(&mut Settings::default(), value).is_ok());
+    if is_valid { text::clean(value).to_lowercase() } else { value.to_owned() }
+}
+
+/// The key that an unknown name probably means: by its name in Redis, by a similar spelling, or in another section.
+pub(super) fn near(name: &str) -> Option<&'static str> {
+    let name = name.to_lowercase();
+    let last = name.rsplit('.').next()?;
+    let similar = || {
+        let (distance, key) = KEYS.iter().map(|key| (edits(&name, key.name), key.name)).min()?;
+        (distance <= 1 + key.len() / 5).then_some(key)
+    };
+    let elsewhere = || {
+        let mut found = KEYS.iter().map(|key| key.name).filter(|key| key.rsplit('.').next() == Some(last));
+        found.next().filter(|_| found.next().is_none())
+    };
+    redis_conf::matching_setting(&name)
+        .or_else(similar)
+        .or_else(elsewhere)
+        .or_else(|| redis_conf::matching_setting(last))
+}
+
+/// How many letters must be put in, taken out or changed to make one of the other (Levenshtein, 1966).
+fn edits(one: &str, other: &str) -> usize {
+    let other: Vec<char> = other.chars().collect();
+    let mut row: Vec<usize> = (0..=other.len()).collect();
+    for (i, letter) in one.chars().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
+        for (j, opposite) in other.iter().enumerate() {
+            let changed = diagonal + usize::from(letter != *opposite);
+            diagonal = row[j + 1];
+            row[j + 1] = changed.min(diagonal + 1).min(row[j] + 1);
+        }
+    }
+    row[other.len()]
+}

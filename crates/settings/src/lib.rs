@@ -1,0 +1,718 @@
+//! Settings: built-in defaults, then a file, then the environment, then flags; each overrules those before it.
+//!
+//! `config/default.toml` explains every key at its default and is the reference. A key that does not exist, a value that
+//! cannot be read, and a set that contradicts itself end the start, with one message that names the key and where it came
+//! from. `file` and `environment` read those sources, `keys` is the one table of keys, `text` how a value of each kind is written, `check` what must fit together,
+//! `address` how a node finds the address that it tells others.
+//!
+//! Some settings belong to the mesh rather than to a node: those of the founder travel in the dictionary
+//! ([`Settings::mesh_settings`]), and the file of a node that joins has no say in them.
+
+mod address;
+mod check;
+mod environment;
+mod file;
+mod keys;
+mod log_level;
+mod redis_conf;
+mod secret_files;
+mod sentinel;
+mod statistics;
+mod text;
+mod tls;
+mod units;
+
+use std::fmt;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use config::{Config, ConfigError, Map, Source, Value, ValueKind};
+
+use keyval_messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
+use keyval_messages::statistics::Config as Statistics;
+use keyval_types::{Eviction, Incarnation, NodeId, Timing, Version};
+
+pub use check::LEAST_MEMORY;
+pub use keys::{Key, Scope, keys};
+pub use keys::{check_value, normalize};
+pub use sentinel::SentinelSettings;
+pub use statistics::{CommandLogSettings, LatencySettings, statistics};
+pub use text::show_size;
+pub use tls::{TlsMode, TlsSettings, tls_files};
+pub use units::parse_size;
+
+/// What the names of the environment begin with: `KEYVAL__NODE__NAME` is `node.name`.
+pub const PREFIX: &str = "KEYVAL";
+
+/// Everything a node can be told before it starts. See config/default.toml.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct Settings {
+    pub node: NodeSettings,
+    pub client: ClientSettings,
+    pub acl: AclSettings,
+    pub sentinel: SentinelSettings,
+    pub cluster: DoorSettings,
+    pub console: DoorSettings,
+    /// `console.api`.
+    pub console_api: bool,
+    pub peer: DoorSettings,
+    pub tls: TlsSettings,
+    pub mesh: MeshDoor,
+    pub times: TimeSettings,
+    pub replication: ReplicationSettings,
+    pub databases: DatabaseSettings,
+    pub memory: MemorySettings,
+    pub archive: ArchiveSettings,
+    pub placement: PlacementSettings,
+    pub election: ElectionSettings,
+    pub chaos: ChaosSettings,
+    pub commandlog: CommandLogSettings,
+    pub latency: LatencySettings,
+    pub log: LogSettings,
+}
+
+/// `[node]`: what this node is.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct NodeSettings {
+    /// Empty: the host's name.
+    pub name: String,
+    pub role: Role,
+    pub data_dir: PathBuf,
+    pub zone: String,
+    pub weight: u32,
+    /// None: one for each processor but one.
+    pub workers: Option<usize>,
+    pub on_term: OnTerm,
+    pub grace: Duration,
+    pub rejoin_after_drop: bool,
+    pub drained_file: Option<PathBuf>,
+}
+
+/// `[client]`: the plain door, and what holds for clients of both doors.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct ClientSettings {
+    pub listen: SocketAddr,
+    /// Empty: found by [`Settings::addresses`].
+    pub announce: String,
+    pub park: Duration,
+    pub password: Secret,
+    pub password_file: Option<PathBuf>,
+    pub protected: bool,
+    pub max_clients: usize,
+    /// In bytes.
+    pub output_limit: usize,
+    /// In bytes.
+    pub query_limit: usize,
+    /// In bytes.
+    pub memory_limit: usize,
+    /// None: never.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// `[acl]`: users.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct AclSettings {
+    /// The path of the ACL file. Empty: none.
+    pub file: String,
+    /// Whether `/health` and `/metrics` need a user too.
+    pub protect_monitoring: bool,
+}
+
+/// `[cluster]`, `[console]`, `[peer]`: where a door listens.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct DoorSettings {
+    pub listen: SocketAddr,
+    /// Empty: found by [`Settings::addresses`].
+    pub announce: String,
+}
+
+/// `[mesh]`: which mesh this node belongs to, and how it gets there.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct MeshDoor {
+    /// Each as host:port.
+    pub join: Vec<String>,
+    pub found: bool,
+    pub secret: Secret,
+    pub secret_file: Option<PathBuf>,
+    pub ranges: u16,
+}
+
+/// The keys that stand before all sections.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct TimeSettings {
+    pub failure_timeout: Duration,
+    /// In parts per million.
+    pub clock_drift: u32,
+    pub node_expiry: Duration,
+}
+
+/// `[replication]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct ReplicationSettings {
+    pub factor: u8,
+    pub min_copies: u8,
+    pub mode: ReplicationMode,
+    pub read_any: bool,
+    pub on_total_loss: OnTotalLoss,
+    pub give_up: GiveUp,
+    pub repair_after: Duration,
+}
+
+/// `[databases]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct DatabaseSettings {
+    pub pin_zero: bool,
+}
+
+/// `[memory]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct MemorySettings {
+    /// In bytes; 0: no bound.
+    pub max: usize,
+    pub policy: Eviction,
+}
+
+/// `[archive]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct ArchiveSettings {
+    pub mode: ArchiveMode,
+    /// Empty: in the data directory.
+    pub url: Secret,
+    pub url_file: Option<PathBuf>,
+    pub window: Duration,
+    pub wait_for_members: Duration,
+}
+
+/// `[placement]`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlacementSettings {
+    /// In bytes a second.
+    pub budget: usize,
+}
+
+/// `[election]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct ElectionSettings {
+    pub voters: u8,
+}
+
+/// `[chaos]`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ChaosSettings {
+    /// 0: it commands for as long as it can.
+    pub commander_max_beacons: u32,
+}
+
+/// `[log]`.
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "config/default.toml explains each")]
+pub struct LogSettings {
+    pub level: String,
+    pub format: LogFormat,
+}
+
+/// What SIGTERM means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnTerm {
+    /// The node will be back: its seat is kept.
+    Restart,
+    /// It leaves the roster.
+    Leave,
+}
+
+/// Who waits for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ArchiveMode {
+    /// There is none.
+    Off,
+    /// Nobody, as long as it keeps up.
+    Behind,
+    /// Whoever writes.
+    Through,
+}
+
+/// How log lines look.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// Time, level, place, text; with colours where the output is a terminal.
+    Text,
+    /// Without time and place, for whoever adds them.
+    Plain,
+    /// One JSON object per line.
+    Json,
+}
+
+/// A text that is never printed.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Secret(pub String);
+
+impl Secret {
+    /// Whether one is set.
+    pub fn is_set(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// Its bytes.
+    pub fn bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.is_set() { "(set)" } else { "(none)" })
+    }
+}
+
+/// Why a node cannot start with these settings. One line; it names the key.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    /// The file cannot be read, or is no TOML.
+    #[error("{path}: {why}")]
+    File {
+        /// Which file.
+        path: String,
+        /// As the reader of files says it.
+        why: String,
+    },
+    /// There is no such key.
+    #[error("{key} ({origin}): unknown setting; config/default.toml lists all settings{}", hint(.near))]
+    UnknownKey {
+        /// As it was written.
+        key: String,
+        /// The file, the environment, or the flags.
+        origin: String,
+        /// A key that is spelled much like it.
+        near: Option<&'static str>,
+    },
+    /// The value cannot be read.
+    #[error("{key} = {value:?} ({origin}): {why}")]
+    BadValue {
+        /// Which key.
+        key: String,
+        /// As it was written; hidden when secret.
+        value: String,
+        /// The file, the environment, or the flags.
+        origin: String,
+        /// What is wanted.
+        why: String,
+    },
+    /// Values that can be read, and do not go together.
+    #[error("{keys}: {why}")]
+    Inconsistent {
+        /// The keys with their values.
+        keys: String,
+        /// Why they do not go together, and what would.
+        why: String,
+    },
+}
+
+fn hint(near: &Option<&'static str>) -> String {
+    near.map(|near| format!(" (did you mean {near}?)")).unwrap_or_default()
+}
+
+/// Where settings are looked for.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    /// A TOML file.
+    pub file: Option<PathBuf>,
+    /// Names and values to take for the environment; the process's own when none are given.
+    pub environment: Option<Vec<(String, String)>>,
+    /// Keys and values, as after `--set`; a later one overrules an earlier.
+    pub flags: Vec<(String, String)>,
+}
+
+impl Settings {
+    /// Reads all sources and checks what came of them.
+    ///
+    /// # Errors
+    /// When a source cannot be read, or says what cannot be meant.
+    pub fn load(sources: &Sources) -> Result<Self, SettingsError> {
+        load_with_warnings(sources, &mut Vec::new())
+    }
+
+    fn from_written(written: Vec<(String, Written)>, warnings: &mut Vec<String>) -> Result<Self, SettingsError> {
+        let mut settings = Self::default();
+        let mut said = Vec::new();
+        for (name, text) in written {
+            let key = keys().iter().find(|key| key.name == name).ok_or_else(|| SettingsError::UnknownKey {
+                near: keys::near(&name),
+                key: name.clone(),
+                origin: text.origin.clone(),
+            })?;
+            let bad = |why| {
+                let value = if key.secret { "(hidden)".to_owned() } else { text.written.clone() };
+                SettingsError::BadValue { key: name.clone(), value, origin: text.origin.clone(), why }
+            };
+            if text.is_list && !key.list {
+                return Err(bad("expected one value, not a list".into()));
+            }
+            // Unlike a password, a URL cannot begin or end with white space.
+            let written = if key.name == "archive.url" { text::clean(&text.written) } else { &text.written };
+            if key.secret && written.ends_with(['\r', '\n']) {
+                warnings.push(format!("{name} ({}) ends with a line break, which counts as part of it", text.origin));
+            }
+            (key.read)(&mut settings, written).map_err(bad)?;
+            said.push(key.name);
+        }
+        secret_files::read(&mut settings)?;
+        check::check(&settings, &said)?;
+        Ok(settings)
+    }
+
+    /// What the founder of a mesh lays down for all nodes.
+    pub fn mesh_settings(&self) -> MeshSettings {
+        MeshSettings {
+            ranges: self.mesh.ranges,
+            timing: self.timing(),
+            factor: self.replication.factor,
+            min_copies: self.replication.min_copies,
+            mode: self.replication.mode,
+            on_total_loss: self.replication.on_total_loss,
+            give_up: self.replication.give_up,
+            repair_after: self.replication.repair_after,
+            voters: self.election.voters,
+            node_expiry: self.times.node_expiry,
+            wait_for_members: self.archive.wait_for_members,
+            read_any: self.replication.read_any.then_some(Version(0)),
+            read_any_until: None,
+            pin_zero: self.databases.pin_zero,
+        }
+    }
+
+    /// What holds in a mesh, by the keys under which its founder set it: the other way round.
+    pub fn of_mesh(settings: &MeshSettings) -> Vec<(&'static str, String)> {
+        let mut all = Self::default();
+        all.mesh.ranges = settings.ranges;
+        all.times = TimeSettings {
+            failure_timeout: settings.timing.failure_timeout,
+            clock_drift: settings.timing.drift_ppm,
+            node_expiry: settings.node_expiry,
+        };
+        all.replication = ReplicationSettings {
+            factor: settings.factor,
+            min_copies: settings.min_copies,
+            mode: settings.mode,
+            read_any: settings.read_any.is_some(),
+            on_total_loss: settings.on_total_loss,
+            give_up: settings.give_up,
+            repair_after: settings.repair_after,
+        };
+        all.archive.wait_for_members = settings.wait_for_members;
+        all.databases.pin_zero = settings.pin_zero;
+        all.election.voters = settings.voters;
+        let shared = keys().iter().filter(|key| key.scope != Scope::Node);
+        shared.map(|key| (key.name, (key.show)(&all))).collect()
+    }
+
+    /// What this node was told and the mesh does not go by, since it was founded otherwise: key, what was said, what holds.
+    pub fn overruled(&self, settings: &MeshSettings) -> Vec<(&'static str, String, String)> {
+        let (own, usual) = (Self::of_mesh(&self.mesh_settings()), Self::of_mesh(&MeshSettings::default()));
+        let all = own.into_iter().zip(usual).zip(Self::of_mesh(settings));
+        let differs = all.filter(|((own, usual), holds)| own != usual && own != holds);
+        differs.map(|(((key, said), _), (_, holds))| (key, said, holds)).collect()
+    }
+
+    /// Whether no address of this host is known that other hosts could dial, though it listens at all it has.
+    pub fn is_out_of_reach(&self) -> bool {
+        address::is_out_of_reach(self.peer.listen, &self.peer.announce, &self.addresses().peer)
+    }
+
+    /// Whether there are nodes on other hosts: among those whom it is to join, or whom it knows.
+    pub fn has_others(&self, known: &[String]) -> bool {
+        self.mesh.join.iter().chain(known).any(|address| !address::is_this_host(address))
+    }
+
+    /// The times that follow from `failure_timeout`. A node goes by those of its mesh as soon as it has one.
+    pub fn timing(&self) -> Timing {
+        Timing { failure_timeout: self.times.failure_timeout, drift_ppm: self.times.clock_drift }
+    }
+
+    /// This node as it presents itself to a mesh.
+    pub fn candidate(&self, id: NodeId, incarnation: Incarnation) -> Candidate {
+        Candidate {
+            id,
+            incarnation,
+            name: self.name(id),
+            addresses: self.addresses(),
+            zone: self.node.zone.clone(),
+            // A witness holds nothing.
+            weight: if self.node.role == Role::Witness { 0 } else { self.node.weight },
+            role: self.node.role,
+            archives: self.archive.mode != ArchiveMode::Off && self.node.role == Role::Drone,
+            shares: self.archive.is_shared() && self.node.role == Role::Drone,
+        }
+    }
+
+    /// The name for people: as set, else the host's, else one made of the id.
+    pub fn name(&self, id: NodeId) -> String {
+        let host = || address::host_name().filter(|name| check::is_name(name));
+        let by_id = || format!("node-{:06x}", id.0 & 0xff_ffff);
+        if self.node.name.is_empty() { host().unwrap_or_else(by_id) } else { self.node.name.clone() }
+    }
+
+    /// Where others reach this node's doors: as announced, else where it listens, and where that is every address of the
+    /// host, the address from which the host would speak to others.
+    pub fn addresses(&self) -> Addresses {
+        let peer = peer_listen_address(self);
+        let announced = |listen, announce| address::announced(listen, announce, &self.mesh.join, peer.is_ipv6());
+        Addresses {
+            peer: announced(peer, &self.peer.announce),
+            client: announced(self.client.listen, &self.client.announce),
+            cluster: announced(self.cluster.listen, &self.cluster.announce),
+            console: announced(self.console.listen, &self.console.announce),
+        }
+    }
+
+    /// How many worker threads: as set, else one for each processor but one, which the control plane, the disk and the
+    /// kernel share. A command that crosses from one worker to another costs twice one that does not (measured on two
+    /// processors), so a small machine has a single worker.
+    pub fn workers(&self) -> usize {
+        let others = || std::thread::available_parallelism().map_or(1, |all| usize::from(all).saturating_sub(1).max(1));
+        self.node.workers.unwrap_or_else(others).min(check::MOST_WORKERS)
+    }
+
+    /// Every key with its value, as it could be written in a file; secrets are hidden.
+    pub fn entries(&self) -> Vec<(&'static str, String)> {
+        let shown = |key: &Key| if key.secret { "(hidden)".to_owned() } else { (key.show)(self) };
+        keys().iter().map(|key| (key.name, shown(key))).collect()
+    }
+}
+
+/// Like [`Settings::load`], and reports input that is valid but probably not what the user meant.
+pub fn load_with_warnings(sources: &Sources, warnings: &mut Vec<String>) -> Result<Settings, SettingsError> {
+    Settings::from_written(collect(sources, warnings)?, warnings)
+}
+
+/// Like [`load_with_warnings`]. It also returns the log format if other settings are wrong, so that the error can be logged in it.
+pub fn load_with_log_format(
+    sources: &Sources,
+    warnings: &mut Vec<String>,
+) -> (Result<Settings, SettingsError>, Option<LogFormat>) {
+    let written = collect(sources, warnings);
+    let format = match &written {
+        Ok(written) => log_format(written),
+        Err(_) => {
+            let without_file = Sources { file: None, ..sources.clone() };
+            collect(&without_file, &mut Vec::new()).ok().and_then(|written| log_format(&written))
+        }
+    };
+    (written.and_then(|written| Settings::from_written(written, warnings)), format)
+}
+
+/// `peer.listen`, with `0.0.0.0` widened to `[::]` if peers can reach this node only over IPv6.
+pub fn peer_listen_address(settings: &Settings) -> SocketAddr {
+    address::widened(settings.peer.listen, &settings.peer.announce, &settings.mesh.join)
+}
+
+/// A value as it was written, and where.
+struct Written {
+    written: String,
+    is_list: bool,
+    origin: String,
+}
+
+/// The values of one source, by their dotted names.
+#[derive(Clone, Debug)]
+struct Layer(Map<String, Value>);
+
+impl Source for Layer {
+    fn clone_into_box(&self) -> Box<dyn Source + Send + Sync> {
+        Box::new(self.clone())
+    }
+
+    fn collect(&self) -> Result<Map<String, Value>, ConfigError> {
+        Ok(self.0.clone())
+    }
+}
+
+/// The values of all sources, by key. A later source overrides an earlier one.
+fn collect(sources: &Sources, warnings: &mut Vec<String>) -> Result<Vec<(String, Written)>, SettingsError> {
+    let mut builder = Config::builder();
+    if let Some(path) = &sources.file {
+        builder = builder.add_source(Layer(file::read(path)?));
+    }
+    builder = builder.add_source(Layer(environment::read(sources.environment.as_deref(), warnings)?));
+    for (key, value) in &sources.flags {
+        builder = builder.set_override(key, value.as_str()).map_err(|_| SettingsError::UnknownKey {
+            key: key.clone(),
+            origin: "flags".into(),
+            near: keys::near(key),
+        })?;
+    }
+    let config =
+        builder.build().map_err(|error| SettingsError::File { path: "settings".into(), why: error.to_string() })?;
+    let mut found = Vec::new();
+    flatten(String::new(), config.cache, &mut found);
+    found.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(found)
+}
+
+fn log_format(written: &[(String, Written)]) -> Option<LogFormat> {
+    let key = keys().iter().find(|key| key.name == "log.format")?;
+    let (_, text) = written.iter().find(|(name, _)| name == key.name)?;
+    let mut settings = Settings::default();
+    (key.read)(&mut settings, &text.written).ok().map(|()| settings.log.format)
+}
+
+fn flatten(name: String, value: Value, found: &mut Vec<(String, Written)>) {
+    let origin = value.origin().unwrap_or("flags").to_owned();
+    let (written, is_list) = match value.kind {
+        ValueKind::Table(table) => {
+            for (key, value) in table {
+                let name = if name.is_empty() { key } else { format!("{name}.{key}") };
+                flatten(name, value, found);
+            }
+            return;
+        }
+        ValueKind::Array(values) => {
+            (values.iter().map(|value| value.kind.to_string()).collect::<Vec<_>>().join(","), true)
+        }
+        kind => (kind.to_string(), false),
+    };
+    found.push((name, Written { written, is_list, origin }));
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let statistics = Statistics::default();
+        let door = |port| DoorSettings { listen: on_all(port), announce: String::new() };
+        Self {
+            node: NodeSettings::default(),
+            client: ClientSettings::default(),
+            acl: AclSettings::default(),
+            sentinel: SentinelSettings::default(),
+            cluster: door(7234),
+            console: door(8234),
+            console_api: true,
+            // Without a secret the peer port is open to anyone, so it does not appear on a host's public IPv6 address unasked.
+            peer: DoorSettings { listen: (Ipv4Addr::UNSPECIFIED, 16234).into(), announce: String::new() },
+            tls: TlsSettings::default(),
+            mesh: MeshDoor::default(),
+            times: TimeSettings::default(),
+            replication: ReplicationSettings::default(),
+            databases: DatabaseSettings::default(),
+            memory: MemorySettings::default(),
+            archive: ArchiveSettings::default(),
+            placement: PlacementSettings { budget: 8 << 20 },
+            election: ElectionSettings::default(),
+            chaos: ChaosSettings::default(),
+            commandlog: (&statistics).into(),
+            latency: (&statistics).into(),
+            log: LogSettings::default(),
+        }
+    }
+}
+
+impl Default for NodeSettings {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            role: Role::Drone,
+            data_dir: "./keyval-data".into(),
+            zone: String::new(),
+            weight: 100,
+            workers: None,
+            on_term: OnTerm::Restart,
+            grace: Duration::from_secs(8),
+            rejoin_after_drop: false,
+            drained_file: None,
+        }
+    }
+}
+
+impl Default for ClientSettings {
+    fn default() -> Self {
+        Self {
+            listen: on_all(6234),
+            announce: String::new(),
+            park: Duration::from_millis(1500),
+            password: Secret::default(),
+            password_file: None,
+            protected: true,
+            max_clients: 10_000,
+            output_limit: 1 << 30,
+            query_limit: 1 << 30,
+            memory_limit: 2 << 30,
+            idle_timeout: None,
+        }
+    }
+}
+
+impl Default for MeshDoor {
+    fn default() -> Self {
+        Self {
+            join: Vec::new(),
+            found: false,
+            secret: Secret::default(),
+            secret_file: None,
+            ranges: MeshSettings::default().ranges,
+        }
+    }
+}
+
+impl Default for TimeSettings {
+    fn default() -> Self {
+        let Timing { failure_timeout, drift_ppm } = Timing::default();
+        Self { failure_timeout, clock_drift: drift_ppm, node_expiry: MeshSettings::default().node_expiry }
+    }
+}
+
+impl Default for ReplicationSettings {
+    fn default() -> Self {
+        let MeshSettings { factor, min_copies, mode, read_any, on_total_loss, give_up, repair_after, .. } =
+            MeshSettings::default();
+        Self { factor, min_copies, mode, read_any: read_any.is_some(), on_total_loss, give_up, repair_after }
+    }
+}
+
+impl ArchiveSettings {
+    /// Whether all drones keep what they hold in one place.
+    pub fn is_shared(&self) -> bool {
+        self.mode != ArchiveMode::Off && !self.url.0.is_empty()
+    }
+}
+
+impl Default for ArchiveSettings {
+    fn default() -> Self {
+        let wait_for_members = MeshSettings::default().wait_for_members;
+        Self {
+            mode: ArchiveMode::Behind,
+            url: Secret::default(),
+            url_file: None,
+            window: Duration::from_millis(200),
+            wait_for_members,
+        }
+    }
+}
+
+impl Default for ElectionSettings {
+    fn default() -> Self {
+        Self { voters: MeshSettings::default().voters }
+    }
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        Self { level: "info".into(), format: LogFormat::Text }
+    }
+}
+
+fn on_all(port: u16) -> SocketAddr {
+    (Ipv6Addr::UNSPECIFIED, port).into()
+}
+
+#[cfg(test)]
+mod tests;

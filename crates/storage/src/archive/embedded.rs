@@ -1,0 +1,383 @@
+//! The archive in a file beside the node: what a copy was when it was last folded, and behind it what was appended since.
+//!
+//! An append is one transaction of a few large values, however many ranges it speaks of, and no key has an entry of its own: hundreds of
+//! thousands of small changes a second cost as many bytes, and little more. Each range has a *base*, each of its keys once, and
+//! a *tail*, its pieces of the log. [`Archive::compact`] folds tails into their bases before they outgrow them, so reading a copy never
+//! takes much more than its size. This is a log-structured merge (O'Neil et al. 1996) of two levels, a tree for each range.
+//!
+//! What is small, as when somebody waits for each write, is noted beside the store first (`pad`), with one sync. The changes of what is large
+//! lie beside it for good (`annex`).
+//!
+//! Whatever is read has a checksum: a byte that is not what was written costs one range, until that begins anew, and no other (two bytes of
+//! the pad may cost all).
+//! Where the store itself fails it is opened again with the next request, and read through an `overlay` until a write succeeds.
+//! `reclaim` returns space when the node is quiet. Why this shape, and what it costs:
+//! docs/decisions/0008-archive-engine.md.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use redb::{Database, DatabaseError};
+
+use super::{Archive, ArchiveError, Volume};
+use crate::doubt;
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::Change;
+use keyval_messages::changes;
+use keyval_types::{Epoch, RangeId};
+
+mod annex;
+mod beside;
+mod fold;
+mod held;
+mod newest;
+mod noted;
+mod opened;
+mod overlay;
+mod pad;
+mod reclaim;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use beside::Beside;
+use held::Held;
+use opened::Opened;
+use overlay::Overlay;
+use store::{Fault, Files, Opener, Readers, Reading};
+
+/// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest. Folding fills it.
+const CACHE_BYTES: usize = 8 << 20;
+
+/// How much is done and written at a time, in bytes but for the last.
+#[derive(Clone, Copy, Debug)]
+struct Sizes {
+    /// How long a sheet of the log becomes. Shorter ones cost more to write, longer ones more to read for one range's sake.
+    sheet: usize,
+    /// How long a piece of a base becomes.
+    piece: usize,
+    /// No tail is folded for its own sake before it is longer.
+    tail: u64,
+    /// How much of a tail is folded at once, or as much as the range holds: so much memory it takes.
+    fold: u64,
+    /// Nor is what is oldest in the log before that is longer.
+    log: u64,
+    /// How much a step of folding reads.
+    step: usize,
+    /// How many values a step deletes, at least while there are as many.
+    sweep: u64,
+    /// How long the pad is. Whoever writes while the store takes what stands there waits for it: a few milliseconds for this much.
+    pad: usize,
+    /// What changes more is not noted there, but goes to the store at once.
+    note: usize,
+    /// What changes more lies in the annex, which is worth one more sync then.
+    annex: usize,
+}
+
+/// Sheets and pieces fill a page of the store, with what it notes beside them.
+const USUAL: Sizes = Sizes {
+    sheet: (16 << 10) - 64,
+    piece: (64 << 10) - 64,
+    tail: 16 << 20,
+    fold: 64 << 20,
+    log: 64 << 20,
+    step: 4 << 20,
+    sweep: 1024,
+    pad: 1 << 20,
+    note: 32 << 10,
+    annex: 64 << 10,
+};
+
+/// An archive in a directory. No other process can open it meanwhile.
+pub struct Embedded {
+    place: String,
+    open: Opener,
+    /// Opens the same files without writing to them.
+    open_overlay: Option<Opener>,
+    sizes: Sizes,
+    readers: Readers,
+    state: Mutex<State>,
+}
+
+/// At most one of the two stores is open.
+#[derive(Default)]
+struct State {
+    opened: Option<Opened>,
+    overlay: Option<Opened>,
+    /// The last failure of the disk, until an append succeeds.
+    failure: Option<ArchiveError>,
+    /// The size of the data in memory, if it was reported.
+    live_bytes: Option<u64>,
+}
+
+impl Embedded {
+    /// The store's file in the archive's directory.
+    pub const FILE: &str = "archive.redb";
+
+    /// The pad's, beside it.
+    pub const PAD: &str = "archive.pad";
+
+    /// That of the annex.
+    pub const ANNEX: &str = "archive.annex";
+
+    /// All its files. The store's comes last: who removes them in this order leaves none of the others without it.
+    pub const FILES: [&str; 3] = [Self::PAD, Self::ANNEX, Self::FILE];
+
+    /// Opens the archive in a directory, or makes both.
+    ///
+    /// # Errors
+    /// When the directory cannot be used, or what it holds cannot be believed.
+    pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
+        let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
+        create_files(directory)
+            .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
+        match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
+            // Who ended while it made its first archive has kept nothing in it.
+            Err(ArchiveError::Ruined { .. }) if doubt::is_unfinished(&path) => {
+                fs::remove_file(&path)
+                    .map_err(|error| ArchiveError::Unavailable { place, cause: store::io_cause(&error) })?;
+                Self::open(directory)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost. On a full or read-only disk it
+    /// can be read, and appends fail until the disk recovers.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`], and when its store is missing or has nothing in it.
+    pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
+        let what = match Self::is_in(directory) {
+            false => "is missing",
+            true if doubt::is_unfinished(&directory.join(Self::FILE)) => "is empty",
+            true => {
+                // An older format lacks some of the files. If they cannot be created, opening them reports the error.
+                let _ = create_files(directory);
+                return Self::in_directory(directory).probe(|archive| archive.readable(|_| Ok(())));
+            }
+        };
+        Err(ArchiveError::Ruined { place: directory.display().to_string(), what: format!("{} {what}", Self::FILE) })
+    }
+
+    /// Whether a directory has an archive.
+    pub fn is_in(directory: &Path) -> bool {
+        directory.join(Self::FILE).exists()
+    }
+
+    fn in_directory(directory: &Path) -> Self {
+        let (writable, read_only) = (directory.to_owned(), directory.to_owned());
+        let archive = Self::new(directory.display().to_string(), USUAL, Box::new(move || open_files(&writable)));
+        Self { open_overlay: Some(Box::new(move || open_overlays(&read_only))), ..archive }
+    }
+
+    fn new(place: String, sizes: Sizes, open: Opener) -> Self {
+        Self { place, open, open_overlay: None, sizes, readers: Readers::default(), state: Mutex::default() }
+    }
+
+    #[cfg(test)]
+    fn over(place: String, sizes: Sizes, open: Opener) -> Result<Self, ArchiveError> {
+        Self::new(place, sizes, open).probe(|archive| archive.with(|_| Ok(())))
+    }
+
+    /// Makes the first access, during which a panic of redb means that the file is damaged.
+    fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
+        let ruined = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
+        doubt::doubting(&ruined, || access(&self)).unwrap_or(Err(ruined.clone()))?;
+        Ok(self)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        // The state changes in single steps, each after the disk has.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `work` on the writable store, which is opened again after a failure.
+    fn with<T>(&self, work: impl FnOnce(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+        self.with_locked(&mut self.state(), work)
+    }
+
+    fn with_locked<T>(
+        &self,
+        state: &mut State,
+        work: impl FnOnce(&mut Opened) -> Result<T, Fault>,
+    ) -> Result<T, ArchiveError> {
+        // The files must not change under the readers of an overlay.
+        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.are_there()) {
+            return Err(failure.clone());
+        }
+        state.overlay = None;
+        let result = self.open_in(&mut state.opened, &self.open).and_then(work);
+        result.map_err(|fault| self.record_fault(state, fault))
+    }
+
+    /// Runs `work`, which only reads, on a store that includes the write-ahead log. While writes fail, that is an overlay.
+    fn readable<T>(&self, work: impl Fn(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+        let state = &mut *self.state();
+        let settled = |opened: &mut Opened| opened.settle().and_then(|()| work(opened));
+        let Some(open_overlay) = &self.open_overlay else { return self.with_locked(state, settled) };
+        if state.failure.is_none() {
+            match self.with_locked(state, settled) {
+                Err(ArchiveError::Unavailable { .. }) => {}
+                result => return result,
+            }
+        }
+        state.opened = None;
+        let result = self.open_in(&mut state.overlay, open_overlay).and_then(work);
+        result.map_err(|fault| self.record_fault(state, fault))
+    }
+
+    fn open_in<'a>(&self, slot: &'a mut Option<Opened>, open: &Opener) -> Result<&'a mut Opened, Fault> {
+        match slot {
+            Some(opened) => Ok(opened),
+            None => {
+                let files = store::open(&self.place, open).map_err(Fault::Refused)?;
+                Ok(slot.insert(Opened::new(files, self.readers.clone(), self.sizes)?))
+            }
+        }
+    }
+
+    fn record_fault(&self, state: &mut State, fault: Fault) -> ArchiveError {
+        let error = match fault {
+            Fault::Refused(error) => error,
+            Fault::Store(error) => {
+                state.opened = None;
+                // redb refuses further reads after an I/O error.
+                state.overlay.take_if(|_| !self.readers.are_there());
+                store::store_error(&self.place, &error)
+            }
+        };
+        if let ArchiveError::Unavailable { .. } = error {
+            state.failure = Some(error.clone());
+        }
+        error
+    }
+
+    fn metadata(&self, file: &str) -> io::Result<fs::Metadata> {
+        Path::new(&self.place).join(file).metadata()
+    }
+
+    fn read_held(
+        &self,
+        range: RangeId,
+        held: &Held,
+        reading: &Reading,
+        each: &mut dyn FnMut(Vec<Change>),
+    ) -> Result<Archived, ArchiveError> {
+        if let Some(what) = &held.damage {
+            return Err(ArchiveError::Damaged { range, what: what.clone() });
+        }
+        let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
+        let base = (held.base.first..held.base.end).map(|number| reading.base(range, number));
+        let tail = held.tail.iter().filter(|place| place.length > 0).map(|place| reading.piece(range, *place));
+        base.chain(tail)
+            .try_for_each(|text| changes::read_all(text?).map(&mut *each).map_err(|what| store::damaged(range, what)))
+            // A store that cannot be read is opened again, whoever finds out.
+            .map_err(|fault| self.record_fault(&mut self.state(), fault))?;
+        Ok(copy)
+    }
+}
+
+/// Creates the missing files, and makes their names durable.
+fn create_files(directory: &Path) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
+        Beside::open(&directory.join(file))?;
+    }
+    File::open(directory)?.sync_all()
+}
+
+fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
+    let pad = Beside::open_direct(&directory.join(Embedded::PAD))?;
+    let annex = Beside::open(&directory.join(Embedded::ANNEX))?;
+    Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+}
+
+fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
+    let overlay = |file| Beside::open_read_only(&directory.join(file)).and_then(Overlay::new);
+    let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
+    Ok(Files { store, pad: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
+}
+
+impl Archive for Embedded {
+    fn append(&self, records: &[Record]) -> Result<(), ArchiveError> {
+        if records.is_empty() {
+            return Ok(());
+        }
+        let state = &mut *self.state();
+        self.with_locked(state, |opened| opened.append(records))?;
+        state.failure = None;
+        Ok(())
+    }
+
+    fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
+        self.readable(|opened| {
+            Ok(opened.ranges().iter().filter_map(|(range, held)| Some((range, held.copy?))).collect())
+        })
+    }
+
+    fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
+        let (held, reading) = self.readable(|opened| {
+            let held = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
+            Ok((held.clone(), opened.reading()?))
+        })?;
+        self.read_held(range, &held, &reading, each)
+    }
+
+    fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError> {
+        self.with(|opened| opened.fence(range, epoch))
+    }
+
+    fn compact(&self, busy: bool) -> Result<bool, ArchiveError> {
+        let state = &mut *self.state();
+        let live_bytes = state.live_bytes;
+        self.with_locked(state, |opened| {
+            let more = opened.compact(busy, live_bytes)?;
+            if !more && !busy {
+                opened.shrink(|| self.metadata(Self::FILE).map_or(0, |file| file.blocks() * 512))?;
+            }
+            Ok(more)
+        })
+    }
+
+    fn compaction_step_bytes(&self, busy: bool) -> usize {
+        self.state().opened.as_ref().map_or(0, |opened| opened.step_bytes(busy))
+    }
+
+    fn set_live_bytes(&self, bytes: u64) {
+        self.state().live_bytes = Some(bytes);
+    }
+
+    fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError> {
+        let ranges: Vec<RangeId> =
+            self.readable(|opened| Ok(opened.ranges().iter().map(|(range, _)| range).collect()))?;
+        let mut damaged = Vec::new();
+        for range in ranges {
+            match self.read(range, &mut |_| ()) {
+                // Not held, or not any more.
+                Ok(_) | Err(ArchiveError::Missing(_)) => {}
+                Err(ArchiveError::Damaged { what, .. }) => damaged.push((range, what)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(damaged)
+    }
+
+    fn volume(&self) -> Volume {
+        let length = |file| self.metadata(file).map_or(0, |file| file.len());
+        let unfolded = self.with(|opened| Ok(opened.unfolded()));
+        Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
+    }
+}
+
+impl fmt::Debug for Embedded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Embedded").field("place", &self.place).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,574 @@
+//! What only an archive on a disk can do: outlive its process, fail, and be damaged.
+
+use bytes::Bytes;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use redb::{ReadableTable, TableDefinition};
+
+use super::super::tests::{A, B, Content, any_change, copy, put, read, record, string};
+use super::super::{Memory, piece};
+use super::*;
+use crate::disk::Disk;
+use keyval_messages::chain::Value;
+
+mod annex;
+mod format;
+mod full_disk;
+mod reclaim;
+
+/// So little at a time that a few keys show what millions do. The pad has room for five notes.
+const SMALL: Sizes = Sizes {
+    sheet: 150,
+    piece: 200,
+    tail: 300,
+    fold: 100,
+    log: 1000,
+    step: 400,
+    sweep: 3,
+    pad: 10 << 12,
+    note: 300,
+    annex: 250,
+};
+
+impl Disk {
+    /// The store alone has all.
+    fn open(&self) -> Result<Embedded, ArchiveError> {
+        let disk = self.clone();
+        let open = move || {
+            let store = Database::builder().create_with_backend(disk.clone())?;
+            Ok(store::Files { store, pad: None, annex: Arc::new(Disk::default()) })
+        };
+        Embedded::over("made up".into(), Sizes { annex: usize::MAX, ..SMALL }, Box::new(open))
+    }
+}
+
+/// The files of an archive.
+#[derive(Clone, Debug, Default)]
+struct Files {
+    store: Disk,
+    pad: Disk,
+    annex: Disk,
+}
+
+impl Files {
+    fn open(&self) -> Result<Embedded, ArchiveError> {
+        let Self { store, pad, annex } = self.clone();
+        let open = move || {
+            let store = Database::builder().create_with_backend(store.clone())?;
+            Ok(store::Files { store, pad: Some(Box::new(pad.clone())), annex: Arc::new(annex.clone()) })
+        };
+        Embedded::over("made up".into(), SMALL, Box::new(open))
+    }
+
+    fn after_power_loss(&self, random: &mut ChaCha8Rng) -> Self {
+        let store = self.store.after_power_loss(random);
+        let [pad, annex] = [&self.pad, &self.annex].map(|file| file.after_power_loss(random).beside(&store));
+        Self { store, pad, annex }
+    }
+
+    /// Others, that have the same.
+    fn copied(&self) -> Self {
+        let [store, pad, annex] = [&self.store, &self.pad, &self.annex].map(|file| Disk::with(file.bytes()));
+        Self { store, pad, annex }
+    }
+}
+
+fn settled(archive: &Embedded) {
+    while archive.compact(false).expect("works") {}
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Append(Vec<(u16, Option<u64>, Vec<Change>)>),
+    Fence(u16, u64),
+    Compact(bool),
+    Look,
+    Reopen,
+    LosePower(u64),
+}
+
+fn any_step() -> impl Strategy<Value = Step> {
+    let copy = prop_oneof![1 => Just(None), 9 => (0..3_u64).prop_map(Some)];
+    let records = vec((0..4_u16, copy, vec(any_change(), 0..25)), 0..5);
+    prop_oneof![
+        10 => records.prop_map(Step::Append),
+        1 => (0..4_u16, 0..3_u64).prop_map(|(range, epoch)| Step::Fence(range, epoch)),
+        8 => any::<bool>().prop_map(Step::Compact),
+        4 => Just(Step::Look),
+        1 => Just(Step::Reopen),
+        1 => any::<u64>().prop_map(Step::LosePower),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+
+    /// Whatever is folded when, and however often it is opened again.
+    #[test]
+    fn it_holds_what_a_map_holds(steps in vec(any_step(), 0..40)) {
+        let (mut files, model) = (Files::default(), Memory::default());
+        let mut archive = files.open().expect("opens");
+        for (number, step) in steps.into_iter().enumerate() {
+            match step {
+                Step::Append(records) => {
+                    let records: Vec<Record> = records.into_iter().map(|(range, epoch, changes)| {
+                        let copy = epoch.map(|epoch| copy(epoch, number as u64));
+                        Record { range: RangeId(range), copy, changes: changes.into() }
+                    }).collect();
+                    prop_assert_eq!(archive.append(&records), model.append(&records));
+                }
+                Step::Fence(range, epoch) => {
+                    archive.fence(RangeId(range), Epoch(epoch)).expect("works");
+                    model.fence(RangeId(range), Epoch(epoch)).expect("works");
+                }
+                Step::Compact(busy) => drop(archive.compact(busy).expect("works")),
+                // What was noted is read with the rest, and comes to the store by it.
+                Step::Look => {
+                    prop_assert_eq!(archive.ranges(), model.ranges());
+                    for range in (0..4).map(RangeId) {
+                        prop_assert_eq!(read(&archive, range), read(&model, range));
+                    }
+                }
+                Step::Reopen => {
+                    drop(archive);
+                    archive = files.open().expect("opens again");
+                }
+                Step::LosePower(seed) => {
+                    files = files.after_power_loss(&mut ChaCha8Rng::seed_from_u64(seed));
+                    archive = files.open().expect("opens again");
+                }
+            }
+        }
+        settled(&archive);
+        for range in (0..4).map(RangeId) {
+            prop_assert_eq!(read(&archive, range), read(&model, range));
+        }
+    }
+}
+
+/// An archive is kept on one disk until the power goes off, again and again. What was answered is there afterwards, and what was being
+/// appended is there whole or not at all.
+#[test]
+fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
+    let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
+    for seed in 0..200 {
+        let random = &mut ChaCha8Rng::seed_from_u64(seed);
+        let (mut files, mut known, mut under_way) = (Files::default(), Vec::new(), Vec::new());
+        (files.pad, files.annex) = (files.pad.beside(&files.store), files.annex.beside(&files.store));
+        for life in 0..6 {
+            files.store.lose_power_after(random.gen_range(0..if life == 0 { 10 } else { 150 }));
+            match files.open().and_then(|archive| Ok((contents(&archive)?, archive))) {
+                Ok((found, archive)) => {
+                    let with = contents(&model(&known, &under_way)).expect("works");
+                    let without = contents(&model(&known, &[])).expect("works");
+                    assert!(found == without || found == with, "seed {seed}, life {life}: not all of {under_way:?}");
+                    if found == with {
+                        whole += 1
+                    } else {
+                        gone += 1
+                    }
+                    if found == with {
+                        known.append(&mut under_way);
+                    }
+                    under_way = live(&archive, &mut known, random);
+                }
+                // The power went off while it started.
+                Err(ArchiveError::Unavailable { .. }) => {}
+                // ... while it started for the first time, and before: a file in which nothing was ever written is no obstacle.
+                Err(ArchiveError::Ruined { .. }) if known.is_empty() => {
+                    let directory = tempfile::tempdir().expect("a directory");
+                    fs::write(directory.path().join(Embedded::FILE), files.store.bytes()).expect("works");
+                    assert_eq!(Embedded::open(directory.path()).expect("opens").ranges(), Ok(BTreeMap::new()));
+                    (files, unfinished) = (Files::default(), unfinished + 1);
+                }
+                Err(error) => panic!("seed {seed}, life {life}: {error}"),
+            }
+            files = files.after_power_loss(random);
+        }
+    }
+    assert!(
+        whole > 50 && gone > 50 && unfinished > 0,
+        "{whole} were there, {gone} were not, {unfinished} had no archive"
+    );
+}
+
+/// What a map holds after these records and those.
+fn model(known: &[Record], more: &[Record]) -> Memory {
+    let model = Memory::default();
+    model.append(known).and_then(|()| model.append(more)).expect("works");
+    model
+}
+
+fn contents(archive: &dyn Archive) -> Result<BTreeMap<RangeId, (Archived, Content)>, ArchiveError> {
+    archive.ranges()?.into_keys().map(|range| Ok((range, read(archive, range)?))).collect()
+}
+
+/// Appends and folds for as long as the disk takes it. Gives what was not answered.
+fn live(archive: &Embedded, known: &mut Vec<Record>, random: &mut ChaCha8Rng) -> Vec<Record> {
+    loop {
+        let number = known.len() as u64 + 1;
+        let mut records = Vec::new();
+        for range in [A, B] {
+            let keys = (0..random.gen_range(0..15)).map(|_| random.gen_range(0..40).to_string());
+            let changes: Vec<Change> = keys.map(|key| put(&key, &number.to_string())).collect();
+            records.push(record(range, copy(1, number), &changes));
+        }
+        if archive.append(&records).is_err() {
+            return records;
+        }
+        known.extend(records);
+        if archive.compact(random.gen_bool(0.5)).is_err() {
+            return Vec::new();
+        }
+    }
+}
+
+/// Two ranges that are folded and have a tail behind it, and a third without a base.
+fn filled(disk: &Disk) -> Vec<(RangeId, Content)> {
+    let archive = disk.open().expect("opens");
+    let keys = |from: u32, to| (from..to).map(|n| put(&format!("{n:03}"), "of ten bytes")).collect::<Vec<Change>>();
+    for n in 0..6 {
+        let records = [A, B].map(|range| record(range, copy(1, n), &keys(n as u32 * 5, n as u32 * 5 + 20)));
+        archive.append(&records).expect("works");
+    }
+    settled(&archive);
+    archive.append(&[A, B, RangeId(7)].map(|range| record(range, copy(1, 9), &keys(3, 6)))).expect("works");
+    [A, B, RangeId(7)].map(|range| (range, read(&archive, range).expect("whole").1)).into()
+}
+
+#[test]
+fn a_changed_byte_costs_one_range_and_is_named() {
+    let disk = Disk::default();
+    let whole = filled(&disk);
+    let mut kinds = [0, 0, 0];
+    for (kind, table) in ["bases", "log", "entries"].into_iter().enumerate() {
+        for victim in 0.. {
+            let disk = Disk::with(disk.bytes());
+            let Some(()) = flip(&disk, table, victim) else { break };
+            let archive = disk.open().expect("opens");
+            let damaged = archive.check().expect("can be read");
+            // News are there twice. An entry or a piece is of one range; a small sheet is of one or two.
+            assert!(damaged.len() <= 2, "{table} {victim}: {damaged:?}");
+            kinds[kind] += damaged.len();
+            for (range, content) in &whole {
+                match read(&archive, *range) {
+                    Ok((_, read)) => assert_eq!(read, *content),
+                    Err(ArchiveError::Damaged { range, what }) => assert!(damaged.contains(&(range, what))),
+                    Err(error) => panic!("{table} {victim}: {error}"),
+                }
+            }
+            goes_on(&disk, archive, &damaged);
+        }
+    }
+    assert!(kinds.iter().all(|damaged| *damaged > 0), "{kinds:?}");
+}
+
+/// Whichever bit is flipped of a page with changes, or of its keys: a copy is as it was written, or is said to be damaged. (Other
+/// pages the library believes so firmly that it may end the process.)
+#[test]
+fn a_flipped_bit_of_the_file_gives_no_other_copy() {
+    let disk = Disk::default();
+    let (whole, bytes) = (filled(&disk), disk.bytes());
+    let has_changes = |page: &[u8]| page.windows(12).any(|text| text == b"of ten bytes");
+    let pages: Vec<bool> = bytes.chunks(4096).map(has_changes).collect();
+    let used: Vec<usize> = (0..bytes.len()).filter(|place| bytes[*place] != 0 && pages[place / 4096]).collect();
+    let mut found = 0;
+    for place in used.iter().step_by(used.len() / 500 + 1) {
+        let mut flipped = bytes.clone();
+        flipped[*place] ^= 1 << (place % 8);
+        let archive = match Disk::with(flipped).open() {
+            Ok(archive) => archive,
+            Err(ArchiveError::Ruined { .. } | ArchiveError::OtherFormat { .. }) => {
+                found += 1;
+                continue;
+            }
+            Err(error) => panic!("byte {place}: {error}"),
+        };
+        for (range, content) in &whole {
+            match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| read(&archive, *range))) {
+                Ok(Ok((_, read))) => assert_eq!(read, *content, "byte {place}"),
+                // An assertion of the library ends who reads, seldom: then nothing is read either.
+                Err(_) | Ok(Err(ArchiveError::Damaged { .. } | ArchiveError::Ruined { .. })) => found += 1,
+                Ok(Err(error)) => panic!("byte {place}: {error}"),
+            }
+        }
+        // What the library asserts of such a file when it closes it comes too late to harm anybody.
+        let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(archive)));
+    }
+    assert!(found > 10, "{found}");
+}
+
+/// What is damaged is whole again once it began anew, and what is not goes on.
+fn goes_on(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
+    for range in [A, B, RangeId(7)] {
+        // What is known to be lost is not added to; some is found only when it is read.
+        match archive.append(&[record(range, copy(2, 1), &[put("more", "1")])]) {
+            Err(ArchiveError::Damaged { range: lost, .. }) => assert!(damaged.iter().any(|(range, _)| *range == lost)),
+            appended => appended.expect("works"),
+        }
+    }
+    for _ in 0..50 {
+        let _ = archive.compact(false);
+    }
+    let names = |archive: &Embedded| archive.check().expect("can be read").into_iter().map(|(range, _)| range);
+    assert!(names(&archive).eq(damaged.iter().map(|(range, _)| *range)), "what is damaged does not heal by itself");
+    let anew: Vec<Record> =
+        damaged.iter().map(|(range, _)| record(*range, copy(2, 2), &[Change::Clear, put("anew", "1")])).collect();
+    archive.append(&anew).expect("works");
+    for archive in [archive, disk.open().expect("opens again")] {
+        settled(&archive);
+        assert_eq!(archive.check(), Ok(Vec::new()));
+        for (range, _) in damaged {
+            assert_eq!(read(&archive, *range).expect("whole").1.len(), 1);
+        }
+    }
+}
+
+/// Changes a byte in the middle of one value of a table, if there are so many.
+fn flip(disk: &Disk, table: &str, victim: usize) -> Option<()> {
+    let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
+    let numbers = |table| TableDefinition::<u64, &[u8]>::new(table);
+    let flipped = |value: &[u8]| {
+        let mut value = value.to_vec();
+        let middle = value.len() / 2;
+        value[middle] ^= 4;
+        value
+    };
+    let transaction = store.begin_write().expect("works");
+    if table == "entries" {
+        let mut entries = transaction.open_table(TableDefinition::<u16, &[u8]>::new(table)).expect("there");
+        let entry = entries.iter().expect("works").nth(victim)?.expect("works");
+        let (range, value) = (entry.0.value(), flipped(entry.1.value()));
+        drop(entry);
+        entries.insert(range, value.as_slice()).expect("works");
+    } else {
+        let mut values = transaction.open_table(numbers(table)).expect("there");
+        let entry = values.iter().expect("works").nth(victim)?.expect("works");
+        let (number, value) = (entry.0.value(), flipped(entry.1.value()));
+        drop(entry);
+        values.insert(number, value.as_slice()).expect("works");
+    }
+    transaction.commit().expect("works");
+    Some(())
+}
+
+#[test]
+fn a_full_disk_is_said_and_forgiven() {
+    let disk = Disk::default();
+    let archive = disk.open().expect("opens");
+    archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).expect("works");
+    disk.fill(true);
+    for _ in 0..3 {
+        let error = archive.append(&[record(A, copy(1, 2), &[put("a", "2")])]).expect_err("there is no room");
+        let ArchiveError::Unavailable { place, cause } = error else { panic!("{error}") };
+        assert!(place == "made up" && cause.contains("full") && cause.contains("free some space"), "{cause}");
+    }
+    disk.fill(false);
+    assert_eq!(read(&archive, A).expect("whole").0, copy(1, 1));
+    archive.append(&[record(A, copy(1, 2), &[put("a", "2")])]).expect("works again");
+    assert_eq!(read(&archive, A).expect("whole").0, copy(1, 2));
+}
+
+#[test]
+fn it_is_on_disk_and_nobody_elses() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let place = directory.path().join("deep").join("archive");
+    let archive = Embedded::open(&place).expect("opens");
+    archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).expect("works");
+    assert!(matches!(Embedded::open(&place), Err(ArchiveError::InUse { .. })));
+    let Volume { stored, unfolded } = archive.volume();
+    assert!(stored > unfolded && unfolded > 0);
+    drop(archive);
+    assert_eq!(read(&Embedded::open(&place).expect("opens again"), A).expect("whole").0, copy(1, 1));
+    fs::write(place.join(Embedded::FILE), "something else").expect("works");
+    assert!(matches!(Embedded::open(&place), Err(ArchiveError::Ruined { .. })));
+    assert!(matches!(Embedded::open(&place.join(Embedded::FILE)), Err(ArchiveError::Unavailable { .. })));
+}
+
+/// Such keys can be made: their first bytes take away what the hash makes of the next ones.
+#[test]
+fn keys_with_one_hash_are_folded_like_others() {
+    let key =
+        |n: u64| Bytes::from([&0xb8fe_6c39_23a4_4bbe_u64.to_be_bytes()[..], &n.to_le_bytes(), &[b'.'; 16]].concat());
+    assert_eq!(newest::hash(&key(1)), newest::hash(&key(2)));
+    let (archive, model) = (Disk::default().open().expect("opens"), Memory::default());
+    let random = &mut ChaCha8Rng::seed_from_u64(1);
+    for round in 0..40 {
+        let changes: Vec<Change> = (0..20)
+            .map(|_| match (key(random.gen_range(0..60)), random.gen_range(0..4)) {
+                (key, 0) => Change::Delete(key),
+                (key, 1) => Change::Expire(key, Some(round)),
+                (key, _) => Change::Put(key, Value { data: Bytes::from(round.to_string()), expires_ms: None }),
+            })
+            .collect();
+        let records = [record(A, copy(1, round), &changes)];
+        archive.append(&records).and_then(|()| model.append(&records)).expect("works");
+        archive.compact(false).expect("works");
+        assert_eq!(read(&archive, A), read(&model, A), "{round}");
+    }
+    settled(&archive);
+    assert_eq!(read(&archive, A), read(&model, A));
+}
+
+/// As an archive was written before its keys were in the order of their hashes.
+fn write_as_before(disk: &Disk) {
+    let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
+    let reading = Reading::new(&store, Arc::new(Disk::default()), &Readers::default()).expect("works");
+    let transaction = store.begin_write().expect("works");
+    let mut entries = transaction.open_table(store::ENTRIES).expect("there");
+    let mut bases = transaction.open_table(store::BASES).expect("there");
+    for range in [A, B] {
+        let text = entries.get(range.0).expect("works").expect("there").value().to_vec();
+        let mut held = Held::read(piece::unseal(&text, range, 0).expect("whole").to_vec().into()).expect("an entry");
+        let pieces = held.base.first..held.base.end;
+        let mut keys: Vec<Change> = pieces
+            .clone()
+            .flat_map(|number| changes::read_all(reading.base(range, number).expect("whole")).expect("changes"))
+            .collect();
+        keys.sort_by_key(|change| format!("{change:?}"));
+        let mut sheets = piece::Sheets::new(held.base.first, SMALL.piece);
+        sheets.turn_to(range);
+        keys.iter().for_each(|change| sheets.push(change));
+        pieces.for_each(|number| drop(bases.remove(number).expect("works")));
+        held.base.end = sheets.close();
+        sheets
+            .take_full()
+            .iter()
+            .for_each(|(number, piece)| drop(bases.insert(number, piece.as_slice()).expect("works")));
+        let mut text = piece::begin();
+        held.write(&mut text, held.base, 0);
+        text.pop();
+        piece::seal(&mut text, range, 0);
+        entries.insert(range.0, text.as_slice()).expect("works");
+    }
+    drop((entries, bases));
+    transaction.open_table(store::META).expect("there").insert("format", 2).expect("works");
+    transaction.commit().expect("works");
+}
+
+#[test]
+fn an_archive_of_the_form_before_is_read_and_folded() {
+    let disk = Disk::default();
+    let whole = filled(&disk);
+    write_as_before(&disk);
+    let archive = disk.open().expect("opens");
+    let is_whole =
+        |archive: &Embedded| whole.iter().all(|(range, content)| read(archive, *range).expect("whole").1 == *content);
+    assert!(is_whole(&archive));
+    for n in 0..20 {
+        archive.append(&[A, B].map(|range| record(range, copy(2, n), &[put("003", "of ten bytes")]))).expect("works");
+        settled(&archive);
+        assert!(is_whole(&archive), "{n}");
+    }
+    let is_old = |archive: &Embedded| archive.with(|opened| Ok(opened.ranges().values().any(|held| held.base.is_old)));
+    assert_eq!(is_old(&archive), Ok(false), "they were folded");
+    drop(archive);
+    assert_eq!(is_old(&disk.open().expect("opens again")), Ok(false));
+}
+
+#[test]
+fn another_form_is_left_alone() {
+    let disk = Disk::default();
+    filled(&disk);
+    let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
+    let transaction = store.begin_write().expect("works");
+    transaction.open_table(store::META).expect("there").insert("format", 99).expect("works");
+    transaction.commit().expect("works");
+    drop(store);
+    let error = disk.open().expect_err("it cannot be read");
+    assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 6 });
+}
+
+/// An archive whose last appends stand in the pad, and what it holds.
+fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
+    let archive = files.open().expect("opens");
+    archive.append(&[A, B].map(|range| record(range, copy(1, 1), &[put("a", "old")]))).expect("works");
+    settled(&archive);
+    for n in 2..6 {
+        archive.append(&[A, B].map(|range| record(range, copy(1, n), &[put("a", "new")]))).expect("works");
+    }
+    drop(archive);
+    let copy = files.copied();
+    contents(&copy.open().expect("opens")).expect("works")
+}
+
+#[test]
+fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
+    let files = Files::default();
+    let (held, pad) = (noted(&files), files.pad.bytes());
+    assert_eq!((held[&A].0, &string(&held[&A].1, "a")[..]), (copy(1, 5), &b"new"[..]));
+    let open = |pad: Vec<u8>| Files { pad: Disk::with(pad), ..files.copied() }.open();
+    let written: Vec<usize> = (0..pad.len()).filter(|place| pad[*place] != 0).collect();
+    let (mut last, mut lost) = (0, 0);
+    for place in written {
+        let mut flipped = pad.clone();
+        flipped[place] ^= 1 << (place % 8);
+        assert_eq!(contents(&open(flipped.clone()).expect("opens")), Ok(held.clone()), "byte {place}");
+        let twin = place ^ 1 << 12;
+        flipped[twin] ^= 1 << (place % 8);
+        if place < 2 << 12 {
+            assert!(matches!(open(flipped), Err(ArchiveError::Ruined { .. })), "it is no pad of this archive");
+            continue;
+        }
+        let archive = open(flipped).expect("opens");
+        if place >= 8 << 12 {
+            // Nobody can know of the last one whether it was ever whole.
+            last += usize::from(archive.ranges().expect("works")[&A] == copy(1, 4));
+        } else {
+            lost += archive.check().expect("works").len();
+        }
+    }
+    assert!(last > 50 && lost > 300, "{last}, {lost}");
+}
+
+#[test]
+fn an_archive_without_its_pad_is_not_believed_and_has_it_again_when_it_is_put_back() {
+    let files = Files::default();
+    let held = noted(&files);
+    for pad in [Disk::default(), Disk::with(vec![0; SMALL.pad])] {
+        let files = Files { pad, ..files.copied() };
+        assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })));
+        assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })), "nothing was changed");
+    }
+    assert_eq!(contents(&files.open().expect("opens")), Ok(held));
+}
+
+#[test]
+fn what_is_lost_is_not_added_to_until_it_begins_anew() {
+    let files = Files::default();
+    noted(&files);
+    let mut pad = files.pad.bytes();
+    // Both places of the first note.
+    for place in [2 << 12, 3 << 12] {
+        pad[place + 30] ^= 1;
+    }
+    let archive = Files { pad: Disk::with(pad), ..files }.open().expect("opens");
+    let change = |range, sequence, changes: &[Change]| archive.append(&[record(range, copy(1, sequence), changes)]);
+    for range in [A, B, RangeId(7)] {
+        assert!(matches!(change(range, 7, &[put("a", "newer")]), Err(ArchiveError::Damaged { .. })), "{range}");
+        assert_eq!(change(range, 8, &[Change::Clear, put("b", "1")]), Ok(()));
+        assert_eq!(change(range, 9, &[put("a", "newer")]), Ok(()));
+        assert_eq!(read(&archive, range).expect("whole").1.len(), 2);
+    }
+}
+
+/// Fails, and works again, while one process goes on.
+#[test]
+fn where_nothing_can_be_noted_it_is_appended() {
+    let files = Files::default();
+    let archive = files.open().expect("opens");
+    let append = |n| archive.append(&[record(A, copy(1, n), &[put("a", &n.to_string())])]);
+    assert_eq!(append(1), Ok(()));
+    files.pad.fill(true);
+    assert_eq!((append(2), append(3)), (Ok(()), Ok(())));
+    files.store.fill(true);
+    assert!(matches!(append(4), Err(ArchiveError::Unavailable { .. })));
+    files.pad.fill(false);
+    files.store.fill(false);
+    assert_eq!((append(5), append(6)), (Ok(()), Ok(())));
+    drop(archive);
+    let (found, content) = read(&files.open().expect("opens again"), A).expect("whole");
+    assert_eq!((found, &string(&content, "a")[..]), (copy(1, 6), &b"6"[..]));
+}

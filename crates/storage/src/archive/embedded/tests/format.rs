@@ -1,0 +1,55 @@
+//! An archive stays readable by release 0.1.0 until it holds a collection.
+
+use redb::ReadableDatabase;
+
+use super::*;
+use keyval_messages::chain::RecordKind;
+
+fn stored_format(files: &Files) -> u64 {
+    let store = Database::builder().create_with_backend(Disk::with(files.store.bytes())).expect("opens");
+    let meta = store.begin_read().expect("works").open_table(store::META).expect("there");
+    meta.get("format").expect("works").expect("there").value()
+}
+
+/// Of the sizes for the write-ahead log and the annex, and one that is not packed.
+fn new_changes() -> Vec<Change> {
+    let key = || Bytes::from_static(b"key");
+    let value = |length| Value { data: vec![1; length].into(), expires_ms: None };
+    let puts = [RecordKind::Collection, RecordKind::Element]
+        .into_iter()
+        .flat_map(|kind| [1, 400, changes::LARGE].map(|length| Change::put(kind, key(), value(length))));
+    puts.chain([Change::DeleteElement(key())]).collect()
+}
+
+#[test]
+fn the_first_change_of_a_collection_raises_the_format_for_good() {
+    for change in new_changes() {
+        let files = Files::default();
+        filled(&files.store);
+        let archive = files.open().expect("opens");
+        archive
+            .append(&[record(A, copy(1, 10), &[put("\u{6}\u{8}\n", &"\u{8}".repeat(changes::LARGE))])])
+            .expect("works");
+        assert_eq!(stored_format(&files), 5);
+        archive.append(&[record(B, copy(1, 11), &[put("a", "1"), change, put("b", "2")])]).expect("works");
+        assert_eq!(stored_format(&files), 6);
+
+        archive.append(&[A, B].map(|range| record(range, copy(1, 12), &[Change::Clear]))).expect("works");
+        settled(&archive);
+        drop(archive);
+        drop(files.open().expect("opens again"));
+        assert_eq!(stored_format(&files), 6);
+    }
+}
+
+#[test]
+fn no_file_receives_such_a_change_before_the_format_is_durable() {
+    for change in new_changes() {
+        let files = Files::default();
+        let archive = files.open().expect("opens");
+        let before = (files.pad.bytes(), files.annex.bytes());
+        files.store.fill(true);
+        archive.append(&[record(A, copy(1, 1), &[change])]).expect_err("the format cannot be raised");
+        assert!((files.pad.bytes(), files.annex.bytes()) == before);
+    }
+}

@@ -1,0 +1,68 @@
+//! Reduces a sequence of changes to the last change of each record.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+
+use keyval_messages::chain::{Change, RecordKind, Value};
+
+/// The net effect of a sequence of changes.
+#[derive(Debug, Default)]
+pub struct Latest {
+    /// Whether the sequence cleared the range first.
+    pub anew: bool,
+    /// The net effect on each record.
+    pub keys: HashMap<RecordKey, Newest>,
+}
+
+/// Names a record. Keys and element keys are separate namespaces.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RecordKey {
+    /// The key or element key.
+    pub bytes: Bytes,
+    /// Whether it is an element key.
+    pub is_element: bool,
+}
+
+/// The net effect on one record.
+#[derive(Debug)]
+pub enum Newest {
+    /// It is deleted.
+    Gone,
+    /// It is set.
+    Value(RecordKind, Value),
+    /// Only its expiry changed.
+    End(Option<u64>),
+}
+
+/// The record that a change concerns, and its effect. None for [`Change::Clear`].
+pub fn effect(change: Change) -> Option<(RecordKey, Newest)> {
+    let (bytes, is_element, effect) = match change {
+        Change::Put(key, value) => (key, false, Newest::Value(RecordKind::String, value)),
+        Change::PutCollection(key, value) => (key, false, Newest::Value(RecordKind::Collection, value)),
+        Change::PutElement(key, value) => (key, true, Newest::Value(RecordKind::Element, value)),
+        Change::Delete(key) => (key, false, Newest::Gone),
+        Change::DeleteElement(key) => (key, true, Newest::Gone),
+        Change::Expire(key, expiry) => (key, false, Newest::End(expiry)),
+        Change::Clear => return None,
+    };
+    Some((RecordKey { bytes, is_element }, effect))
+}
+
+impl Latest {
+    /// Adds the next change.
+    pub fn hear(&mut self, change: Change) {
+        match effect(change) {
+            Some((key, Newest::End(expiry))) => match self.keys.entry(key).or_insert(Newest::End(expiry)) {
+                Newest::Gone => {}
+                Newest::Value(_, value) => value.expires_ms = expiry,
+                Newest::End(newest) => *newest = expiry,
+            },
+            Some((key, newest)) => drop(self.keys.insert(key, newest)),
+            None => {
+                self.keys.clear();
+                self.anew = true;
+            }
+        }
+    }
+}

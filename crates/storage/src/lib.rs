@@ -1,0 +1,10 @@
+//! What a node keeps on disk: its ranges in the [`archive`], and its identity and Raft state in the [`journal`].
+//!
+//! Every call blocks. The actors make them from threads of their own.
+
+pub mod archive;
+#[cfg(any(test, feature = "test-util"))]
+pub mod disk;
+pub mod doubt;
+pub mod journal;
+mod preallocated;

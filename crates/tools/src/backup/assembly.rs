@@ -1,0 +1,114 @@
+//! Checks the lines of an import file and joins those that belong to one collection.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+
+use super::import::EARLIEST_EXPIRY_MS;
+use super::scalars::Blob;
+use super::stream::StreamChecker;
+use super::value::{Key, Part, Value};
+use keyval_engine::resp::Limits;
+
+/// The longest key, value or element that a node accepts.
+const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;
+
+/// Do not use it after an error.
+#[derive(Default)]
+pub struct Assembler {
+    /// The parts so far of an incomplete key, joined, with the number of the last one.
+    open: Option<Part>,
+    /// Its fields or members.
+    names: HashSet<Bytes>,
+    stream: StreamChecker,
+}
+
+impl Assembler {
+    /// Returns the key that `part` completes.
+    pub fn add(&mut self, part: Part) -> Result<Option<Key>, String> {
+        self.check_sequence(&part)?;
+        check_key(&part.key)?;
+        self.check_elements(&part.key.value)?;
+        let joined = match self.open.take() {
+            Some(mut open) => {
+                assert!(open.key.value.append(part.key.value), "both parts have the same type");
+                Part { number: part.number, ..open }
+            }
+            None => part,
+        };
+        if joined.number < joined.count {
+            self.open = Some(joined);
+            return Ok(None);
+        }
+        *self = Self::default();
+        match &joined.key.value {
+            Value::Stream(_) => Ok(Some(joined.key)),
+            value if value.len() == 0 => Err(format!("a {} cannot be empty", value.type_name())),
+            _ => Ok(Some(joined.key)),
+        }
+    }
+
+    /// Fails if a key is incomplete.
+    pub fn finish(&self) -> Result<(), String> {
+        let Some(Part { number, count, .. }) = &self.open else { return Ok(()) };
+        Err(format!("the file ends after part {number} of {count}"))
+    }
+
+    fn check_sequence(&self, part: &Part) -> Result<(), String> {
+        let Part { key, number, count, database } = part;
+        let Some(open) = &self.open else {
+            return match (number, count) {
+                (_, 2..) if matches!(key.value, Value::String(_)) => Err("a string cannot have parts".into()),
+                (1, 1..) => Ok(()),
+                _ if !(1..=*count).contains(number) => Err(format!("there is no part {number} of {count}")),
+                _ => Err(format!("part {number} of {count} does not follow part {}", number - 1)),
+            };
+        };
+        if (*database, &key.name, *number, *count) != (open.database, &open.key.name, open.number + 1, open.count) {
+            return Err(format!("expected part {} of {} of the preceding key", open.number + 1, open.count));
+        }
+        match (key.value.type_name(), key.expires_ms) == (open.key.value.type_name(), open.key.expires_ms) {
+            true => Ok(()),
+            false => Err("all parts of a key must have the same type and expires_ms".into()),
+        }
+    }
+
+    fn check_elements(&mut self, value: &Value) -> Result<(), String> {
+        match value {
+            Value::String(_) | Value::List(_) => Ok(()),
+            Value::Hash(fields) => fields.iter().try_for_each(|field| {
+                check_expiry(field.expires_ms)?;
+                self.check_unique("field", &field.field)
+            }),
+            Value::Set(members) => members.iter().try_for_each(|member| self.check_unique("member", member)),
+            Value::SortedSet(members) => members.iter().try_for_each(|one| self.check_unique("member", &one.member)),
+            Value::Stream(items) => items.iter().try_for_each(|item| self.stream.check(item)),
+        }
+    }
+
+    fn check_unique(&mut self, noun: &str, name: &Blob) -> Result<(), String> {
+        if self.names.insert(name.0.clone()) { Ok(()) } else { Err(format!("the {noun} {name} appears twice")) }
+    }
+}
+
+/// Refuses what the mesh would refuse without naming the line.
+fn check_key(key: &Key) -> Result<(), String> {
+    if key.name.len() > MAX_VALUE_BYTES || key.value.blobs().any(|blob| blob.len() > MAX_VALUE_BYTES) {
+        return Err(format!("a key or value must be at most {}MiB", MAX_VALUE_BYTES >> 20));
+    }
+    check_expiry(key.expires_ms)
+}
+
+/// Refuses times that cannot be meant.
+fn check_expiry(expires_ms: Option<u64>) -> Result<(), String> {
+    match expires_ms {
+        Some(0) => Err("expires_ms 0 is a time in 1970; for no expiry, use null or -1".into()),
+        Some(time @ ..EARLIEST_EXPIRY_MS) => {
+            let looks_like = if time < 1_000_000_000 { "a TTL" } else { "seconds" };
+            Err(format!(
+                "expires_ms {time} is a time in 1970, and looks like {looks_like}; expected Unix time in milliseconds"
+            ))
+        }
+        _ => Ok(()),
+    }
+}

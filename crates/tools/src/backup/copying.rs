@@ -1,0 +1,414 @@
+//! The copy of all ranges, while clients write, and the cut through it.
+//!
+//! Each range is asked for a piece of its keys and for what was written since the piece before, so that its copy is always right at
+//! one stamp. Where it has all keys, it is asked now and then for what was written, before its head has forgotten it.
+//!
+//! For the cut clients' writes are paused in the whole mesh. All heads are asked twice how far they are: if each says both
+//! times that it is paused, by the same word, then between the two answers there was an instant at which all of them were, and
+//! no write that came after one that is missing is in the copy. Writes go on at once; what is missing up to the stamps that the heads
+//! named is fetched then. The pause ends by itself if this process does, or takes too long for it.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Failure;
+use super::door::Door;
+use super::folder::Data;
+use super::ranges::Ranges;
+use keyval_messages::client::Reply;
+use keyval_messages::follow::{Followed, Headed};
+use keyval_os::clock::wall_ms;
+use keyval_types::{RangeId, Stamp};
+use keyval_wire::codec;
+
+/// Pieces asked for together: few, so that clients' commands do not wait behind them.
+const PIECES: usize = 8;
+/// Ranges that are asked together for what was written, which is little.
+const FOLLOWED: usize = 64;
+/// So long at most a range is not asked: its head remembers some thousand writes.
+const AWAY: Duration = Duration::from_secs(1);
+/// A range of which so many bytes are written in a second is asked in between.
+const BUSY: f64 = 64e3;
+/// How often such a range is asked during the pause, at most.
+const QUESTIONS: usize = 8;
+/// How often ranges may begin anew, on the average.
+const ANEW: usize = 5;
+/// After this time the heads have to be paused.
+const SETTLING: Duration = Duration::from_millis(800);
+/// A pause ends by itself after so many milliseconds: before a node refuses a client's write that waits (`client.park`).
+const PAUSE_MS: &str = "1000";
+/// A range may have no head for so long.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How often the cut is tried.
+const TRIES: u32 = 10;
+/// Nobody is paused while the heads take longer than this to answer; than twice this at the second try, and so on.
+const SWIFT: Duration = Duration::from_millis(200);
+
+/// What is told of the work while it goes on.
+pub trait Progress {
+    /// So many ranges of all have been copied, and so many bytes have come.
+    fn copied(&self, ranges: usize, bytes: u64);
+    /// Something that is to be known.
+    fn say(&self, what: &str);
+}
+
+/// Where the cut lies.
+pub struct Cut {
+    /// The last write of each range.
+    stamps: Vec<Stamp>,
+    /// When it was made, in milliseconds since 1970.
+    pub wall_ms: u64,
+    /// From the order to pause until the order to go on was carried out.
+    pub paused: Duration,
+}
+
+/// A copy that is being made.
+pub struct Copying<'a, P> {
+    door: &'a mut Door,
+    data: &'a mut Data,
+    /// As they were at the start. [`Data`] also has those that were created since.
+    ranges: Ranges,
+    progress: P,
+    followed: Instant,
+    /// Ranges of which much is written, and when that was last seen: they are asked again and again, before their heads forget it.
+    busy: BTreeMap<RangeId, Instant>,
+    /// When each range was last asked.
+    asked: BTreeMap<RangeId, Instant>,
+    /// How often a range had to begin anew.
+    anew: usize,
+    /// Since the cut a range began anew: it can no more be had as it was then.
+    lost: bool,
+    bytes: u64,
+}
+
+impl<'a, P: Progress> Copying<'a, P> {
+    /// Begins, or goes on with what the data has.
+    pub fn new(door: &'a mut Door, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
+        Self {
+            door,
+            data,
+            ranges,
+            progress,
+            followed: Instant::now(),
+            busy: BTreeMap::new(),
+            asked: BTreeMap::new(),
+            anew: 0,
+            lost: false,
+            bytes: 0,
+        }
+    }
+
+    /// Copies all ranges, and cuts. The data is complete then.
+    ///
+    /// # Errors
+    /// When the mesh is of no use for long, or the disk.
+    pub fn run(&mut self) -> Result<Cut, Failure> {
+        for tries in 1..=TRIES {
+            self.catch_up()?;
+            if !self.is_swift(SWIFT * tries)? {
+                self.progress.say("ranges are moving, so client writes would be paused for too long; retrying");
+                thread::sleep(AWAY); // between looks
+                continue;
+            }
+            let Some(cut) = self.cut()? else {
+                self.progress.say("not all heads paused in time; client writes have resumed; retrying");
+                thread::sleep(AWAY * tries); // between looks
+                continue;
+            };
+            if self.complete(&cut)? {
+                return Ok(cut);
+            }
+            self.progress.say("a range's copy restarted while writes were paused; retrying");
+        }
+        Err(Failure::NoCut)
+    }
+
+    fn all(&self) -> impl Iterator<Item = RangeId> + use<P> {
+        (0..self.data.ranges()).map(|range| RangeId(range as u16))
+    }
+
+    fn is_whole(&self, range: RangeId) -> bool {
+        self.data.place(range).is_some_and(|place| place.after.is_none())
+    }
+
+    /// Until every range has all keys, and little is missing anywhere.
+    fn catch_up(&mut self) -> Result<(), Failure> {
+        loop {
+            self.copy_all()?;
+            // What was written while the last were copied, and then what was written meanwhile.
+            self.follow_all()?;
+            self.follow_all()?;
+            // One that was asked too late has begun anew.
+            if self.all().all(|range| self.is_whole(range)) {
+                return Ok(());
+            }
+        }
+    }
+
+    fn copy_all(&mut self) -> Result<(), Failure> {
+        let mut answered = Instant::now();
+        loop {
+            let left: Vec<RangeId> = self.all().filter(|range| !self.is_whole(*range)).collect();
+            self.progress.copied(self.data.ranges() - left.len(), self.bytes);
+            let Some(pieces) = left.chunks(PIECES).next() else { return Ok(()) };
+            if self.ask(pieces, None)? {
+                answered = Instant::now();
+            } else if answered.elapsed() > PATIENCE {
+                // Others may answer all the time.
+                return Err(Failure::Silent(pieces[0]));
+            }
+            self.follow_busy()?;
+            if self.followed.elapsed() > AWAY {
+                self.follow_all()?;
+            }
+        }
+    }
+
+    /// Asks every range that has all keys for what was written since.
+    fn follow_all(&mut self) -> Result<(), Failure> {
+        let whole: Vec<RangeId> = self.all().filter(|range| self.is_whole(*range)).collect();
+        for ranges in whole.chunks(FOLLOWED) {
+            self.ask(ranges, None)?;
+            self.follow_busy()?;
+        }
+        self.followed = Instant::now();
+        Ok(())
+    }
+
+    /// Asks those of which much is written.
+    fn follow_busy(&mut self) -> Result<(), Failure> {
+        // Clients write in bursts: one that is quiet now may not be so in a moment.
+        self.busy.retain(|_, seen| seen.elapsed() < AWAY);
+        let busy: Vec<RangeId> = self.busy.keys().copied().filter(|range| self.is_whole(*range)).collect();
+        busy.chunks(FOLLOWED).try_for_each(|ranges| self.ask(ranges, None).map(drop))
+    }
+
+    /// Asks each of these once. No later write than these, if there is a cut. Says whether any has answered.
+    fn ask(&mut self, ranges: &[RangeId], stamps: Option<&[Stamp]>) -> Result<bool, Failure> {
+        let (count, mut answered) = (self.data.ranges(), false);
+        let words = |range: &RangeId| {
+            let last = stamps.map(|stamps| stamps[usize::from(range.0)].sequence);
+            self.ranges.follow(*range, self.data.place(*range), last)
+        };
+        let questions: Vec<Vec<Bytes>> = ranges.iter().map(words).collect();
+        for (range, told) in ranges.iter().zip(self.door.read_all::<Followed>(&questions)?) {
+            let Some(told) = told else { continue };
+            answered = true;
+            let before = self.data.length();
+            self.anew += usize::from(told.anew && self.data.place(*range).is_some());
+            self.lost |= told.anew && stamps.is_some();
+            self.data.add(*range, &told)?;
+            let bytes = self.data.length() - before;
+            self.bytes += bytes;
+            let away = self.asked.insert(*range, Instant::now()).map_or(AWAY, |asked| asked.elapsed());
+            if told.behind > 0 || bytes as f64 > BUSY * away.as_secs_f64() {
+                self.busy.insert(*range, Instant::now());
+            }
+        }
+        if self.anew > ANEW * count { Err(Failure::TooBusy) } else { Ok(answered) }
+    }
+
+    /// Whether all heads answer within this time.
+    fn is_swift(&mut self, limit: Duration) -> Result<bool, Failure> {
+        let begun = Instant::now();
+        Ok(!self.heads()?.is_empty() && begun.elapsed() <= limit)
+    }
+
+    /// Pauses clients' writes for as long as it takes to ask all heads how far they are. None if not all were paused in time.
+    fn cut(&mut self) -> Result<Option<Cut>, Failure> {
+        self.follow_busy()?;
+        let begun = Instant::now();
+        self.lost = false;
+        if let Err(error) = self.door.call(&["MESH", "PAUSE", PAUSE_MS]) {
+            // It may have come about all the same.
+            let _ = self.door.call(&["MESH", "RESUME", "BRIEF"]);
+            return self.door.wait(error).map(|()| None);
+        }
+        let stamps = self.stamps_in_pause(begun + SETTLING);
+        let taken = if let Ok(Some(stamps)) = &stamps { self.take_busy(stamps) } else { Ok(()) };
+        // Whatever came of it. What was seen stays true if nobody hears this: the pause ends by itself then.
+        if let Err(error) = self.door.call(&["MESH", "RESUME", "BRIEF"]) {
+            self.progress.say(&format!(
+                "could not resume client writes; they resume automatically after {PAUSE_MS} ms: {error}"
+            ));
+        }
+        let paused = begun.elapsed();
+        let wall_ms = wall_ms();
+        taken?;
+        Ok(stamps?.map(|stamps| Cut { stamps, wall_ms, paused }))
+    }
+
+    /// While nobody writes: what is missing of ranges of which much is written would be forgotten as soon as writes go on.
+    fn take_busy(&mut self, stamps: &[Stamp]) -> Result<(), Failure> {
+        for _ in 0..QUESTIONS {
+            let applied = |range: &RangeId| self.data.place(*range).map(|place| place.applied);
+            let is_missing = |range: &RangeId| applied(range) != Some(stamps[usize::from(range.0)]);
+            let missing: Vec<RangeId> = self.busy.keys().copied().filter(is_missing).collect();
+            if self.lost || missing.is_empty() || missing.len() > FOLLOWED {
+                break;
+            }
+            self.ask(&missing, Some(stamps))?;
+        }
+        Ok(())
+    }
+
+    fn stamps_in_pause(&mut self, deadline: Instant) -> Result<Option<Vec<Stamp>>, Failure> {
+        let mut before = None;
+        while Instant::now() < deadline {
+            let heads = self.heads()?;
+            let word = heads.first().and_then(|head| head.paused);
+            let paused = word.filter(|_| heads.iter().all(|head| head.paused == word));
+            if paused.is_some() && paused == before {
+                return Ok(Some(heads.into_iter().map(|head| head.applied).collect()));
+            }
+            before = paused;
+        }
+        Ok(None)
+    }
+
+    /// How far all heads are; nobody where some range has no answer now.
+    fn heads(&mut self) -> Result<Vec<Headed>, Failure> {
+        let heads = match self.door.call(&["MESH", "STAMPS"]) {
+            Ok(Reply::Array(heads)) => heads,
+            Ok(other) => return Err(Failure::Odd(format!("{other:?}"))),
+            Err(error) => return self.door.wait(error).map(|()| Vec::new()),
+        };
+        // A database may have been created since the start. Its range is then incomplete, so the cut is tried again.
+        self.data.include(heads.len());
+        if heads.len() != self.data.ranges() {
+            return Ok(Vec::new());
+        }
+        let head = |reply| match reply {
+            Reply::Bulk(bytes) => codec::decode(&bytes).map_err(|error| Failure::Odd(error.to_string())),
+            other => Err(Failure::Odd(format!("{other:?}"))),
+        };
+        heads.into_iter().map(head).collect()
+    }
+
+    /// Fetches what is missing up to the cut. False if a range can no more be had as it was then.
+    fn complete(&mut self, cut: &Cut) -> Result<bool, Failure> {
+        let stamp = |range: RangeId| cut.stamps[usize::from(range.0)];
+        loop {
+            let applied = |range: RangeId| self.data.place(range).map(|place| place.applied);
+            let is_right = |range: &RangeId| self.is_whole(*range) && applied(*range) == Some(stamp(*range));
+            let missing: Vec<RangeId> = self.all().filter(|range| !is_right(range)).collect();
+            let is_lost = |range: &RangeId| !self.is_whole(*range) || applied(*range) > Some(stamp(*range));
+            if self.lost || missing.iter().any(is_lost) {
+                return Ok(false);
+            }
+            let Some(next) = missing.chunks(FOLLOWED).next() else { return Ok(true) };
+            self.ask(next, Some(&cut.stamps))?;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+
+    use bytes::BytesMut;
+
+    use super::*;
+    use keyval_engine::resp::{self, Protocol};
+    use keyval_messages::chain::{Change, Value};
+    use keyval_messages::follow::Place;
+    use keyval_types::{Epoch, MeshId, Sequence};
+
+    struct Quiet;
+
+    impl Progress for Quiet {
+        fn copied(&self, _: usize, _: u64) {}
+        fn say(&self, _: &str) {}
+    }
+
+    /// The head of the only range, which has two keys and tells them one at a time. Right before the first pause somebody writes more than
+    /// it remembers.
+    struct Head {
+        applied: Sequence,
+        paused: bool,
+        pauses: usize,
+    }
+
+    impl Head {
+        fn stamp(&self) -> Stamp {
+            Stamp { epoch: Epoch(1), sequence: self.applied }
+        }
+
+        fn answer(&mut self, words: &[String]) -> Reply {
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            match words[..] {
+                ["MESH", "STAMPS"] => {
+                    let head = Headed { applied: self.stamp(), paused: self.paused.then_some((1, 1)) };
+                    return Reply::Array(vec![Reply::bulk(codec::encode(&head))]);
+                }
+                ["MESH", "PAUSE", _] => {
+                    self.applied = if self.pauses == 0 { self.applied.next() } else { self.applied };
+                    (self.paused, self.pauses) = (true, self.pauses + 1);
+                }
+                ["MESH", "RESUME", "BRIEF"] => self.paused = false,
+                ["MESH", "FOLLOW", _, ref place @ ..] => return Reply::bulk(codec::encode(&self.follow(place))),
+                _ => panic!("{words:?}"),
+            }
+            Reply::ok()
+        }
+
+        fn follow(&self, place: &[&str]) -> Followed {
+            let told = |anew, key: Option<&'static str>, after: Option<&'static str>| {
+                let value = Value { data: "v".into(), expires_ms: None };
+                let changes = key.map(|key| Change::Put(key.into(), value)).into_iter().collect();
+                Followed {
+                    anew,
+                    changes,
+                    place: Place { applied: self.stamp(), after: after.map(Bytes::from), in_elements: false },
+                    behind: 0,
+                }
+            };
+            match place {
+                [_, sequence, rest @ ..] if *sequence == self.applied.to_string() => match rest {
+                    ["AFTER", _] => told(false, Some("second"), None),
+                    _ => told(false, None, None),
+                },
+                _ => told(true, Some("first"), Some("first")),
+            }
+        }
+
+        fn serve(mut self, mut stream: TcpStream) -> usize {
+            let (mut input, mut bytes) = (BytesMut::new(), [0; 4096]);
+            loop {
+                while let Some(Reply::Array(words)) = resp::decode(&mut input).expect("a command") {
+                    let word = |word| match word {
+                        Reply::Bulk(word) => String::from_utf8(word.into()).expect("text"),
+                        other => panic!("{other:?}"),
+                    };
+                    let (mut output, words) = (BytesMut::new(), words.into_iter().map(word).collect::<Vec<_>>());
+                    resp::encode(&self.answer(&words), Protocol::Resp2, &mut output);
+                    stream.write_all(&output).expect("somebody reads");
+                }
+                match stream.read(&mut bytes).expect("somebody writes") {
+                    0 => return self.pauses,
+                    count => input.extend_from_slice(&bytes[..count]),
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_range_that_begins_anew_after_the_cut_loses_it() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = listener.local_addr().unwrap().to_string();
+        let head = Head { applied: Sequence(5), paused: false, pauses: 0 };
+        let serving = thread::spawn(move || head.serve(listener.accept().unwrap().0));
+        let folder = tempfile::tempdir().unwrap();
+        let mut data = Data::begin(folder.path(), MeshId(1), 1).unwrap();
+        let mut door = Door::new(&at, None);
+        Copying::new(&mut door, &mut data, Ranges { sharded: 1, total: 1, are_named: false }, Quiet).run().unwrap();
+        let keyspace = data.read(RangeId(0)).unwrap();
+        assert!(keyspace.peek(b"first").is_some() && keyspace.peek(b"second").is_some(), "{} keys", keyspace.len());
+        drop(door);
+        assert_eq!(serving.join().unwrap(), 2, "the cut was tried again");
+    }
+}

@@ -1,0 +1,140 @@
+//! Reads the ranges of a lost mesh from its PostgreSQL archive.
+
+use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
+
+use super::folder::Sum;
+use super::{Failure, intents};
+use keyval_engine::keyspace::Keyspace;
+use keyval_storage::archive::{ArchiveError, Database, StoredMesh};
+use keyval_types::{MeshId, RangeId};
+
+/// How often a range is read again after a database error, and the pause before each attempt.
+const MAX_RETRIES: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// An error lists this many incomplete ranges and counts the rest.
+const MAX_LISTED: usize = 20;
+
+/// The fewest sharded ranges that a mesh can have.
+const MIN_RANGES: usize = 16;
+
+pub struct LostMesh {
+    database: Database,
+    mesh: StoredMesh,
+    sharded_ranges: usize,
+    /// One line for each range that could not be read in its newest state.
+    losses: Vec<String>,
+}
+
+impl LostMesh {
+    /// Opens the mesh whose id starts with `wanted`, or else the only one with keys. It is never `destination`.
+    pub fn open(url: &str, wanted: Option<&str>, destination: MeshId) -> Result<Self, Failure> {
+        let database = Database::new(url).map_err(|why| Failure::Input(format!("the URL cannot be used: {why}")))?;
+        let mut meshes = database.meshes().map_err(|error| Failure::Input(error.to_string()))?;
+        meshes.retain(|mesh| mesh.id != destination);
+        let mesh = choose(&meshes, wanted, database.place()).map_err(Failure::Input)?;
+        let mut lost = Self { database, mesh, sharded_ranges: 0, losses: Vec::new() };
+        lost.sharded_ranges = lost.count_sharded_ranges()?;
+        lost.losses.clear();
+        Ok(lost)
+    }
+
+    /// The archive does not record this number. It is a power of two, at most 16 pinned ranges follow, and every range has a copy even
+    /// if it is empty. That leaves a doubt between 16 and 32, which the keys settle.
+    fn count_sharded_ranges(&mut self) -> Result<usize, Failure> {
+        let all = self.mesh.ranges.next_power_of_two().max(MIN_RANGES);
+        let has_pinned = match all / 2 {
+            ..MIN_RANGES => false,
+            MIN_RANGES => !self.is_sharded_over(all)?,
+            half => self.mesh.ranges <= half + keyval_types::Database::COUNT,
+        };
+        Ok(if has_pinned { all / 2 } else { all })
+    }
+
+    /// Whether every key is in the range of its slot.
+    fn is_sharded_over(&mut self, ranges: usize) -> Result<bool, Failure> {
+        for range in (0..self.mesh.ranges as u16).map(RangeId) {
+            if self.read_records(range)?.keys().any(|entry| RangeId::of_key(entry.key(), ranges) != range) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn ranges(&self) -> usize {
+        self.mesh.ranges.max(self.sharded_ranges)
+    }
+
+    pub fn sharded_ranges(&self) -> usize {
+        self.sharded_ranges
+    }
+
+    /// A range with its parts of all committed cross-range transactions.
+    pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+        let mut keyspace = self.read_records(range)?;
+        let known_losses = self.losses.len();
+        let resolution = intents::resolve(&mut keyspace, |primary| self.read_records(primary).ok());
+        // The loss of a primary range is listed when its own turn comes.
+        self.losses.truncate(known_losses);
+        if resolution.undecidable > 0 {
+            let count = resolution.undecidable;
+            self.losses.push(format!("range {range} may lack {count} transactions, whose decisions could not be read"));
+        }
+        Ok(keyspace)
+    }
+
+    /// A range without an intact copy is returned empty, so that it does not keep the others from being restored.
+    fn read_records(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+        let mut retries = 0;
+        let loss = loop {
+            let mut keyspace = Keyspace::new();
+            let mut apply = |changes: Vec<_>| changes.iter().for_each(|change| keyspace.apply(change));
+            match self.database.read(self.mesh.id, range, &mut apply) {
+                Ok(loaded) => {
+                    let older = |what| format!("range {range} was restored from an older copy; in the newest, {what}");
+                    self.losses.extend(loaded.skipped.map(older));
+                    return Ok(keyspace);
+                }
+                Err(ArchiveError::Missing(_)) => break "it has no complete copy".to_owned(),
+                Err(ArchiveError::Damaged { what, .. }) => break what,
+                Err(_) if retries < MAX_RETRIES => retries += 1,
+                Err(error) => return Err(Failure::Input(format!("{error}; run the command again with --over"))),
+            }
+            thread::sleep(RETRY_DELAY); // not a guess: retry delay
+        };
+        self.losses.push(format!("range {range} was not restored: {loss}"));
+        Ok(Keyspace::new())
+    }
+
+    /// Returns the Unix time of the mesh's last write in milliseconds, or fails if a range was incomplete.
+    pub fn finish(self, restored: &Sum) -> Result<u64, Failure> {
+        if self.losses.is_empty() {
+            return Ok(self.mesh.last_write.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64);
+        }
+        let (count, ranges) = (self.losses.len(), self.ranges());
+        let listed: String = self.losses.iter().take(MAX_LISTED).map(|loss| format!("\n  {loss}")).collect();
+        let rest = if count > MAX_LISTED { format!("\n  and {} more", count - MAX_LISTED) } else { String::new() };
+        Err(Failure::Input(format!(
+            "RestoreIncomplete: restored {restored}, but {count} of {ranges} ranges are incomplete:{listed}{rest}"
+        )))
+    }
+}
+
+fn choose(meshes: &[StoredMesh], wanted: Option<&str>, place: &str) -> Result<StoredMesh, String> {
+    let is_candidate = |mesh: &&StoredMesh| match wanted {
+        Some(prefix) => mesh.id.to_string().starts_with(&prefix.to_ascii_lowercase()),
+        None => mesh.has_keys,
+    };
+    let complaint = match (&meshes.iter().filter(is_candidate).collect::<Vec<_>>()[..], wanted) {
+        ([mesh], _) => return Ok(**mesh),
+        ([], None) => return Err(format!("RestoreNoMesh: the database {place} has no keys of another mesh")),
+        ([], Some(prefix)) => format!("RestoreNoMesh: the database {place} has no other mesh with the id {prefix}"),
+        _ => format!("RestoreWhichMesh: the database {place} has several meshes; choose one with --mesh ID"),
+    };
+    let describe = |mesh: &StoredMesh| {
+        let last_write = humantime::format_rfc3339_seconds(mesh.last_write);
+        format!("\n  {}  about {} records, last written {last_write}", mesh.id, mesh.rows)
+    };
+    Err(complaint + &meshes.iter().map(describe).collect::<String>())
+}

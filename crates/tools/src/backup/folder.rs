@@ -1,0 +1,498 @@
+//! A backup as it lies in its folder: one file of records, to which is only ever added, and a manifest, written last.
+//!
+//! Each record is what one range was told (`messages::follow`), with its length and a checksum; the first says of which mesh all of
+//! them are. So a backup that was interrupted goes on behind its last whole record. The manifest says where the cut lies: how
+//! long the file is, and what each range holds. Without it, or where anything differs from it, nothing is restored.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use super::libraries::Libraries;
+use super::value::Key;
+use super::{digest, extract};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::chain::{Change, Contents};
+use keyval_messages::follow::{Followed, Place};
+use keyval_os::files;
+use keyval_types::{Database, MeshId, RangeId, Stamp};
+use keyval_wire::codec;
+
+/// The format of the data file's framing, and of a backup that holds only strings.
+const FORM: u32 = 1;
+/// The format in the manifest of a backup that has records of collections.
+const FORM_WITH_COLLECTIONS: u32 = 2;
+/// The format of a backup that has function libraries, or ranges of pinned databases, which follow the sharded ones.
+const FORM_WITH_DATABASES: u32 = 3;
+/// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
+/// and their number in `format`.
+const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
+/// The file of records.
+pub const DATA: &str = "ranges.data";
+/// What closes a backup.
+pub const MANIFEST: &str = "manifest.json";
+/// Length and checksum before each record.
+const HEAD: usize = 12;
+/// The first record is never longer: what is, and cannot be read, is no backup.
+const ORIGIN: u64 = 128;
+
+/// Why a folder is of no use.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    /// The disk says no.
+    #[error("{}: {error}", path.display())]
+    Io {
+        /// Which file.
+        path: PathBuf,
+        /// Why.
+        error: io::Error,
+    },
+    /// What was written is not what is read.
+    #[error("BackupDamaged: {}: {what}; nothing was restored past this point", path.display())]
+    Damaged {
+        /// Which file.
+        path: PathBuf,
+        /// What is wrong.
+        what: String,
+    },
+    /// A later release wrote it.
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORM_WITH_DATABASES}; use a newer keyval", path.display())]
+    TooNew {
+        /// The manifest.
+        path: PathBuf,
+        /// Its format.
+        form: u64,
+    },
+    /// It was interrupted.
+    #[error("BackupUnfinished: {} has no manifest; run `keyval ctl backup` with the same target to resume the backup", .0.display())]
+    Unfinished(PathBuf),
+    /// It is complete.
+    #[error("BackupExists: {} already contains a complete backup; choose another target", .0.display())]
+    Exists(PathBuf),
+    /// Its data is of another mesh.
+    #[error("BackupOtherMesh: {} contains an unfinished backup of another mesh; choose another directory", .0.display())]
+    OtherMesh(PathBuf),
+    /// Two processes never write to one backup.
+    #[error("BackupInUse: another process is writing to {}", .0.display())]
+    InUse(PathBuf),
+}
+
+/// Of which mesh a backup is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    form: u32,
+    mesh: MeshId,
+    /// The number of sharded ranges.
+    ranges: u32,
+}
+
+/// What a whole backup holds.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    #[serde(flatten)]
+    origin: Origin,
+    /// When writes were paused for the cut, in milliseconds since 1970.
+    pub cut_ms: u64,
+    /// How long the file of records is.
+    length: u64,
+    /// What there is in all.
+    #[serde(flatten)]
+    pub sum: Sum,
+    /// Each range as of the cut.
+    ranges_held: Vec<Cut>,
+    /// The function libraries, read just after the cut.
+    #[serde(default, skip_serializing_if = "Libraries::is_empty")]
+    pub libraries: Libraries,
+}
+
+/// A range as of the cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Cut {
+    applied: Stamp,
+    contents: Contents,
+}
+
+/// How much there is, and a digest of it that is the same however it is spread over ranges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sum {
+    /// Keys.
+    pub keys: u64,
+    /// Bytes of keys and values.
+    pub bytes: u64,
+    /// Of the logical content. Without collections, it equals the digest of `keyval ctl verify`.
+    #[serde(with = "hexadecimal")]
+    pub digest: u64,
+}
+
+mod hexadecimal {
+    use serde::de::{Deserialize, Deserializer, Error};
+    use serde::ser::Serializer;
+
+    pub fn serialize<S: Serializer>(number: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{number:016x}"))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        u64::from_str_radix(&String::deserialize(deserializer)?, 16).map_err(D::Error::custom)
+    }
+}
+
+impl Sum {
+    /// Counts one more key.
+    pub fn add(&mut self, key: &Key) {
+        self.keys += 1;
+        self.bytes += key.bytes() as u64;
+        self.digest = self.digest.wrapping_add(digest::of(key));
+    }
+}
+
+impl std::fmt::Display for Sum {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} keys, {} bytes, digest {:016x}", self.keys, self.bytes, self.digest)
+    }
+}
+
+/// The file of records.
+#[derive(Debug)]
+pub struct Data {
+    path: PathBuf,
+    file: File,
+    origin: Origin,
+    length: u64,
+    ranges: Vec<Kept>,
+}
+
+/// What there is of a range.
+#[derive(Clone, Debug, Default)]
+struct Kept {
+    /// How far its copy has come; none before it has begun.
+    place: Option<Place>,
+    /// Where its records begin, from the one on with which the copy began, and how long they are.
+    records: Vec<(u64, u32)>,
+    /// Whether any record, even a superseded one, changes a collection.
+    has_collections: bool,
+}
+
+impl Manifest {
+    /// Reads one that lies there.
+    ///
+    /// # Errors
+    /// When it is none.
+    pub fn read(text: &[u8], path: &Path) -> Result<Self, FolderError> {
+        let damaged =
+            |error: serde_json::Error| FolderError::Damaged { path: path.to_owned(), what: error.to_string() };
+        let mut fields: serde_json::Map<_, _> = serde_json::from_slice(text).map_err(damaged)?;
+        if let Some(format) = fields.remove("format") {
+            fields.insert("form".into(), format);
+        }
+        match fields.get("form").and_then(serde_json::Value::as_u64) {
+            Some(form) if form > FORM_WITH_DATABASES.into() => Err(FolderError::TooNew { path: path.to_owned(), form }),
+            _ => serde_json::from_value(fields.into()).map_err(damaged),
+        }
+    }
+
+    /// As it is written.
+    pub fn written(&self) -> Vec<u8> {
+        if self.origin.form == FORM {
+            return serde_json::to_vec(self).expect("plain data always has an encoding");
+        }
+        let mut fields = serde_json::json!(self);
+        fields["format"] = std::mem::replace(&mut fields["form"], NOTICE_FOR_OLD_READERS.into());
+        fields.to_string().into_bytes()
+    }
+
+    /// How long the file of records is.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// A name for the file of records that no other backup has.
+    pub fn name_of_data(&self) -> String {
+        format!("{}-{}.data", self.origin.mesh, self.cut_ms)
+    }
+}
+
+/// Why reading ended before the end of the file.
+enum Break {
+    Disk(io::Error),
+    Damage(String),
+}
+
+impl Data {
+    /// Begins a backup of this mesh in a folder, or goes on with one that was interrupted.
+    ///
+    /// # Errors
+    /// When the folder has a whole backup, one of another mesh, or cannot be written.
+    pub fn begin(folder: &Path, mesh: MeshId, ranges: usize) -> Result<Self, FolderError> {
+        let path = folder.join(DATA);
+        let failed = |error| FolderError::Io { path: path.clone(), error };
+        if folder.join(MANIFEST).exists() {
+            return Err(FolderError::Exists(folder.to_owned()));
+        }
+        fs::create_dir_all(folder).map_err(failed)?;
+        let file = private().truncate(false).open(&path).map_err(failed)?;
+        file.try_lock().map_err(|_| FolderError::InUse(path.clone()))?;
+        let origin = Origin { form: FORM, mesh, ranges: ranges as u32 };
+        let mut data = Self { path: path.clone(), file, origin, length: 0, ranges: vec![Kept::default(); ranges] };
+        match data.read_through() {
+            Ok(found) if found.is_some_and(|found| found != origin) => {
+                return Err(FolderError::OtherMesh(folder.to_owned()));
+            }
+            Err(Break::Damage(what)) if data.length == 0 && file_length(&data.file).map_err(failed)? > ORIGIN => {
+                return Err(data.damaged(what));
+            }
+            Ok(_) | Err(Break::Damage(_)) => {}
+            Err(Break::Disk(error)) => return Err(failed(error)),
+        }
+        // What is behind the last whole record was being written when somebody ended.
+        data.file.set_len(data.length).map_err(failed)?;
+        if data.length == 0 {
+            data.write(&codec::encode(&origin))?;
+        }
+        Ok(data)
+    }
+
+    /// Opens a whole backup, and sees that all of it is there, undamaged.
+    ///
+    /// # Errors
+    /// When it is not.
+    pub fn open(folder: &Path) -> Result<(Self, Manifest), FolderError> {
+        let path = folder.join(MANIFEST);
+        let text = fs::read(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound if folder.join(DATA).exists() => FolderError::Unfinished(folder.to_owned()),
+            _ => FolderError::Io { path: path.clone(), error },
+        })?;
+        let manifest = Manifest::read(&text, &path)?;
+        let path = folder.join(DATA);
+        let file = File::open(&path).map_err(|error| FolderError::Io { path: path.clone(), error })?;
+        Ok((Self::read_whole(file, path, &manifest)?, manifest))
+    }
+
+    /// Sees that a file of records is the one that this manifest is of, all of it, undamaged.
+    ///
+    /// # Errors
+    /// When it is not.
+    pub fn read_whole(file: File, path: PathBuf, manifest: &Manifest) -> Result<Self, FolderError> {
+        let ranges = vec![Kept::default(); manifest.ranges_held.len()];
+        let mut data = Self { path, file, origin: Origin { form: FORM, ..manifest.origin }, length: 0, ranges };
+        match data.read_through() {
+            Err(Break::Disk(error)) => Err(data.failed(error)),
+            Err(Break::Damage(what)) => Err(data.damaged(what)),
+            Ok(found)
+                if found != Some(data.origin)
+                    || data.ranges() != manifest.ranges_held.len()
+                    || (data.form(&manifest.libraries), data.length) != (manifest.origin.form, manifest.length) =>
+            {
+                Err(data.damaged("the file does not match the manifest".into()))
+            }
+            Ok(_) => Ok(data),
+        }
+    }
+
+    /// Reads every record, as far as they are whole, and notes where they are.
+    fn read_through(&mut self) -> Result<Option<Origin>, Break> {
+        let mut reader = BufReader::with_capacity(1 << 20, self.file.try_clone().map_err(Break::Disk)?);
+        let end = file_length(&self.file).map_err(Break::Disk)?;
+        let mut origin = None;
+        while self.length < end {
+            let payload = read_record(&mut reader, self.length, end)?;
+            let place = format!("at byte {}", self.length);
+            let unknown = |error: codec::CodecError| Break::Damage(format!("{place}: {error}"));
+            if origin.is_none() {
+                origin = Some(codec::decode::<Origin>(&payload).map_err(unknown)?);
+                // Of another mesh nothing more has to be known.
+                if origin != Some(self.origin) {
+                    return Ok(origin);
+                }
+            } else {
+                let (range, told): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
+                self.include(usize::from(range.0) + 1);
+                let kept = self.ranges.get_mut(usize::from(range.0));
+                let kept = kept.ok_or_else(|| Break::Damage(format!("{place}: range {range} does not exist")))?;
+                kept.note(&told, (self.length, payload.len() as u32));
+            }
+            self.length += (HEAD + payload.len()) as u64;
+        }
+        Ok(origin)
+    }
+
+    /// The oldest format that covers all records and these libraries.
+    fn form(&self, libraries: &Libraries) -> u32 {
+        if self.ranges() > self.sharded_ranges() || !libraries.is_empty() {
+            return FORM_WITH_DATABASES;
+        }
+        if self.ranges.iter().any(|kept| kept.has_collections) { FORM_WITH_COLLECTIONS } else { FORM }
+    }
+
+    /// How many ranges there are.
+    pub fn ranges(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// How many of them are sharded.
+    pub fn sharded_ranges(&self) -> usize {
+        self.origin.ranges as usize
+    }
+
+    /// Adds pinned ranges until there are `total` ranges, as far as a mesh can have them.
+    pub fn include(&mut self, total: usize) {
+        let total = total.min(self.sharded_ranges() + Database::COUNT).max(self.ranges());
+        self.ranges.resize_with(total, Kept::default);
+    }
+
+    /// How many bytes there are.
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// How far the copy of a range has come; none before it has begun.
+    pub fn place(&self, range: RangeId) -> Option<&Place> {
+        self.ranges[usize::from(range.0)].place.as_ref()
+    }
+
+    /// Adds what a range was told.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn add(&mut self, range: RangeId, told: &Followed) -> Result<(), FolderError> {
+        let kept = &self.ranges[usize::from(range.0)];
+        if !told.anew && kept.place.as_ref() == Some(&told.place) {
+            return Ok(());
+        }
+        let at = self.length;
+        let payload = codec::encode(&(range, told));
+        self.write(&payload)?;
+        self.ranges[usize::from(range.0)].note(told, (at, payload.len() as u32));
+        Ok(())
+    }
+
+    fn write(&mut self, payload: &[u8]) -> Result<(), FolderError> {
+        let mut record = Vec::with_capacity(HEAD + payload.len());
+        record.extend_from_slice(&(payload.len() as u32).to_le_bytes());
+        record.extend_from_slice(&checksum(payload, self.length).to_le_bytes());
+        record.extend_from_slice(payload);
+        self.file.write_all_at(&record, self.length).map_err(|error| self.failed(error))?;
+        self.length += record.len() as u64;
+        Ok(())
+    }
+
+    /// What the copy of a range holds, as far as it has come.
+    ///
+    /// # Errors
+    /// When it cannot be read, or not as it was written.
+    pub fn read(&self, range: RangeId) -> Result<Keyspace, FolderError> {
+        let mut keyspace = Keyspace::new();
+        for (at, length) in &self.ranges[usize::from(range.0)].records {
+            let mut record = vec![0; HEAD + *length as usize];
+            self.file.read_exact_at(&mut record, *at).map_err(|error| self.failed(error))?;
+            let told = check(&record[..HEAD], &record[HEAD..], *at).and_then(|()| {
+                codec::decode::<(RangeId, Followed)>(&record[HEAD..]).map_err(|error| error.to_string())
+            });
+            let (_, told) = told.map_err(|what| self.damaged(what))?;
+            told.changes.iter().for_each(|change| keyspace.apply(change));
+        }
+        Ok(keyspace)
+    }
+
+    /// The same of a whole backup, which has to hold what its manifest says.
+    ///
+    /// # Errors
+    /// When it does not.
+    pub fn read_cut(&self, range: RangeId, manifest: &Manifest) -> Result<Keyspace, FolderError> {
+        let keyspace = self.read(range)?;
+        let cut = manifest.ranges_held[usize::from(range.0)];
+        let applied = self.place(range).map(|place| place.applied);
+        if applied != Some(cut.applied) || keyspace.contents(0, None) != cut.contents {
+            return Err(self.damaged(format!("range {range} does not match the manifest")));
+        }
+        Ok(keyspace)
+    }
+
+    /// Closes the backup with a manifest, when everything else is stable.
+    ///
+    /// # Errors
+    /// When it cannot be read or written.
+    pub fn finish(&self, folder: &Path, cut_ms: u64, libraries: Libraries) -> Result<Manifest, FolderError> {
+        let (mut sum, mut ranges_held) = (Sum::default(), Vec::new());
+        for range in (0..self.ranges.len()).map(|range| RangeId(range as u16)) {
+            let keyspace = self.read(range)?;
+            extract::keys(&keyspace).for_each(|key| sum.add(&key));
+            let applied = self.place(range).map(|place| place.applied).unwrap_or_default();
+            ranges_held.push(Cut { applied, contents: keyspace.contents(0, None) });
+        }
+        let origin = Origin { form: self.form(&libraries), ..self.origin };
+        let manifest = Manifest { origin, cut_ms, length: self.length, sum, ranges_held, libraries };
+        self.file.sync_all().map_err(|error| self.failed(error))?;
+        let path = folder.join(MANIFEST);
+        files::replace(&path, &manifest.written(), files::PRIVATE)
+            .map_err(|error| FolderError::Io { path, error })
+            .map(|()| manifest)
+    }
+
+    fn failed(&self, error: io::Error) -> FolderError {
+        FolderError::Io { path: self.path.clone(), error }
+    }
+
+    fn damaged(&self, what: String) -> FolderError {
+        FolderError::Damaged { path: self.path.clone(), what }
+    }
+}
+
+impl Kept {
+    fn note(&mut self, told: &Followed, record: (u64, u32)) {
+        if told.anew {
+            self.records.clear();
+        }
+        self.records.push(record);
+        self.has_collections |= told.changes.iter().any(|change| {
+            matches!(change, Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_))
+        });
+        self.place = Some(told.place.clone());
+    }
+}
+
+fn file_length(file: &File) -> io::Result<u64> {
+    Ok(file.metadata()?.len())
+}
+
+fn read_record(reader: &mut impl Read, at: u64, end: u64) -> Result<Vec<u8>, Break> {
+    let left = end - at;
+    let short = || Break::Damage(format!("at byte {at}: truncated"));
+    if left < HEAD as u64 {
+        return Err(short());
+    }
+    let mut head = [0; HEAD];
+    reader.read_exact(&mut head).map_err(Break::Disk)?;
+    let length = u64::from(u32::from_le_bytes(head[..4].try_into().expect("four bytes")));
+    if left < HEAD as u64 + length {
+        return Err(short());
+    }
+    let mut payload = vec![0; length as usize];
+    reader.read_exact(&mut payload).map_err(Break::Disk)?;
+    check(&head, &payload, at).map_err(Break::Damage)?;
+    Ok(payload)
+}
+
+fn check(head: &[u8], payload: &[u8], at: u64) -> Result<(), String> {
+    let is_good = head[4..] == checksum(payload, at).to_le_bytes();
+    if is_good { Ok(()) } else { Err(format!("at byte {at}: checksum mismatch")) }
+}
+
+/// XXH3 (Collet) of a record, and of where it stands: one that is found elsewhere is as bad as one that was changed.
+fn checksum(payload: &[u8], at: u64) -> u64 {
+    XxHash3_64::oneshot_with_seed(at, payload)
+}
+
+/// For a file that others of this machine may not read: it holds what clients wrote.
+pub fn private() -> OpenOptions {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).mode(files::PRIVATE);
+    options
+}
+
+#[cfg(test)]
+mod tests;

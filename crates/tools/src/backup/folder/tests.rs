@@ -1,0 +1,115 @@
+//! Tests of the backup directory.
+
+use bytes::Bytes;
+
+use super::*;
+use keyval_messages::chain::Value;
+use keyval_types::{Epoch, Sequence};
+
+const MESH: MeshId = MeshId(7);
+
+#[test]
+fn the_manifest_keeps_its_released_bytes() {
+    let released = concat!(
+        r#"{"form":1,"mesh":"00000000000000000000000000000007","ranges":1,"cut_ms":1000,"length":90,"keys":2,"#,
+        r#""bytes":30,"digest":"00000000000000ff","ranges_held":[{"applied":{"epoch":6,"sequence":16},"#,
+        r#""contents":{"keys":2,"digest":255}}]}"#,
+    );
+    let applied = Stamp { epoch: Epoch(6), sequence: Sequence(16) };
+    let manifest = Manifest {
+        origin: Origin { form: 1, mesh: MESH, ranges: 1 },
+        cut_ms: 1000,
+        libraries: Libraries::default(),
+        length: 90,
+        sum: Sum { keys: 2, bytes: 30, digest: 255 },
+        ranges_held: vec![Cut { applied, contents: Contents { keys: 2, digest: 255 } }],
+    };
+    assert_eq!(String::from_utf8(manifest.written()).unwrap(), released);
+    assert_eq!(Manifest::read(released.as_bytes(), Path::new(MANIFEST)).unwrap(), manifest);
+    assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
+}
+
+fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
+    let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
+    let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };
+    let place = Place { applied, after: None, in_elements: false };
+    Followed { anew, changes: vec![Change::Put(Bytes::from_static(key.as_bytes()), value)], place, behind: 0 }
+}
+
+fn begun(folder: &Path) -> Data {
+    let mut data = Data::begin(folder, MESH, 2).unwrap();
+    data.add(RangeId(0), &told(1, true, "a")).unwrap();
+    data.add(RangeId(1), &told(1, true, "old")).unwrap();
+    data.add(RangeId(0), &told(2, false, "b")).unwrap();
+    data.add(RangeId(1), &told(9, true, "new")).unwrap();
+    data
+}
+
+#[test]
+fn what_was_added_is_read_and_what_began_anew_is_forgotten() {
+    let folder = tempfile::tempdir().unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
+    assert_eq!((manifest.sum.keys, manifest.sum.bytes), (3, 8));
+    let (data, read) = Data::open(folder.path()).unwrap();
+    assert_eq!(read, manifest);
+    let keyspace = data.read_cut(RangeId(1), &read).unwrap();
+    assert!(keyspace.peek(b"new").is_some() && keyspace.peek(b"old").is_none());
+    assert!(matches!(Data::begin(folder.path(), MESH, 2), Err(FolderError::Exists(_))));
+}
+
+#[test]
+fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
+    let (strings, collections) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default()).unwrap().origin.form, 1);
+
+    let changes = vec![Change::DeleteElement(vec![0; 32].into())];
+    begun(collections.path()).add(RangeId(0), &Followed { changes, ..told(3, false, "") }).unwrap();
+    let resumed = Data::begin(collections.path(), MESH, 2).unwrap();
+    let mut manifest = resumed.finish(collections.path(), 5, Libraries::default()).unwrap();
+    assert_eq!(Data::open(collections.path()).unwrap().1.origin.form, 2);
+
+    let released_reader = serde_json::from_slice::<Manifest>(&manifest.written());
+    assert!(released_reader.unwrap_err().to_string().contains("needs a keyval newer than 0.1.0"));
+
+    manifest.origin.form = 4;
+    fs::write(collections.path().join(MANIFEST), manifest.written()).unwrap();
+    assert!(matches!(Data::open(collections.path()), Err(FolderError::TooNew { form: 4, .. })));
+}
+
+#[test]
+fn an_interrupted_one_goes_on_behind_its_last_whole_record() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(begun(folder.path()));
+    assert!(matches!(Data::open(folder.path()), Err(FolderError::Unfinished(_))));
+    assert!(matches!(Data::begin(folder.path(), MeshId(8), 2), Err(FolderError::OtherMesh(_))));
+    let path = folder.path().join(DATA);
+    let length = fs::metadata(&path).unwrap().len();
+    File::options().write(true).open(&path).unwrap().set_len(length - 1).unwrap();
+    let data = Data::begin(folder.path(), MESH, 2).unwrap();
+    assert_eq!(data.place(RangeId(0)), Some(&told(2, false, "b").place));
+    assert_eq!(data.place(RangeId(1)), Some(&told(1, true, "old").place), "the last record was torn");
+    assert!(matches!(Data::begin(folder.path(), MESH, 2), Err(FolderError::InUse(_))));
+}
+
+#[test]
+fn whatever_byte_is_changed_or_missing_nothing_is_restored_silently() {
+    let folder = tempfile::tempdir().unwrap();
+    let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
+    let path = folder.path().join(DATA);
+    let good = fs::read(&path).unwrap();
+    for place in 0..good.len() {
+        let mut bad = good.clone();
+        bad[place] ^= 4;
+        fs::write(&path, &bad).unwrap();
+        assert!(Data::open(folder.path()).is_err(), "byte {place} was changed");
+        fs::write(&path, &good[..place]).unwrap();
+        assert!(Data::open(folder.path()).is_err(), "{place} bytes are left");
+    }
+    fs::write(&path, &good).unwrap();
+    let mut other = manifest;
+    other.ranges_held[0].contents.digest += 1;
+    let text = serde_json::to_vec(&other).unwrap();
+    files::replace(&folder.path().join(MANIFEST), &text, files::PRIVATE).unwrap();
+    let (data, read) = Data::open(folder.path()).unwrap();
+    assert!(matches!(data.read_cut(RangeId(0), &read), Err(FolderError::Damaged { .. })));
+}

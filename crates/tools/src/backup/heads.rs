@@ -1,0 +1,169 @@
+//! Connections to the heads of a mesh's ranges, for writing many keys without a forwarding hop.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use super::Failure;
+use super::door::{Door, is_passing};
+use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
+use keyval_messages::client::Reply;
+use keyval_messages::status::{Map, Nodes};
+use keyval_types::{Database, Slot};
+
+/// What became of a command.
+#[derive(Debug)]
+pub enum Outcome {
+    Done(Reply),
+    /// It was not applied, and may succeed later.
+    NotApplied(ClientError),
+    /// It may have been applied, or may still be.
+    Uncertain(ClientError),
+    /// It was refused for good.
+    Refused(ClientError),
+}
+
+pub struct Heads<'a> {
+    door: &'a mut Door,
+    slots: SlotMap,
+    /// Whether the cluster ports can be reached from here.
+    is_direct: bool,
+    database: Database,
+    /// The cluster addresses of the heads of pinned databases, as far as they were looked up.
+    pinned: BTreeMap<Database, String>,
+    /// The connections that have selected `database`, by address.
+    clients: BTreeMap<String, Client>,
+    /// Those of the other databases.
+    idle_clients: BTreeMap<Database, BTreeMap<String, Client>>,
+    /// When a command last had an unknown outcome.
+    pub last_uncertain: Option<Instant>,
+}
+
+impl<'a> Heads<'a> {
+    /// If some node's cluster port cannot be reached from here, all commands go through `door`.
+    pub fn new(door: &'a mut Door) -> Self {
+        let (at, options) = (door.at().to_owned(), door.manners().clone());
+        let addresses = cluster_addresses(&at, &options);
+        let is_direct = addresses.is_ok();
+        let slots = match addresses {
+            Ok(addresses) => SlotMap::new(addresses, options),
+            Err(_) => SlotMap::plain(at, options),
+        };
+        slots.refresh(0, None);
+        let (pinned, clients, idle_clients) = Default::default();
+        Self { door, slots, is_direct, database: Database::ZERO, pinned, clients, idle_clients, last_uncertain: None }
+    }
+
+    pub fn door(&mut self) -> &mut Door {
+        self.door
+    }
+
+    pub fn database(&self) -> Database {
+        self.database
+    }
+
+    /// Sets the database of the following commands.
+    pub fn select(&mut self, database: Database) {
+        self.idle_clients.insert(self.database, std::mem::take(&mut self.clients));
+        self.clients = self.idle_clients.remove(&database).unwrap_or_default();
+        self.database = database;
+    }
+
+    /// Pipelines encoded commands, each to the head of its slot. All nodes get their commands before any reply is read.
+    /// The outcomes are in the order of the commands.
+    pub fn exchange(&mut self, commands: &[(Slot, &[u8])]) -> Vec<Outcome> {
+        if self.is_direct && self.database != Database::ZERO && !self.pinned.contains_key(&self.database) {
+            self.pinned.extend(self.find_pinned_head().map(|head| (self.database, head)));
+        }
+        let addresses: Vec<String> = commands.iter().map(|(slot, _)| self.address(*slot)).collect();
+        let mut pipelines: BTreeMap<&str, Vec<u8>> = BTreeMap::new();
+        for (address, (_, command)) in addresses.iter().zip(commands) {
+            pipelines.entry(address).or_default().extend_from_slice(command);
+        }
+        let mut unsent = BTreeMap::new();
+        for (address, pipeline) in pipelines {
+            if let Err(outcome) = self.send(address, &pipeline) {
+                self.clients.remove(address);
+                unsent.insert(address, outcome);
+            }
+        }
+        let outcome = |(address, (slot, _)): (&String, &(Slot, &[u8]))| {
+            unsent.remove(address.as_str()).unwrap_or_else(|| self.receive(address, *slot))
+        };
+        let outcomes: Vec<Outcome> = addresses.iter().zip(commands).map(outcome).collect();
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_))) {
+            self.door.goes_on();
+        }
+        if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Uncertain(_))) {
+            self.last_uncertain = Some(Instant::now());
+            self.idle_clients.clear();
+        }
+        outcomes
+    }
+
+    /// Refreshes the slot map and pauses before a retry. Fails with `cause` after a minute without progress.
+    pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
+        self.slots.refresh(self.slots.door(0).0, None);
+        self.pinned.clear();
+        self.door.wait(cause)
+    }
+
+    /// While the head of a pinned database is unknown, the node of the slot forwards to it.
+    fn address(&self, slot: Slot) -> String {
+        let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.door(slot.0).1);
+        head.unwrap_or_else(|| self.door.at().to_owned())
+    }
+
+    fn find_pinned_head(&self) -> Option<String> {
+        let any = self.slots.door(0).1?;
+        let mut client = self.door.manners().connect(&any).ok()?;
+        let (map, nodes): (Map, Nodes) = (client.json(&["MESH", "MAP"]).ok()?, client.json(&["MESH", "NODES"]).ok()?);
+        let pinned = map.databases.iter().find(|pinned| pinned.database == self.database.number());
+        let head = pinned.and_then(|pinned| pinned.holders.first())?;
+        nodes.nodes.into_iter().find(|node| node.id == head.id).map(|node| node.cluster)
+    }
+
+    fn connect(&self, address: &str) -> Result<Client, Outcome> {
+        let mut client = self.door.manners().connect(address).map_err(Outcome::NotApplied)?;
+        if self.database != Database::ZERO {
+            client.call(&["SELECT", &self.database.to_string()]).map_err(|error| match error {
+                ClientError::Refused(_) => Outcome::Refused(error),
+                _ => Outcome::NotApplied(error),
+            })?;
+        }
+        Ok(client)
+    }
+
+    fn send(&mut self, address: &str, pipeline: &[u8]) -> Result<(), Outcome> {
+        if !self.clients.contains_key(address) {
+            let client = self.connect(address)?;
+            self.clients.insert(address.to_owned(), client);
+        }
+        self.clients.get_mut(address).expect("connected").send(pipeline).map_err(Outcome::Uncertain)
+    }
+
+    fn receive(&mut self, address: &str, slot: Slot) -> Outcome {
+        let Some(client) = self.clients.get_mut(address) else {
+            let error = std::io::ErrorKind::NotConnected.into();
+            return Outcome::Uncertain(ClientError::Io { at: address.to_owned(), error });
+        };
+        match client.receive() {
+            Ok(Reply::Error(why)) => self.classify(why.into_owned(), slot),
+            Ok(reply) => Outcome::Done(reply),
+            Err(error) => {
+                self.clients.remove(address);
+                Outcome::Uncertain(error)
+            }
+        }
+    }
+
+    fn classify(&self, why: String, slot: Slot) -> Outcome {
+        if let Some((_, to)) = why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' ')) {
+            self.slots.moved(slot.0, to);
+        }
+        match (why.starts_with("UNCERTAIN "), is_passing(&why)) {
+            (true, _) => Outcome::Uncertain(ClientError::Refused(why)),
+            (false, true) => Outcome::NotApplied(ClientError::Refused(why)),
+            (false, false) => Outcome::Refused(ClientError::Refused(why)),
+        }
+    }
+}

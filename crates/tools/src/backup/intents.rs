@@ -1,0 +1,83 @@
+//! The intents of cross-range transactions in a copy of a range.
+//!
+//! A transaction is acknowledged before its intents are applied. So a reader that ignored them would lose a part of it. A backup's cut
+//! has none (guard T13). An export waits for the mesh to resolve them, and the readers of archives resolve them here.
+
+use std::collections::BTreeSet;
+
+use keyval_engine::commands::{ChangeLog, cross_range};
+use keyval_engine::keyspace::{Keyspace, Ledger};
+
+use keyval_messages::cross_range::Intent;
+use keyval_types::RangeId;
+use keyval_wire::codec;
+
+/// The names of the intents.
+pub fn names(keyspace: &Keyspace) -> BTreeSet<Vec<u8>> {
+    keyspace.ledger(Ledger::Intents).map(|(name, _)| name.to_vec()).collect()
+}
+
+/// What became of the intents of a copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Resolution {
+    /// Those that had committed.
+    pub applied: usize,
+    /// Those that are damaged, or whose primary range is not available.
+    pub undecidable: usize,
+}
+
+/// Applies the intents whose primary range has their decision. `read` is called once for each primary range.
+pub fn resolve(keyspace: &mut Keyspace, mut read: impl FnMut(RangeId) -> Option<Keyspace>) -> Resolution {
+    let decode = |(name, stored): (&[u8], &[u8])| Some((name.to_vec(), codec::decode::<Intent>(stored).ok()?));
+    let mut intents: Vec<_> = keyspace.ledger(Ledger::Intents).filter_map(decode).collect();
+    intents.sort_by_key(|(_, intent)| intent.primary);
+    let mut resolution = Resolution { applied: 0, undecidable: names(keyspace).len() - intents.len() };
+    for intents in intents.chunk_by(|(_, one), (_, next)| one.primary == next.primary) {
+        let Some(primary) = read(intents[0].1.primary) else {
+            resolution.undecidable += intents.len();
+            continue;
+        };
+        for (_, intent) in intents.iter().filter(|(name, _)| primary.ledger_get(Ledger::Decisions, name).is_some()) {
+            apply(intent, keyspace);
+            resolution.applied += 1;
+        }
+    }
+    resolution
+}
+
+fn apply(intent: &Intent, keyspace: &mut Keyspace) {
+    let mut log = ChangeLog::default();
+    cross_range::apply(&intent.changes, &[], keyspace, &mut log);
+    let changes = log.to_changes();
+    log.roll_back(keyspace);
+    changes.iter().for_each(|change| keyspace.apply(change));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use keyval_messages::chain::{Change, Value};
+    use keyval_messages::cross_range::LockSet;
+
+    fn with_records(table: Ledger, records: &[(&str, Vec<u8>)]) -> Keyspace {
+        let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());
+        records.iter().for_each(|(name, value)| log.put_ledger(table, name.as_bytes(), value));
+        log.to_changes().iter().for_each(|change| keyspace.apply(change));
+        keyspace
+    }
+
+    /// An intent that sets the key of its own name.
+    fn intent(name: &'static str, primary: u16) -> (&'static str, Vec<u8>) {
+        let changes = vec![Change::Put(name.into(), Value { data: "v".into(), expires_ms: None })];
+        (name, codec::encode(&Intent { primary: RangeId(primary), locks: LockSet::All, changes, messages: Vec::new() }))
+    }
+
+    #[test]
+    fn only_intents_with_a_decision_are_applied() {
+        let intents = [intent("committed", 1), intent("aborted", 1), intent("far", 2), ("damaged", vec![0xff])];
+        let mut keyspace = with_records(Ledger::Intents, &intents);
+        let read = |range| (range == RangeId(1)).then(|| with_records(Ledger::Decisions, &[("committed", Vec::new())]));
+        assert_eq!(resolve(&mut keyspace, read), Resolution { applied: 1, undecidable: 2 });
+        assert_eq!(keyspace.keys().map(|entry| entry.to_key()).collect::<Vec<_>>(), ["committed"]);
+    }
+}

@@ -1,0 +1,450 @@
+//! `keyval ctl backup`, `keyval restore`, `keyval ctl export` and `keyval ctl import`. All four are clients of the mesh.
+//!
+//! A backup reads the ranges with `MESH FOLLOW` and `MESH STAMPS` (`copying`) and stores their records as they are (`folder`,
+//! `objects`). Everything else works with plain values (`value`), which `extract` takes out of a keyspace. An export writes them
+//! (`outlet`) as JSON (`lines`) or CBOR (`items`). A restore or import writes them to a mesh with ordinary commands (`writing`).
+//! `rdb` does both for the files of Redis and Valkey.
+
+mod assembly;
+mod aws;
+mod copying;
+mod database;
+mod digest;
+pub(super) mod door;
+mod extract;
+mod folder;
+pub(super) mod heads;
+mod import;
+pub mod intents;
+mod items;
+mod libraries;
+mod lines;
+mod objects;
+mod outlet;
+mod ranges;
+pub(super) mod rdb;
+mod rebuild;
+pub(super) mod scalars;
+mod source;
+mod spool;
+mod staging;
+mod stream;
+#[cfg(test)]
+mod tests;
+pub(super) mod value;
+pub(super) mod writing;
+
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use clap::Args;
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+
+use self::copying::{Copying, Progress};
+use self::door::Door;
+use self::folder::{Data, FolderError, Manifest, Sum};
+use self::import::ImportStopped;
+pub use self::import::{ImportFile, import};
+use self::libraries::Libraries;
+pub use self::objects::Target;
+pub(super) use self::objects::temporary_folder;
+use self::objects::{Objects, Place};
+pub use self::outlet::Outlet;
+use self::ranges::Ranges;
+pub use self::ranges::database_of;
+pub use self::rdb::{RdbOptions, Server, export_rdb};
+use self::source::{Location, Source};
+use self::writing::Writer;
+use keyval_client::{ClientError, Endpoint, TlsArguments};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::client::Reply;
+use keyval_messages::follow::Followed;
+use keyval_messages::status::{Map, Status};
+use keyval_os::clock::wall_ms;
+use keyval_os::output::{complain, say_to};
+use keyval_types::{MeshId, RangeId};
+
+/// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
+const FRESH: Duration = Duration::from_secs(3600);
+
+/// How long an export waits for the mesh to resolve an intent, and the pause between its checks.
+const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
+const INTENT_POLL: Duration = Duration::from_millis(2);
+
+/// Why it was not done.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The mesh is of no use.
+    #[error(transparent)]
+    Mesh(#[from] ClientError),
+    /// The folder is.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
+    /// An answer that none of our nodes gives.
+    #[error("a node sent a reply that this version of keyval does not understand: {0}")]
+    Odd(String),
+    /// Something always came between.
+    #[error(
+        "could not take a consistent snapshot of all ranges; check `keyval ctl status`. Run the command again to resume"
+    )]
+    NoCut,
+    /// Nobody serves a range, while others are served.
+    #[error(
+        "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
+    )]
+    Silent(RangeId),
+    /// An intent has not been resolved in time.
+    #[error("range {0} has waited a minute for the decision on a cross-range transaction; check `keyval ctl status`")]
+    Undecided(RangeId),
+    /// More is written than can be copied.
+    #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
+    TooBusy,
+    /// Every attempt to stage a collection failed.
+    #[error("could not write the key {key} in several attempts: {why}")]
+    Staging {
+        /// Its name, quoted.
+        key: String,
+        /// What ended the last attempt.
+        why: String,
+    },
+    /// Where a file or a line is wrong.
+    #[error("{0}")]
+    Input(String),
+    /// An import stopped part of the way through its file.
+    #[error(transparent)]
+    Import(#[from] ImportStopped),
+    /// An import of an RDB file did.
+    #[error(transparent)]
+    RdbImport(Box<rdb::Stopped>),
+}
+
+impl Failure {
+    /// The error as `--json` prints it.
+    pub fn to_json(&self) -> serde_json::Value {
+        let mut json = match self {
+            Self::Import(stopped) => serde_json::json!(stopped),
+            Self::RdbImport(stopped) => serde_json::json!(stopped),
+            _ => serde_json::json!({}),
+        };
+        json["error"] = self.to_string().into();
+        json
+    }
+}
+
+/// Arguments of `keyval restore`.
+#[derive(Clone, Debug, Args)]
+pub struct Arguments {
+    /// The backup's directory, `s3://BUCKET/NAME`, or the `postgres://` URL of a lost mesh's archive.
+    #[arg(value_name = "TARGET", value_parser = PathBufValueParser::new().try_map(Location::of))]
+    target: Location,
+    /// The id of the lost mesh, or its first digits, if the database has several.
+    #[arg(long, value_name = "ID")]
+    mesh: Option<String>,
+    /// Client address of any node of the mesh to restore into, or a redis:// or rediss:// URL.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
+    at: String,
+    /// The user to log in as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
+    /// The client password, if one is set.
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
+    password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
+    /// Restore even if the mesh is not empty, overwriting keys of the same name.
+    #[arg(long)]
+    over: bool,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Reads where a backup lies from a command line.
+pub fn target() -> impl TypedValueParser<Value = Target> {
+    PathBufValueParser::new().try_map(Target::of)
+}
+
+/// What came of it.
+#[derive(Debug, Serialize)]
+struct Done {
+    /// When all of this was so, in milliseconds since 1970.
+    cut_ms: u64,
+    #[serde(flatten)]
+    sum: Sum,
+    /// For how long clients' writes were paused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused_ms: Option<u64>,
+    /// How many keys were left out because their time had come.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    over: Option<u64>,
+}
+
+impl Done {
+    fn tell(&self, json: bool, output: &mut dyn Write) {
+        if json {
+            return say_to(output, serde_json::to_string(self).expect("plain data always has an encoding"));
+        }
+        let paused = self.paused_ms.map(|ms| format!("; client writes were paused for {ms} ms"));
+        let over = self.over.filter(|over| *over > 0).map(|over| format!("; {over} more had already expired"));
+        let (paused, over) = (paused.unwrap_or_default(), over.unwrap_or_default());
+        say_to(output, format_args!("{}, as of {}{paused}{over}", self.sum, time(self.cut_ms)));
+    }
+}
+
+fn time(wall_ms: u64) -> impl std::fmt::Display {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(wall_ms))
+}
+
+/// A line on the standard error, where somebody may see it.
+struct Line(ProgressBar);
+
+impl Line {
+    fn new(ranges: usize, what: &str) -> Self {
+        Self::with_template(ranges as u64, what, "{prefix} {bar:40} {pos}/{len} ranges  {msg}  {elapsed}")
+    }
+
+    fn with_template(length: u64, what: &str, template: &str) -> Self {
+        let bar = if io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
+        bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
+        bar.set_prefix(what.to_owned());
+        Self(bar)
+    }
+
+    /// A bar that counts bytes. The result takes the position and the total.
+    fn of_bytes(what: &'static str) -> impl Fn(u64, u64) {
+        let bar = Self::with_template(0, what, "{prefix} {bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {elapsed}");
+        move |at, length| {
+            bar.0.set_length(length);
+            bar.0.set_position(at);
+        }
+    }
+}
+
+impl Progress for Line {
+    fn copied(&self, ranges: usize, bytes: u64) {
+        self.0.set_position(ranges as u64);
+        self.0.set_message(indicatif::HumanBytes(bytes).to_string());
+    }
+
+    fn say(&self, what: &str) {
+        self.0.suspend(|| complain(what));
+    }
+}
+
+impl Drop for Line {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}
+
+/// `keyval restore`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input);
+    let resolved =
+        endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
+    match resolved.and_then(|arguments| restore(&arguments)) {
+        Ok(done) => {
+            done.tell(arguments.json, &mut io::stdout());
+            ExitCode::SUCCESS
+        }
+        Err(failure) => {
+            complain(failure);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn restore(arguments: &Arguments) -> Result<Done, Failure> {
+    let mut door = Door::new(&arguments.at, arguments.password.as_deref());
+    match count_keys(&mut door)? {
+        keys if keys > 0 && !arguments.over => {
+            let at = &arguments.at;
+            return Err(Failure::Input(format!(
+                "the mesh at {at} already has {keys} keys; use --over to overwrite keys of the same name"
+            )));
+        }
+        _ => {}
+    }
+    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut door)?;
+    libraries::load(&mut door, data.libraries())?;
+    let line = Line::new(data.ranges(), "restoring");
+    let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
+    for range in 0..data.ranges() {
+        let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
+        writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
+        for key in extract::keys(&keyspace) {
+            // What has expired is not written, and so is not in the sum.
+            let Some(key) = key.without_expired(wall_ms) else {
+                writer.expired += 1;
+                continue;
+            };
+            sum.add(&key);
+            writer.put(key)?;
+        }
+        line.copied(range + 1, sum.bytes);
+    }
+    writer.flush()?;
+    Ok(Done { cut_ms: data.finish(&sum)?, sum, paused_ms: None, over: Some(writer.expired) })
+}
+
+/// The number of keys in all databases.
+fn count_keys(door: &mut Door) -> Result<i64, Failure> {
+    let size = |door: &mut Door| match door.insist(&["DBSIZE"])? {
+        Reply::Integer(keys) => Ok(keys),
+        other => Err(Failure::Odd(format!("{other:?}"))),
+    };
+    let mut keys = size(door)?;
+    for pinned in json::<Map>(door, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
+        let mut door = Door::new(door.at(), door.manners().password.as_deref());
+        door.call(&["SELECT", &pinned.database.to_string()])?;
+        keys += size(&mut door)?;
+    }
+    Ok(keys)
+}
+
+/// `keyval ctl backup`.
+pub(super) fn back_up(
+    at: &str,
+    password: Option<&str>,
+    target: &Target,
+    json: bool,
+    output: &mut dyn Write,
+) -> Result<(), Failure> {
+    let mut door = Door::new(at, password);
+    let known = known(&mut door)?;
+    let (manifest, paused) = match target {
+        Target::Folder(folder) => copy(&mut door, known, folder)?,
+        Target::Objects(place) => send(&mut door, known, place)?,
+    };
+    let paused_ms = paused.map(|paused| paused.as_millis() as u64);
+    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None }.tell(json, output);
+    Ok(())
+}
+
+/// What a backup holds, and for how long clients' writes were paused for it, if they were.
+type Made = (Manifest, Option<Duration>);
+
+/// Copies all keys of a mesh into a folder.
+fn copy(door: &mut Door, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Result<Made, Failure> {
+    let mut data = Data::begin(folder, mesh, ranges.sharded)?;
+    data.include(ranges.total);
+    let cut = Copying::new(door, &mut data, ranges, Line::new(ranges.total, "copying")).run()?;
+    let libraries = Libraries(libraries::fetch(door)?);
+    Ok((data.finish(folder, cut.wall_ms, libraries)?, Some(cut.paused)))
+}
+
+/// The same into an object store, by way of a folder.
+fn send(door: &mut Door, known: (MeshId, Ranges), place: &Place) -> Result<Made, Failure> {
+    let objects = Objects::new(place)?;
+    let mode = objects.check_writable()?;
+    let folder = place.folder(known.0)?;
+    let made = match copy(door, known, &folder) {
+        // An earlier call made it, and did not come to its end.
+        Err(Failure::Folder(FolderError::Exists(_))) => match Data::open(&folder) {
+            Ok((_, manifest)) if wall_ms().saturating_sub(manifest.cut_ms) < FRESH.as_millis() as u64 => {
+                complain(format_args!("uploading the backup taken at {}", time(manifest.cut_ms)));
+                (manifest, None)
+            }
+            _ => {
+                remove(&folder)?;
+                copy(door, known, &place.folder(known.0)?)?
+            }
+        },
+        made => made?,
+    };
+    let sent = objects.send(&folder, &made.0, mode, Line::of_bytes("sending"));
+    // After other failures, the staged copy is kept for the next attempt.
+    if matches!(sent, Ok(()) | Err(Failure::Folder(FolderError::Exists(_)))) {
+        remove(&folder)?;
+    }
+    sent.map(|()| made)
+}
+
+fn remove(folder: &Path) -> Result<(), FolderError> {
+    std::fs::remove_dir_all(folder).map_err(|error| FolderError::Io { path: folder.to_owned(), error })
+}
+
+/// `keyval ctl export`: every range as of an instant of its own.
+pub(super) fn export(
+    at: &str,
+    password: Option<&str>,
+    file: &Path,
+    cbor: bool,
+    json: bool,
+    output: &mut dyn Write,
+) -> Result<(), Failure> {
+    if cbor && is_stdout(file) && io::stdout().is_terminal() {
+        return Err(Failure::Input("CBOR is binary; redirect the output or name a file".into()));
+    }
+    let mut door = Door::new(at, password);
+    let (_, ranges) = known(&mut door)?;
+    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, Line::new(ranges.total, "exporting"));
+    for range in (0..ranges.total as u16).map(RangeId) {
+        outlet.put(database_of(range, ranges.sharded), &fetch(&mut door, range, ranges)?)?;
+        line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
+    }
+    outlet.put_libraries(&libraries::fetch(&mut door)?)?;
+    let sum = outlet.end()?;
+    drop(line);
+    report_export(&sum, file, json, output);
+    Ok(())
+}
+
+fn is_stdout(file: &Path) -> bool {
+    file == Path::new("-") || file == Path::new("/dev/stdout")
+}
+
+fn report_export(sum: &Sum, file: &Path, json: bool, output: &mut dyn Write) {
+    match (json, is_stdout(file)) {
+        (true, false) => say_to(output, serde_json::json!(sum)),
+        (true, true) => say_to(&mut io::stderr(), serde_json::json!(sum)),
+        (false, _) => complain(format_args!("exported {sum}")),
+    }
+}
+
+/// Which mesh answers there, and its ranges.
+fn known(door: &mut Door) -> Result<(MeshId, Ranges), Failure> {
+    let status: Status = json(door, "STATUS")?;
+    let mesh = status.mesh.as_ref().and_then(|mesh| u128::from_str_radix(mesh, 16).ok()).map(MeshId);
+    let mesh = mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", door.at())))?;
+    let map: Map = json(door, "MAP")?;
+    Ok((mesh, Ranges::of(&status, &map)))
+}
+
+fn json<T: serde::de::DeserializeOwned>(door: &mut Door, what: &str) -> Result<T, Failure> {
+    let Reply::Bulk(text) = door.call(&["MESH", what])? else { return Err(Failure::Odd(format!("MESH {what}"))) };
+    serde_json::from_slice(&text).map_err(|error| Failure::Odd(error.to_string()))
+}
+
+/// A range as it is at one stamp, with every transaction that was acknowledged before the call.
+fn fetch(door: &mut Door, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
+    let (mut keyspace, mut place) = (Keyspace::new(), None);
+    // The intents of the first complete copy, and when that was made.
+    let mut first = None;
+    loop {
+        let question = ranges.follow(range, place.as_ref(), None);
+        let Some(told) = door.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
+        if told.anew {
+            keyspace = Keyspace::new();
+        }
+        told.changes.iter().for_each(|change| keyspace.apply(change));
+        if told.place.after.is_none() {
+            let intents = intents::names(&keyspace);
+            let (awaited, since) = first.get_or_insert_with(|| (intents.clone(), Instant::now()));
+            if awaited.is_disjoint(&intents) {
+                return Ok(keyspace);
+            }
+            if since.elapsed() > INTENT_TIMEOUT {
+                return Err(Failure::Undecided(range));
+            }
+            thread::sleep(INTENT_POLL); // between looks
+        }
+        place = Some(told.place);
+    }
+}

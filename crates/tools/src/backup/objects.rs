@@ -1,0 +1,332 @@
+//! A backup that lies in an object store, S3 or one that speaks like it: what is in a folder otherwise, the manifest sent last again.
+//!
+//! Nothing can be added to an object. So a backup is made in a folder of this machine first, where it goes on when it was interrupted
+//! and is read through before it is sent. One that is to be restored is fetched into a file that has no name, and so leaves nothing.
+
+use std::env;
+use std::fs::{self, DirBuilder, File};
+use std::io::{Read, Seek, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
+use object_store::client::{HttpError, HttpErrorKind};
+use object_store::path::Path as Name;
+use object_store::{
+    ClientConfigKey, Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, WriteMultipart,
+};
+use tokio::runtime::{Builder, Runtime};
+use twox_hash::XxHash3_64;
+
+use super::Failure;
+use super::aws::{Config, Variables};
+use super::folder::{self, DATA, Data, FolderError, MANIFEST, Manifest};
+use keyval_os::output::complain;
+use keyval_types::MeshId;
+
+const SCHEME: &str = "s3://";
+/// Bytes that are sent or fetched at a time. A store takes 10,000 parts of one object, so those of a large one are larger.
+const PART: u64 = 8 << 20;
+const PARTS: u64 = 9_000;
+/// Parts on their way at a time.
+const AT_ONCE: usize = 4;
+/// How long a request may take: for a part on a slow line, and for a store that puts thousands of them together.
+const PATIENCE: &str = "5m";
+/// Retries when fetching credentials and on first contact, where a failure usually means a wrong configuration.
+const QUICK_RETRIES: usize = 3;
+
+/// Where a backup lies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// In a folder.
+    Folder(PathBuf),
+    /// In an object store.
+    Objects(Place),
+}
+
+/// Where in a store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Place {
+    bucket: String,
+    name: String,
+}
+
+impl Target {
+    /// As somebody writes it: a path, or `s3://BUCKET/NAME`.
+    ///
+    /// # Errors
+    /// When it looks like the address of something else.
+    pub fn of(path: PathBuf) -> Result<Self, String> {
+        let Some(text) = path.to_str().filter(|text| text.contains("://")) else { return Ok(Self::Folder(path)) };
+        let place = text.strip_prefix(SCHEME).and_then(|place| place.split_once('/'));
+        match place.map(|(bucket, name)| (bucket, name.trim_matches('/'))) {
+            Some((bucket, name)) if !bucket.is_empty() && !name.is_empty() => {
+                Ok(Self::Objects(Place { bucket: bucket.into(), name: name.into() }))
+            }
+            _ => Err("expected a directory or s3://BUCKET/NAME".into()),
+        }
+    }
+}
+
+impl Place {
+    /// The prefixes that a backup here may have. New backups use the first: the name as typed, if S3 can address it.
+    /// Version 0.1.0 percent-encoded characters like `~`, and its backups must still be found.
+    fn prefixes(&self) -> Vec<Name> {
+        let encoded = Name::from(self.name.as_str());
+        let literal = Name::parse(&self.name).ok().filter(|literal| *literal != encoded);
+        literal.into_iter().chain([encoded]).collect()
+    }
+
+    fn object(&self, file: &str) -> Name {
+        self.prefixes().swap_remove(0).join(file)
+    }
+
+    /// A folder for a backup of this mesh that is on its way there. It is this user's alone: whoever else could write there might lay a link
+    /// to one of his files.
+    ///
+    /// # Errors
+    /// When there is another one of that name, or none can be made.
+    pub fn folder(&self, mesh: MeshId) -> Result<PathBuf, FolderError> {
+        let name = XxHash3_64::oneshot(format!("{self} {mesh:?}").as_bytes());
+        let path = temporary_folder().join(format!("keyval-backup-{name:016x}"));
+        let made = DirBuilder::new().mode(0o700).create(&path).or_else(|error| {
+            let found = fs::symlink_metadata(&path)?;
+            let is_ours =
+                found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0;
+            if is_ours { Ok(()) } else { Err(error) }
+        });
+        made.map(|()| path.clone()).map_err(|error| FolderError::Io { path, error })
+    }
+}
+
+/// The folder for large temporary files. The default is not `/tmp`, which may be in memory.
+pub fn temporary_folder() -> PathBuf {
+    env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from)
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{SCHEME}{}/{}", self.bucket, self.name)
+    }
+}
+
+/// The store of a place.
+pub struct Objects {
+    store: AmazonS3,
+    place: Place,
+    runtime: Runtime,
+}
+
+impl Objects {
+    /// Obtains credentials and checks that the store can be reached.
+    ///
+    /// # Errors
+    /// When the AWS configuration is unusable, there are no credentials, or no connection can be made.
+    pub fn new(place: &Place) -> Result<Self, Failure> {
+        // The library below encrypts with what the process has chosen; it may have done so before.
+        #[expect(deprecated, reason = "the other one takes minutes to build: docs/decisions/0002-dependencies.md")]
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let variables = Variables::of_process();
+        let Config { builder, retry, is_signed } =
+            Config::load(&variables).map_err(|why| Failure::Input(format!("{place}: {why}")))?;
+        let runtime = Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| Failure::Input(format!("cannot start the network runtime: {error}")))?;
+        let mut builder = builder.with_bucket_name(&place.bucket);
+        let quick = RetryConfig { max_retries: retry.max_retries.min(QUICK_RETRIES), ..retry.clone() };
+        let probe = builder.clone().with_retry(quick).build().map_err(|error| failure(place, &error))?;
+        runtime.block_on(first_contact(&probe, place, is_signed))?;
+        if variables.get("AWS_TIMEOUT").is_none() {
+            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE);
+        }
+        let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
+        Ok(Self { store: store.map_err(|error| failure(place, &error))?, place: place.clone(), runtime })
+    }
+
+    /// None: there is no such object.
+    fn ask<T>(&self, question: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Failure> {
+        match self.runtime.block_on(question) {
+            Ok(answer) => Ok(Some(answer)),
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(failure(&self.place, &error)),
+        }
+    }
+
+    /// Checks that a backup can be uploaded, before the mesh is copied. Returns how the manifest must be written.
+    ///
+    /// # Errors
+    /// When there is a backup already, or the store refuses uploads.
+    pub fn check_writable(&self) -> Result<PutMode, Failure> {
+        let mut mode = PutMode::Overwrite;
+        for prefix in self.place.prefixes() {
+            match self.runtime.block_on(self.store.head(&prefix.join(MANIFEST))) {
+                Ok(_) => return Err(self.exists()),
+                Err(Error::NotFound { .. }) => {}
+                // Without s3:ListBucket, a missing object gives 403. So does an existing one without s3:GetObject, which
+                // a conditional write then protects.
+                Err(Error::PermissionDenied { .. }) => mode = PutMode::Create,
+                Err(error) => return Err(failure(&self.place, &error)),
+            }
+        }
+        let name = self.place.object(DATA);
+        let tried = self.ask(async { self.store.put_multipart(&name).await?.abort().await })?;
+        tried.map(|()| mode).ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
+    }
+
+    fn exists(&self) -> Failure {
+        FolderError::Exists(self.place.to_string().into()).into()
+    }
+
+    /// The prefix under which the backup is stored, and its manifest.
+    fn find_manifest(&self) -> Result<(Name, Bytes), Failure> {
+        let mut why = "no complete backup found";
+        for prefix in self.place.prefixes() {
+            match self.runtime.block_on(self.get(&prefix.clone().join(MANIFEST))) {
+                Ok(text) => return Ok((prefix, text)),
+                Err(Error::NotFound { .. }) => {}
+                Err(Error::PermissionDenied { .. }) => {
+                    why = "403 Forbidden: either there is no complete backup (S3 says so only with s3:ListBucket), or the \
+                           credentials are wrong or lack s3:GetObject";
+                }
+                Err(error) => return Err(failure(&self.place, &error)),
+            }
+        }
+        Err(Failure::Input(format!("{}: {why}", self.place)))
+    }
+
+    async fn get(&self, name: &Name) -> Result<Bytes, Error> {
+        self.store.get(name).await?.bytes().await
+    }
+
+    /// Sends the whole backup of a folder, and says how much is on its way.
+    ///
+    /// # Errors
+    /// When not all of it has come there. Then the store has no backup.
+    pub fn send(
+        &self,
+        folder: &Path,
+        manifest: &Manifest,
+        mode: PutMode,
+        told: impl Fn(u64, u64),
+    ) -> Result<(), Failure> {
+        let path = folder.join(DATA);
+        let unread = |error| Failure::from(FolderError::Io { path: path.clone(), error });
+        let file = File::open(&path).map_err(unread)?;
+        let length = file.metadata().map_err(unread)?.len();
+        let part = PART.max(length / PARTS);
+        let lost = |error| {
+            let said = failure(&self.place, &error);
+            Failure::Input(format!(
+                "{said}. The backup is kept in {}: run the command again to upload it",
+                folder.display()
+            ))
+        };
+        self.runtime.block_on(async {
+            let upload = self.store.put_multipart(&self.place.object(&manifest.name_of_data())).await.map_err(lost)?;
+            let mut upload = WriteMultipart::new_with_chunk_size(upload, part as usize);
+            for at in (0..length).step_by(part as usize) {
+                let mut bytes = Vec::new();
+                let read = (&file).take(part).read_to_end(&mut bytes).map_err(unread);
+                let ready = read.and(upload.wait_for_capacity(AT_ONCE).await.map_err(lost));
+                if let Err(failure) = ready {
+                    // What has come there would be paid for until somebody looked for it.
+                    let _ = upload.abort().await;
+                    return Err(failure);
+                }
+                upload.put(bytes.into());
+                told(at, length);
+            }
+            upload.finish().await.map_err(lost)?;
+            let (name, text) = (self.place.object(MANIFEST), manifest.written());
+            match self.store.put_opts(&name, text.clone().into(), mode.into()).await {
+                // A retry finds the manifest of its own first attempt, if only the reply to that was lost.
+                Err(Error::AlreadyExists { .. }) if self.get(&name).await.is_ok_and(|found| found == text) => Ok(()),
+                Err(Error::AlreadyExists { .. }) => Err(self.exists()),
+                written => written.map(drop).map_err(lost),
+            }
+        })
+    }
+
+    /// Fetches a whole backup, and says how much is there.
+    ///
+    /// # Errors
+    /// When there is none, or it is not what was sent.
+    pub fn fetch(&self, told: impl Fn(u64, u64)) -> Result<(Data, Manifest), Failure> {
+        let (prefix, text) = self.find_manifest()?;
+        let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
+        let (file, length) = (nameless()?, manifest.length());
+        let unwritten = |error| FolderError::Io { path: temporary_folder(), error };
+        let name = prefix.join(manifest.name_of_data());
+        for at in (0..length).step_by(PART as usize) {
+            let part = self.ask(self.store.get_range(&name, at..length.min(at + PART)))?;
+            let part = part.ok_or_else(|| Failure::Input(format!("{}: {name} is missing", self.place)))?;
+            (&file).write_all(&part).map_err(unwritten)?;
+            told(at, length);
+        }
+        (&file).rewind().map_err(unwritten)?;
+        Ok((Data::read_whole(file, Path::new(&self.place.to_string()).join(DATA), &manifest)?, manifest))
+    }
+}
+
+/// A file that is gone when it is closed.
+fn nameless() -> Result<File, FolderError> {
+    let path = temporary_folder().join(format!("keyval-restore-{}", std::process::id()));
+    let made = folder::private().create_new(true).open(&path);
+    made.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| FolderError::Io { path, error })
+}
+
+/// Fails quickly without credentials or a connection. Any other failure is left to the requests that follow, which retry for long.
+async fn first_contact(store: &AmazonS3, place: &Place, is_signed: bool) -> Result<(), Failure> {
+    if is_signed && let Err(error) = store.credentials().get_credential().await {
+        let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE";
+        return Err(Failure::Input(format!("{place}: cannot obtain credentials ({hint}): {error}")));
+    }
+    let Err(error @ Error::Generic { .. }) = store.head(&place.object(MANIFEST)).await else { return Ok(()) };
+    let first: &(dyn std::error::Error + 'static) = &error;
+    let causes = || std::iter::successors(Some(first), |error| error.source());
+    if causes().filter_map(|cause| cause.downcast_ref::<HttpError>()).any(|http| http.kind() == HttpErrorKind::Connect)
+    {
+        return Err(Failure::Input(format!("{place}: {error}: {}", causes().last().unwrap_or(first))));
+    }
+    complain(format_args!("{place}: {error}; retrying"));
+    Ok(())
+}
+
+fn failure(place: &Place, error: &Error) -> Failure {
+    let hint = match error.to_string().contains("403 Forbidden") {
+        true => {
+            " (check the credentials; a backup needs s3:PutObject and s3:AbortMultipartUpload, a restore s3:GetObject)"
+        }
+        false => "",
+    };
+    Failure::Input(format!("{place}: {error}{hint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_place_is_a_folder_or_one_in_a_bucket() {
+        let place = |text: &str| Target::of(PathBuf::from(text));
+        let objects =
+            |bucket: &str, name: &str| Ok(Target::Objects(Place { bucket: bucket.into(), name: name.into() }));
+        assert_eq!(place("/backups/monday"), Ok(Target::Folder("/backups/monday".into())));
+        assert_eq!(place("s3://backups/monday"), objects("backups", "monday"));
+        assert_eq!(place("s3://backups/mesh/monday/"), objects("backups", "mesh/monday"));
+        for odd in ["s3://backups", "s3://backups/", "s3:///monday", "ftp://backups/monday"] {
+            assert!(place(odd).is_err(), "{odd}");
+        }
+    }
+
+    #[test]
+    fn what_is_on_its_way_lies_where_nobody_else_may_write() {
+        let place = Place { bucket: "backups".into(), name: format!("test-{}", std::process::id()) };
+        let folder = place.folder(MeshId(1)).expect("a folder");
+        assert_eq!(place.folder(MeshId(1)).expect("the same"), folder);
+        fs::remove_dir(&folder).expect("it is empty");
+        std::os::unix::fs::symlink("/", &folder).expect("room");
+        assert!(place.folder(MeshId(1)).is_err(), "somebody else's");
+        fs::remove_file(&folder).expect("it is ours");
+    }
+}

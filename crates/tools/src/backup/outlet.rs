@@ -1,0 +1,88 @@
+//! Keys on their way to a file, for people and for programs: what `ctl export` and `dump --keys` write.
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::folder::{self, Sum};
+use super::import::EARLIEST_EXPIRY_MS;
+use super::value::{Key, Part, Value};
+use super::{Failure, extract, items, lines};
+use keyval_engine::keyspace::Keyspace;
+use keyval_types::Database;
+
+/// A file that keys are written to.
+pub struct Outlet<'a> {
+    file: &'a Path,
+    cbor: bool,
+    out: BufWriter<Box<dyn Write + 'a>>,
+    /// What it has by now.
+    pub sum: Sum,
+}
+
+impl<'a> Outlet<'a> {
+    /// To this file, or to `output` where it is called `-`: a line of JSON a key, or an item of CBOR.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn open(file: &'a Path, cbor: bool, output: &'a mut dyn Write) -> Result<Self, Failure> {
+        let out: Box<dyn Write + 'a> = match file == Path::new("-") {
+            true => Box::new(output),
+            false => Box::new(folder::private().truncate(true).open(file).map_err(|error| unwritten(file, &error))?),
+        };
+        Ok(Self { file, cbor, out: BufWriter::new(out), sum: Sum::default() })
+    }
+
+    /// Writes all keys of a range of this database.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn put(&mut self, database: Database, keyspace: &Keyspace) -> Result<(), Failure> {
+        let keys = extract::keys(keyspace).inspect(|key| self.sum.add(key));
+        for part in keys.map(with_importable_expiry).flat_map(Key::into_parts) {
+            let part = Part { database, ..part };
+            let written = match self.cbor {
+                true => self.out.write_all(&items::item(&part)),
+                false => writeln!(self.out, "{}", lines::line(&part)),
+            };
+            written.map_err(|error| unwritten(self.file, &error))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the sources of function libraries.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn put_libraries(&mut self, sources: &[Bytes]) -> Result<(), Failure> {
+        let written = sources.iter().try_for_each(|source| match self.cbor {
+            true => self.out.write_all(&items::library_item(source)),
+            false => writeln!(self.out, "{}", lines::library_line(source)),
+        });
+        written.map_err(|error| unwritten(self.file, &error))
+    }
+
+    /// Nothing more comes. Gives what was written.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn end(mut self) -> Result<Sum, Failure> {
+        self.out.flush().map_err(|error| unwritten(self.file, &error))?;
+        Ok(self.sum)
+    }
+}
+
+/// A key that `SET ... PXAT 1` has expired may not be removed yet, and an import refuses such a time.
+fn with_importable_expiry(mut key: Key) -> Key {
+    let raise = |expires_ms: &mut Option<u64>| *expires_ms = expires_ms.map(|time| time.max(EARLIEST_EXPIRY_MS));
+    raise(&mut key.expires_ms);
+    if let Value::Hash(fields) = &mut key.value {
+        fields.iter_mut().for_each(|field| raise(&mut field.expires_ms));
+    }
+    key
+}
+
+fn unwritten(file: &Path, error: &io::Error) -> Failure {
+    Failure::Input(format!("{}: {error}", file.display()))
+}

@@ -1,0 +1,38 @@
+//! The ranges of a mesh, and which database each belongs to.
+
+use bytes::Bytes;
+
+use keyval_messages::follow::{Place, question};
+use keyval_messages::status::{Map, Status};
+use keyval_types::{Database, FeatureLevel, RangeId, Sequence};
+
+/// The ranges of a mesh: the sharded ones, then those of pinned databases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ranges {
+    pub sharded: usize,
+    pub total: usize,
+    /// Whether every node accepts `MESH FOLLOW range:N`. Older ones need a slot.
+    pub are_named: bool,
+}
+
+impl Ranges {
+    pub fn of(status: &Status, map: &Map) -> Self {
+        let level = status.feature_level.as_ref().map_or(FeatureLevel::BASE, |level| FeatureLevel(level.committed));
+        let are_named = level >= FeatureLevel::TRANSACTIONS || !map.databases.is_empty();
+        Self { sharded: map.ranges, total: map.ranges + map.databases.len(), are_named }
+    }
+
+    /// The `MESH FOLLOW` command for a range. See [`question`].
+    pub fn follow(self, range: RangeId, place: Option<&Place>, last: Option<Sequence>) -> Vec<Bytes> {
+        let mut command = question(range.slots(self.sharded).0, place, last);
+        if self.are_named {
+            command[2] = format!("range:{range}").into();
+        }
+        command
+    }
+}
+
+/// The database that a range belongs to, in a mesh of `sharded` sharded ranges.
+pub fn database_of(range: RangeId, sharded: usize) -> Database {
+    range.pinned_database(sharded).unwrap_or(Database::ZERO)
+}

@@ -1,0 +1,131 @@
+//! `keyval ctl export --rdb`. Like any export, it reads one range at a time, each as of an instant of its own.
+
+use std::fs::{self, File};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::path::Path;
+
+use clap::ValueEnum;
+use keyval_rdb_file::{Format, Key, WriteError, Writer};
+
+use super::convert::to_rdb;
+use crate::backup::copying::Progress;
+use crate::backup::door::Door;
+use crate::backup::folder::Sum;
+use crate::backup::scalars::Blob;
+use crate::backup::{Failure, Line, database_of, extract, fetch, is_stdout, known, libraries, report_export};
+use keyval_engine::keyspace::Keyspace;
+use keyval_os::clock::wall_ms;
+use keyval_os::output::complain;
+use keyval_types::RangeId;
+
+/// The server that an RDB file is for.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Server {
+    /// Redis 7.4 or later.
+    Redis,
+    /// Valkey 9.0 or later.
+    Valkey,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error(transparent)]
+    Mesh(#[from] Failure),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The format cannot hold a key.
+    #[error("{0}")]
+    Key(String),
+}
+
+/// Exports all keys and function libraries, and prints a summary.
+pub fn export_rdb(
+    at: &str,
+    password: Option<&str>,
+    file: &Path,
+    server: Option<Server>,
+    json: bool,
+    output: &mut dyn Write,
+) -> Result<(), Failure> {
+    if is_stdout(file) && io::stdout().is_terminal() {
+        return Err(Failure::Input("an RDB file is binary; redirect the output or name a file".into()));
+    }
+    let format = match server {
+        None => Format::Portable,
+        Some(Server::Redis) => Format::Redis,
+        Some(Server::Valkey) => Format::Valkey,
+    };
+    let write = |output: &mut dyn Write| write_mesh(&mut Door::new(at, password), format, output);
+    let written = if is_stdout(file) { write(output) } else { replace_file(file, write) };
+    let sum = written.map_err(|error| match error {
+        ExportError::Mesh(failure) => failure,
+        error => Failure::Input(format!("{}: {error}", file.display())),
+    })?;
+    report_export(&sum, file, json, output);
+    Ok(())
+}
+
+/// Writes a temporary file, and renames it when it is complete. A device or a pipe is written directly.
+fn replace_file(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> Result<Sum, ExportError>,
+) -> Result<Sum, ExportError> {
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+        return write(&mut File::options().write(true).open(path)?);
+    }
+    let path = fs::canonicalize(path).or_else(|_| std::path::absolute(path))?;
+    let folder = path.parent().unwrap_or(&path);
+    let mut temporary = tempfile::Builder::new().prefix("keyval-export-").suffix(".partial").tempfile_in(folder)?;
+    let sum = write(temporary.as_file_mut())?;
+    temporary.as_file().sync_all()?;
+    temporary.persist(&path).map_err(io::Error::from)?;
+    Ok(sum)
+}
+
+fn write_mesh(door: &mut Door, format: Format, output: &mut dyn Write) -> Result<Sum, ExportError> {
+    let (_, ranges) = known(door)?;
+    let (mut writer, mut sum) = (Writer::new(BufWriter::new(output), format)?, Sum::default());
+    libraries::fetch(door)?.iter().try_for_each(|source| writer.library(source))?;
+    let line = Line::new(ranges.total, "exporting");
+    for range in (0..ranges.total as u16).map(RangeId) {
+        let database = database_of(range, ranges.sharded).number() as u64;
+        write_range(&fetch(door, range, ranges)?, database, &mut writer, &mut sum)?;
+        line.copied(usize::from(range.0) + 1, sum.bytes);
+    }
+    drop(line);
+    if let count @ 1.. = writer.approximated_consumers {
+        complain(format_args!(
+            "{count} stream consumers will report their idle time as their inactive time; --for redis or --for valkey keeps both"
+        ));
+    }
+    writer.finish()?;
+    Ok(sum)
+}
+
+fn write_range(
+    keyspace: &Keyspace,
+    database: u64,
+    writer: &mut Writer<impl Write>,
+    sum: &mut Sum,
+) -> Result<(), ExportError> {
+    let now = wall_ms();
+    for key in extract::keys(keyspace).filter_map(|key| key.without_expired(now)) {
+        sum.add(&key);
+        let header = Key { database, name: key.name.clone(), expires_ms: key.expires_ms };
+        writer.key(&header, to_rdb(key, keyspace)).map_err(|error| explain(error, header))?;
+    }
+    Ok(())
+}
+
+fn explain(error: WriteError, key: Key) -> ExportError {
+    let advice = match error {
+        WriteError::Io(error) => return error.into(),
+        WriteError::NotPortable(_) => "choose --for redis (7.4 or later) or --for valkey (9.0 or later)",
+        WriteError::LateFieldExpiry => "change the expiry, or choose --for valkey",
+    };
+    ExportError::Key(format!(
+        "cannot export the key {} of database {}: {error}; {advice}",
+        Blob(key.name),
+        key.database
+    ))
+}

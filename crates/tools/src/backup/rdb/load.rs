@@ -1,0 +1,290 @@
+//! Writes the records of an RDB input to a mesh.
+//!
+//! A string is one SET and a small collection one RESTORE, pipelined to the heads. A large collection goes through a [`Spool`].
+//! A key is written only once its whole value has been read, and every write can be repeated after a failover.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use keyval_engine::rdb::{self, Value};
+use keyval_rdb_file::{Key, ReadError, Reader, Record, Unsupported};
+use serde::Serialize;
+
+use super::convert::from_rdb;
+use super::databases::{DatabaseError, DatabaseMap};
+use crate::backup::scalars::Blob;
+use crate::backup::spool::Spool;
+use crate::backup::writing::{Payload, Writer};
+use crate::backup::{Failure, value};
+use keyval_os::clock::wall_ms;
+use keyval_types::{Database, Slot};
+
+/// A larger collection is written in several commands, so that it does not hold up other clients.
+pub const MAX_PAYLOAD_BYTES: usize = 2 << 20;
+pub const MAX_PAYLOAD_ELEMENTS: usize = 16_384;
+
+/// Progress is reported after this much input.
+const PROGRESS_BYTES: u64 = 64 << 10;
+
+/// A check names this many unsupported keys, and counts the rest.
+const MAX_LISTED_KEYS: u64 = 100;
+
+/// Selects keys by name.
+pub type KeyFilter<'a> = &'a dyn Fn(&[u8]) -> bool;
+
+/// What to load, and where.
+#[derive(Clone, Default)]
+pub struct LoadOptions<'a> {
+    pub databases: DatabaseMap,
+    /// Without a filter, all keys are loaded.
+    pub filter: Option<KeyFilter<'a>>,
+    /// Whether to leave out keys of unsupported types, instead of stopping.
+    pub skip_unsupported: bool,
+}
+
+/// Receives the news of a load.
+pub trait Observer {
+    /// So many bytes are read, and so many keys written.
+    fn progress(&mut self, offset: u64, keys: u64);
+    /// Something that the user should know, such as a key that is left out.
+    fn notice(&mut self, message: &str);
+    /// An aux field of the input.
+    fn aux(&mut self, name: &[u8], value: &[u8]);
+    /// A key of the input, even if it is left out, with each part of its value that is read.
+    fn key(&mut self, _key: &Key, _part: Option<&Value>) {}
+}
+
+/// What a load has done.
+#[derive(Debug, Default, Serialize)]
+pub struct Counts {
+    /// Keys that were written.
+    pub keys: u64,
+    /// The same by the name of their type.
+    pub types: BTreeMap<&'static str, u64>,
+    pub libraries: u64,
+    pub expired: u64,
+    /// Keys of unsupported types.
+    pub unsupported: u64,
+    /// Keys that the mesh evicted meanwhile, whether or not they came from the file.
+    pub evicted: u64,
+}
+
+/// Why a load stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    #[error("{}{}", .0.problem, .0.key.clone().map(|key| format!(", in the key {}", Blob(key))).unwrap_or_default())]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The description of one or more keys.
+    #[error("{0}, which keyval does not support; use --skip-unsupported to import the other keys")]
+    Unsupported(String),
+    #[error(transparent)]
+    Write(#[from] Failure),
+}
+
+/// A record that matters to the mesh.
+enum Selected {
+    Key(Database, Key, Value),
+    Library(Bytes),
+    /// The description of a key.
+    Unsupported(String),
+    Notice(String),
+}
+
+/// One pass over one input.
+pub struct Loader<'a> {
+    options: LoadOptions<'a>,
+    observer: &'a mut dyn Observer,
+    counts: Counts,
+    /// Slots whose keys are an incomplete copy of another node's.
+    foreign_slots: Vec<RangeInclusive<u64>>,
+    reported_offset: u64,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(options: LoadOptions<'a>, observer: &'a mut dyn Observer) -> Self {
+        Self { options, observer, counts: Counts::default(), foreign_slots: Vec::new(), reported_offset: 0 }
+    }
+
+    /// Reads the input to its end without writing, and fails where a load would fail because of it. Lists the unsupported keys.
+    pub fn check(mut self, reader: &mut Reader<impl Read>) -> Result<(), LoadError> {
+        let mut first = None;
+        while let Some(selected) = self.select(reader)? {
+            match selected {
+                Selected::Unsupported(key) if !self.options.skip_unsupported => {
+                    self.counts.unsupported += 1;
+                    if self.counts.unsupported <= MAX_LISTED_KEYS {
+                        self.observer.notice(&key);
+                    }
+                    first.get_or_insert(key);
+                }
+                _ => {}
+            }
+        }
+        match (first, self.counts.unsupported) {
+            (None, _) => Ok(()),
+            (Some(key), 1) => Err(LoadError::Unsupported(key)),
+            (Some(key), count) => Err(LoadError::Unsupported(format!("{count} keys cannot be imported: {key}"))),
+        }
+    }
+
+    /// Writes the input to the mesh, with a writer that is new. If the input is at fault, the keys before the fault are written.
+    pub fn load(mut self, reader: &mut Reader<impl Read>, writer: &mut Writer<'_>) -> (Counts, Result<(), LoadError>) {
+        let result = match self.write_all(reader, writer) {
+            Err(LoadError::Write(failure)) => Err(failure.into()),
+            read => {
+                let flushed = writer.flush();
+                read.and(flushed.map_err(LoadError::Write))
+            }
+        };
+        let (keys, types, expired) =
+            (writer.written, writer.written_by_type.clone(), self.counts.expired + writer.expired);
+        (Counts { keys, types, expired, ..self.counts }, result)
+    }
+
+    fn write_all(&mut self, reader: &mut Reader<impl Read>, writer: &mut Writer<'_>) -> Result<(), LoadError> {
+        while let Some(selected) = self.select(reader)? {
+            match selected {
+                Selected::Key(database, key, value) => {
+                    writer.select(database)?;
+                    self.write_key(key, value, reader, writer)?;
+                    self.counts.keys = writer.written;
+                }
+                Selected::Library(source) => {
+                    writer.put_library(source)?;
+                    self.counts.libraries += 1;
+                }
+                Selected::Unsupported(key) if self.options.skip_unsupported => {
+                    self.observer.notice(&format!("skipped: {key}"));
+                    self.counts.unsupported += 1;
+                }
+                Selected::Unsupported(key) => return Err(LoadError::Unsupported(key)),
+                Selected::Notice(message) => self.observer.notice(&message),
+            }
+        }
+        Ok(())
+    }
+
+    fn select(&mut self, reader: &mut Reader<impl Read>) -> Result<Option<Selected>, LoadError> {
+        while let Some(record) = reader.next_record()? {
+            self.report_progress(reader.offset());
+            match &record {
+                Record::Key(key, value) => self.observer.key(key, Some(value)),
+                Record::Unsupported(key, _) => self.observer.key(key, None),
+                _ => {}
+            }
+            return Ok(Some(match record {
+                Record::Aux(name, value) => {
+                    self.observer.aux(&name, &value);
+                    continue;
+                }
+                Record::Key(key, _) | Record::Unsupported(key, _) if !self.is_wanted(&key) => continue,
+                Record::Key(key, _) | Record::Unsupported(key, _) if has_passed(key.expires_ms) => {
+                    self.counts.expired += 1;
+                    continue;
+                }
+                Record::Key(key, value) => Selected::Key(self.options.databases.target(key.database)?, key, value),
+                Record::Unsupported(key, why) => Selected::Unsupported(describe(key, &why)),
+                Record::Library(source) => Selected::Library(source),
+                Record::ModuleData(name) => {
+                    Selected::Notice(format!("ignored the data that the module type {name} keeps outside of keys"))
+                }
+                Record::SlotImport(slots) => {
+                    self.foreign_slots.extend(slots);
+                    Selected::Notice("skipped the keys of slots that the server was importing from another".into())
+                }
+            }));
+        }
+        Ok(None)
+    }
+
+    fn is_wanted(&self, key: &Key) -> bool {
+        let is_foreign = self.foreign_slots.iter().any(|slots| slots.contains(&Slot::of_key(&key.name).0.into()));
+        !is_foreign && self.options.filter.is_none_or(|filter| filter(&key.name))
+    }
+
+    fn report_progress(&mut self, offset: u64) {
+        if offset >= self.reported_offset + PROGRESS_BYTES {
+            self.reported_offset = offset;
+            self.observer.progress(offset, self.counts.keys);
+        }
+    }
+
+    fn write_key(
+        &mut self,
+        key: Key,
+        mut value: Value,
+        reader: &mut Reader<impl Read>,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), LoadError> {
+        let (name, expires_ms) = (key.name.clone(), key.expires_ms);
+        if let Value::String(string) = value {
+            return Ok(writer.put(value::Key { name, value: value::Value::String(Blob(string)), expires_ms })?);
+        }
+        remove_expired_fields(&mut value);
+        let (type_name, elements) = (value.type_name(), count_elements(&value));
+        if !reader.has_more_parts() && !value.is_empty() && elements <= MAX_PAYLOAD_ELEMENTS {
+            let dump = rdb::encode_payload(&value);
+            if dump.len() <= MAX_PAYLOAD_BYTES {
+                return Ok(writer.put_payload(Payload { name, type_name, elements, expires_ms, dump })?);
+            }
+        }
+        if !reader.has_more_parts() && value.is_empty() {
+            self.counts.expired += 1;
+            return Ok(());
+        }
+        self.write_large(&key, value, reader, writer)
+    }
+
+    fn write_large(
+        &mut self,
+        key: &Key,
+        first_part: Value,
+        reader: &mut Reader<impl Read>,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), LoadError> {
+        let mut spool = Spool::new(key.name.clone(), first_part.type_name(), key.expires_ms)?;
+        spool.append(from_rdb(first_part, !reader.has_more_parts()))?;
+        while let Some(mut part) = reader.next_part()? {
+            self.observer.key(key, Some(&part));
+            remove_expired_fields(&mut part);
+            spool.append(from_rdb(part, !reader.has_more_parts()))?;
+            self.report_progress(reader.offset());
+        }
+        if spool.is_empty() {
+            self.counts.expired += 1;
+            return Ok(());
+        }
+        Ok(spool.write(writer)?)
+    }
+}
+
+fn describe(key: Key, why: &Unsupported) -> String {
+    format!("the key {} of database {} {why}", Blob(key.name), key.database)
+}
+
+fn has_passed(expires_ms: Option<u64>) -> bool {
+    expires_ms.is_some_and(|time| time <= wall_ms())
+}
+
+fn remove_expired_fields(value: &mut Value) {
+    if let Value::Hash(fields) = value {
+        fields.retain(|field| !has_passed(field.expires_ms));
+    }
+}
+
+pub fn count_elements(value: &Value) -> usize {
+    match value {
+        Value::String(_) => 1,
+        Value::List(elements) | Value::Set(elements) => elements.len(),
+        Value::SortedSet(members) => members.len(),
+        Value::Hash(fields) => fields.len(),
+        Value::Stream(stream) => {
+            let consumers = stream.groups.iter().flat_map(|group| &group.consumers);
+            stream.entries.len() + consumers.map(|consumer| 1 + consumer.pending.len()).sum::<usize>()
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! What `keyval restore` reads: a backup, or the PostgreSQL archive of a lost mesh.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+
+use super::database::LostMesh;
+use super::door::Door;
+use super::folder::{Data, Manifest, Sum};
+use super::objects::Objects;
+use super::{Failure, Line, Target, known};
+use keyval_engine::keyspace::Keyspace;
+use keyval_settings::Secret;
+use keyval_storage::archive::Database;
+use keyval_types::RangeId;
+
+/// Where a source is, as given on the command line.
+#[derive(Clone, Debug)]
+pub enum Location {
+    Backup(Target),
+    Database(Secret),
+}
+
+impl Location {
+    /// A database URL is checked later, because a usage error would print it with its password.
+    pub fn of(path: PathBuf) -> Result<Self, String> {
+        match path.to_str().filter(|text| Database::is_url(text)) {
+            Some(url) => Ok(Self::Database(Secret(url.into()))),
+            None => Target::of(path).map(Self::Backup),
+        }
+    }
+}
+
+pub enum Source {
+    Backup(Data, Manifest),
+    Database(LostMesh),
+}
+
+impl Source {
+    /// `mesh` selects a mesh in a database. `door` leads to the mesh that is restored into.
+    pub fn open(location: &Location, mesh: Option<&str>, door: &mut Door) -> Result<Self, Failure> {
+        let (data, manifest) = match location {
+            Location::Database(url) => return LostMesh::open(&url.0, mesh, known(door)?.0).map(Self::Database),
+            _ if mesh.is_some() => return Err(Failure::Input("--mesh applies only to a postgres:// URL".into())),
+            Location::Backup(Target::Folder(folder)) => Data::open(folder)?,
+            Location::Backup(Target::Objects(place)) => Objects::new(place)?.fetch(Line::of_bytes("fetching"))?,
+        };
+        Ok(Self::Backup(data, manifest))
+    }
+
+    pub fn ranges(&self) -> usize {
+        match self {
+            Self::Backup(data, _) => data.ranges(),
+            Self::Database(mesh) => mesh.ranges(),
+        }
+    }
+
+    /// The ranges after these hold pinned databases.
+    pub fn sharded_ranges(&self) -> usize {
+        match self {
+            Self::Backup(data, _) => data.sharded_ranges(),
+            Self::Database(mesh) => mesh.sharded_ranges(),
+        }
+    }
+
+    /// The sources of the function libraries. An archive has none.
+    pub fn libraries(&self) -> &[Bytes] {
+        match self {
+            Self::Backup(_, manifest) => &manifest.libraries.0,
+            Self::Database(_) => &[],
+        }
+    }
+
+    pub fn read(&mut self, range: RangeId) -> Result<Keyspace, Failure> {
+        match self {
+            Self::Backup(data, manifest) => Ok(data.read_cut(range, manifest)?),
+            Self::Database(mesh) => mesh.read(range),
+        }
+    }
+
+    /// Returns the Unix time of the data in milliseconds. Fails if `restored` is not all that the source once had.
+    pub fn finish(self, restored: &Sum) -> Result<u64, Failure> {
+        match self {
+            Self::Backup(_, manifest) => Ok(manifest.cut_ms),
+            Self::Database(mesh) => mesh.finish(restored),
+        }
+    }
+}

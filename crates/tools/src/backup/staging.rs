@@ -1,0 +1,240 @@
+//! Replaces a key with a collection in bounded commands, without letting a reader see part of it.
+//!
+//! The collection is built under a temporary key in the same slot, which has a TTL in case this process dies. When its length is
+//! right, it gets the final expiry and is renamed over the destination.
+//!
+//! RPUSH and XADD cannot be repeated, and a command with an unknown outcome may still be applied later. So after any such outcome
+//! the temporary key is deleted, and the collection is staged again under a new name.
+
+use std::iter::Peekable;
+use std::ops::RangeInclusive;
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+
+use super::Failure;
+use super::heads::Outcome;
+use super::rebuild::{self, Command, Commands};
+use super::scalars::Blob;
+use super::stream;
+use super::value::{Key, Value};
+use keyval_client::{ClientError, command};
+use keyval_messages::client::Reply;
+use keyval_os::clock::wall_ms;
+use keyval_types::{SLOTS, Slot};
+
+/// The TTL of a temporary key, renewed with every batch.
+const TTL_MS: &[u8] = b"600000";
+
+/// Commands are added to a batch until it has this size.
+const BATCH_BYTES: usize = 64 << 10;
+
+const MAX_ATTEMPTS: u32 = 10;
+
+/// How far a node's clock may be ahead of ours.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+
+/// A key whose collection can be staged, repeatedly if need be.
+pub trait Collection {
+    fn name(&self) -> &Bytes;
+    fn type_name(&self) -> &'static str;
+    fn expires_ms(&self) -> Option<u64>;
+    /// The commands that build the collection in the absent key `temporary`.
+    fn commands(&self, temporary: Bytes) -> Commands<'_>;
+    /// The lengths that the complete collection can have, if the node's clock is at most `latest_ms`.
+    fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize>;
+}
+
+impl Collection for Key {
+    fn name(&self) -> &Bytes {
+        &self.name
+    }
+
+    fn type_name(&self) -> &'static str {
+        self.value.type_name()
+    }
+
+    fn expires_ms(&self) -> Option<u64> {
+        self.expires_ms
+    }
+
+    fn commands(&self, temporary: Bytes) -> Commands<'_> {
+        rebuild::commands(temporary, &self.value)
+    }
+
+    fn expected_length(&self, latest_ms: u64) -> RangeInclusive<usize> {
+        match &self.value {
+            Value::Hash(fields) => {
+                fields.iter().filter(|field| field.expires_ms.is_none_or(|time| time > latest_ms)).count()
+                    ..=fields.len()
+            }
+            Value::Stream(items) => stream::entries(items).count()..=stream::entries(items).count(),
+            value => value.len()..=value.len(),
+        }
+    }
+}
+
+/// The state of a write after a batch.
+#[derive(Debug)]
+pub enum Step {
+    /// Send the next batch.
+    Continue,
+    /// Send the next batch after a pause.
+    Wait(ClientError),
+    Written,
+    /// The key expired before it was complete.
+    Expired,
+    Failed(Failure),
+}
+
+/// The write of one collection. The caller sends [`Self::batch`] and passes the outcomes to [`Self::advance`], until it ends.
+pub struct Staging<'a> {
+    key: &'a dyn Collection,
+    temporary: Bytes,
+    attempt: u32,
+    phase: Phase,
+    batch: Vec<Command>,
+    unsent: Peekable<Commands<'a>>,
+}
+
+enum Phase {
+    Building,
+    /// The last batch, which ends by asking for the length.
+    Counting,
+    Renaming,
+    /// The temporary key is deleted. Then the write fails with this, or starts again.
+    Discarding(Option<Failure>),
+}
+
+impl<'a> Staging<'a> {
+    pub fn new(key: &'a dyn Collection) -> Self {
+        Self::start(key, 1)
+    }
+
+    fn start(key: &'a dyn Collection, attempt: u32) -> Self {
+        let temporary = temporary_name(Slot::of_key(key.name()));
+        let unsent = key.commands(temporary.clone()).peekable();
+        let mut staging = Self { key, temporary, attempt, phase: Phase::Building, batch: Vec::new(), unsent };
+        staging.build();
+        staging
+    }
+
+    /// The commands to send next, in this order and on one connection.
+    pub fn batch(&self) -> &[Command] {
+        &self.batch
+    }
+
+    /// Takes the outcome of each command of the batch.
+    pub fn advance(&mut self, outcomes: Vec<Outcome>) -> Step {
+        let applied = outcomes.iter().take_while(|outcome| matches!(outcome, Outcome::Done(_))).count();
+        let is_resumable = outcomes[applied..].iter().all(|outcome| matches!(outcome, Outcome::NotApplied(_)));
+        let is_discarding = matches!(self.phase, Phase::Discarding(_));
+        match outcomes.into_iter().take(applied + 1).next_back().expect("a batch is not empty") {
+            Outcome::Done(last_reply) => self.finish_batch(&last_reply),
+            Outcome::NotApplied(cause) | Outcome::Uncertain(cause) if is_resumable || is_discarding => {
+                self.batch.drain(..applied);
+                Step::Wait(cause)
+            }
+            Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => self.restart(&cause.to_string()),
+            Outcome::Refused(cause) => self.handle_refusal(cause),
+        }
+    }
+
+    fn build(&mut self) {
+        let mut bytes = 0;
+        self.batch.clear();
+        while let Some(command) = self.unsent.next_if(|_| bytes < BATCH_BYTES) {
+            bytes += command.len();
+            self.batch.push(command);
+        }
+        self.batch.push(command(&[b"PEXPIRE", &self.temporary[..], TTL_MS]));
+        if self.unsent.peek().is_none() {
+            self.batch.push(command(&[length_command(self.key.type_name()), &self.temporary]));
+            self.phase = Phase::Counting;
+        }
+    }
+
+    fn finish_batch(&mut self, last_reply: &Reply) -> Step {
+        match &mut self.phase {
+            Phase::Building => self.build(),
+            Phase::Counting => return self.rename_if_complete(last_reply),
+            Phase::Renaming => return Step::Written,
+            Phase::Discarding(failure) => match failure.take() {
+                Some(failure) => return Step::Failed(failure),
+                None => *self = Self::start(self.key, self.attempt + 1),
+            },
+        }
+        Step::Continue
+    }
+
+    fn rename_if_complete(&mut self, length: &Reply) -> Step {
+        let expected = self.key.expected_length(wall_ms() + MAX_CLOCK_SKEW_MS);
+        if !matches!(length, Reply::Integer(length) if expected.contains(&(*length as usize))) {
+            return self
+                .restart("its temporary key lost elements, possibly to eviction, or the input repeats an element");
+        }
+        let temporary = &self.temporary[..];
+        let set_expiry = match self.key.expires_ms() {
+            Some(time) => command(&[b"PEXPIREAT", temporary, time.to_string().as_bytes()]),
+            None => command(&[b"PERSIST", temporary]),
+        };
+        self.batch = vec![set_expiry, command(&[b"RENAME", temporary, self.key.name()])];
+        self.phase = Phase::Renaming;
+        Step::Continue
+    }
+
+    fn handle_refusal(&mut self, cause: ClientError) -> Step {
+        let is_gone = matches!(&cause, ClientError::Refused(why) if why == "ERR no such key");
+        match &mut self.phase {
+            Phase::Discarding(failure) => Step::Failed(failure.take().unwrap_or(cause.into())),
+            Phase::Renaming if is_gone && may_have_expired(self.key, wall_ms() + MAX_CLOCK_SKEW_MS) => Step::Expired,
+            _ if is_gone => self.restart("its temporary key was deleted or evicted"),
+            _ => self.discard(Some(cause.into())),
+        }
+    }
+
+    fn restart(&mut self, why: &str) -> Step {
+        let give_up = || Failure::Staging { key: Blob(self.key.name().clone()).to_string(), why: why.to_owned() };
+        self.discard((self.attempt >= MAX_ATTEMPTS).then(give_up))
+    }
+
+    fn discard(&mut self, failure: Option<Failure>) -> Step {
+        self.batch = vec![command(&[b"DEL", &self.temporary[..]])];
+        self.phase = Phase::Discarding(failure);
+        Step::Continue
+    }
+}
+
+fn temporary_name(slot: Slot) -> Bytes {
+    /// For each slot, a number that hashes to it.
+    static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+        let (mut tags, mut missing) = (vec![0; usize::from(SLOTS)], SLOTS);
+        for number in 1u32.. {
+            let tag = &mut tags[usize::from(Slot::of_key(number.to_string().as_bytes()).0)];
+            if *tag == 0 {
+                (*tag, missing) = (number, missing - 1);
+            }
+            if missing == 0 {
+                break;
+            }
+        }
+        tags
+    });
+    format!("keyval-staging:{{{}}}:{:016x}", TAGS[usize::from(slot.0)], rand::random::<u64>()).into()
+}
+
+fn length_command(type_name: &str) -> &'static [u8] {
+    match type_name {
+        "hash" => b"HLEN",
+        "list" => b"LLEN",
+        "set" => b"SCARD",
+        "zset" => b"ZCARD",
+        "stream" => b"XLEN",
+        _ => unreachable!("a {type_name} is not staged"),
+    }
+}
+
+fn may_have_expired(key: &dyn Collection, latest_ms: u64) -> bool {
+    let has_no_lasting_field = key.type_name() == "hash" && key.expected_length(latest_ms).contains(&0);
+    has_no_lasting_field || key.expires_ms().is_some_and(|time| time <= latest_ms)
+}

@@ -1,0 +1,265 @@
+//! Writes keys into a mesh as fast as it takes them.
+//!
+//! Keys are queued and written together, in rounds of one batch for each key. A string is one SET and a payload one RESTORE, which
+//! can be sent again when their outcome is unknown. Any other collection goes through `staging`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::Failure;
+use super::door::Door;
+use super::heads::{Heads, Outcome};
+use super::rebuild::Command;
+use super::staging::{Collection, Staging, Step};
+use super::value::{Key, Value};
+use keyval_client::command;
+use keyval_os::clock::wall_ms;
+use keyval_types::{Database, Slot};
+
+/// The queue is flushed when it reaches any of these.
+const MAX_QUEUED_KEYS: usize = 2_000;
+const MAX_QUEUED_ELEMENTS: usize = 20_000;
+const MAX_QUEUED_BYTES: usize = 4 << 20;
+
+pub struct Writer<'a> {
+    heads: Heads<'a>,
+    queue: Vec<Queued>,
+    queued_elements: usize,
+    queued_bytes: usize,
+    /// Keys that were written.
+    pub written: u64,
+    /// The same by the name of their type.
+    pub written_by_type: BTreeMap<&'static str, u64>,
+    /// Keys that were skipped because they, or all their fields, had expired.
+    pub expired: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(door: &'a mut Door) -> Self {
+        Self {
+            heads: Heads::new(door),
+            queue: Vec::new(),
+            queued_elements: 0,
+            queued_bytes: 0,
+            written: 0,
+            written_by_type: BTreeMap::new(),
+            expired: 0,
+        }
+    }
+
+    /// Replaces a key, at the latest in the next [`Self::flush`].
+    ///
+    /// # Errors
+    /// When the mesh refuses a write, or is unavailable for long.
+    pub fn put(&mut self, key: Key) -> Result<(), Failure> {
+        let (elements, bytes) = (key.value.len(), key.bytes());
+        self.enqueue(Queued::Key(key), elements, bytes)
+    }
+
+    /// Like [`Self::put`], for a value that is small enough for one command. The caller leaves out what has expired.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub fn put_payload(&mut self, payload: Payload) -> Result<(), Failure> {
+        let (elements, bytes) = (payload.elements, payload.name.len() + payload.dump.len());
+        self.enqueue(Queued::Payload(payload), elements, bytes)
+    }
+
+    /// Writes the queued keys, then a collection that is not held in memory.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub fn put_large(&mut self, key: &dyn Collection) -> Result<(), Failure> {
+        self.flush()?;
+        self.complete(vec![Pending::new(key.name(), key.type_name(), Write::Staged(Box::new(Staging::new(key))))])
+    }
+
+    fn enqueue(&mut self, queued: Queued, elements: usize, bytes: usize) -> Result<(), Failure> {
+        self.queued_elements += elements;
+        self.queued_bytes += bytes;
+        self.queue.push(queued);
+        let is_full = self.queue.len() >= MAX_QUEUED_KEYS
+            || self.queued_elements >= MAX_QUEUED_ELEMENTS
+            || self.queued_bytes >= MAX_QUEUED_BYTES;
+        if is_full { self.flush() } else { Ok(()) }
+    }
+
+    /// Sets the database of the following keys.
+    ///
+    /// # Errors
+    /// As [`Self::put`], for the keys that are queued.
+    pub fn select(&mut self, database: Database) -> Result<(), Failure> {
+        if database != self.heads.database() {
+            self.flush()?;
+            self.heads.select(database);
+        }
+        Ok(())
+    }
+
+    /// Writes the queued keys, then loads a function library.
+    ///
+    /// # Errors
+    /// As [`Self::put`], or when the library is invalid.
+    pub fn put_library(&mut self, source: Bytes) -> Result<(), Failure> {
+        self.flush()?;
+        super::libraries::load(self.heads.door(), &[source])
+    }
+
+    /// The connections, for commands other than the replacement of a key.
+    pub fn heads(&mut self) -> &mut Heads<'a> {
+        &mut self.heads
+    }
+
+    /// Whether no key is waiting to be sent.
+    pub fn is_flushed(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Returns when all queued keys are in the mesh.
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub fn flush(&mut self) -> Result<(), Failure> {
+        let queue = last_of_each_key(std::mem::take(&mut self.queue));
+        (self.queued_elements, self.queued_bytes) = (0, 0);
+        let (now, count) = (wall_ms(), queue.len());
+        let keys: Vec<Queued> = queue.into_iter().filter_map(|key| key.without_expired(now)).collect();
+        self.expired += (count - keys.len()) as u64;
+        self.complete(keys.iter().map(Queued::start).collect())
+    }
+
+    fn complete(&mut self, mut writes: Vec<Pending<'_>>) -> Result<(), Failure> {
+        // The other writes go on after a failure, so that none leaves its temporary key behind.
+        let mut failure = None;
+        while !writes.is_empty() {
+            if let Err(unavailable) = self.send_round(&mut writes, &mut failure) {
+                return Err(failure.unwrap_or(unavailable));
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Sends the next batch of each write, and removes the writes that have ended.
+    fn send_round(&mut self, writes: &mut Vec<Pending<'_>>, failure: &mut Option<Failure>) -> Result<(), Failure> {
+        let commands = writes
+            .iter()
+            .flat_map(|Pending { slot, write, .. }| write.batch().iter().map(|command| (*slot, &command[..])));
+        let mut outcomes = self.heads.exchange(&commands.collect::<Vec<_>>()).into_iter();
+        let mut delay = None;
+        writes.retain_mut(|Pending { type_name, write, .. }| {
+            let step = write.advance(outcomes.by_ref().take(write.batch().len()).collect());
+            let goes_on = matches!(step, Step::Continue | Step::Wait(_));
+            match step {
+                Step::Continue => {}
+                Step::Wait(cause) => delay = Some(cause),
+                Step::Written => {
+                    self.written += 1;
+                    *self.written_by_type.entry(type_name).or_default() += 1;
+                }
+                Step::Expired => self.expired += 1,
+                Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
+            }
+            goes_on
+        });
+        delay.map_or(Ok(()), |cause| self.heads.wait(cause))
+    }
+}
+
+/// A key with its value in the format of `DUMP`.
+#[derive(Clone)]
+pub struct Payload {
+    pub name: Bytes,
+    pub type_name: &'static str,
+    pub elements: usize,
+    pub expires_ms: Option<u64>,
+    pub dump: Vec<u8>,
+}
+
+enum Queued {
+    Key(Key),
+    Payload(Payload),
+}
+
+impl Queued {
+    fn name(&self) -> &Bytes {
+        match self {
+            Self::Key(Key { name, .. }) | Self::Payload(Payload { name, .. }) => name,
+        }
+    }
+
+    fn without_expired(self, wall_ms: u64) -> Option<Self> {
+        match self {
+            Self::Key(key) => key.without_expired(wall_ms).map(Self::Key),
+            Self::Payload(_) => Some(self),
+        }
+    }
+
+    fn start(&self) -> Pending<'_> {
+        match self {
+            Self::Key(key) => Pending::new(&key.name, key.value.type_name(), Write::new(key)),
+            Self::Payload(payload) => Pending::new(&payload.name, payload.type_name, Write::restore(payload)),
+        }
+    }
+}
+
+/// A write that has not ended.
+struct Pending<'a> {
+    slot: Slot,
+    type_name: &'static str,
+    write: Write<'a>,
+}
+
+impl<'a> Pending<'a> {
+    fn new(name: &[u8], type_name: &'static str, write: Write<'a>) -> Self {
+        Self { slot: Slot::of_key(name), type_name, write }
+    }
+}
+
+/// The write of one key.
+pub enum Write<'a> {
+    /// A command that can be repeated.
+    Single(Command),
+    Staged(Box<Staging<'a>>),
+}
+
+impl<'a> Write<'a> {
+    pub fn new(key: &'a Key) -> Self {
+        let Value::String(string) = &key.value else { return Self::Staged(Box::new(Staging::new(key))) };
+        Self::Single(match key.expires_ms {
+            Some(time) => command(&[b"SET", &key.name[..], string, b"PXAT", time.to_string().as_bytes()]),
+            None => command(&[b"SET", &key.name[..], string]),
+        })
+    }
+
+    fn restore(Payload { name, expires_ms, dump, .. }: &Payload) -> Self {
+        let time = expires_ms.unwrap_or(0).to_string();
+        Self::Single(command(&[b"RESTORE", &name[..], time.as_bytes(), dump, b"REPLACE", b"ABSTTL"]))
+    }
+
+    pub fn batch(&self) -> &[Command] {
+        match self {
+            Self::Single(command) => std::slice::from_ref(command),
+            Self::Staged(staging) => staging.batch(),
+        }
+    }
+
+    pub fn advance(&mut self, mut outcomes: Vec<Outcome>) -> Step {
+        match self {
+            Self::Single(_) => match outcomes.pop().expect("a command has an outcome") {
+                Outcome::Done(_) => Step::Written,
+                Outcome::NotApplied(cause) | Outcome::Uncertain(cause) => Step::Wait(cause),
+                Outcome::Refused(cause) => Step::Failed(cause.into()),
+            },
+            Self::Staged(staging) => staging.advance(outcomes),
+        }
+    }
+}
+
+/// Writes can end in any order, so only the last one for each key is sent.
+fn last_of_each_key(queue: Vec<Queued>) -> Vec<Queued> {
+    let mut seen = BTreeSet::new();
+    let mut last: Vec<Queued> = queue.into_iter().rev().filter(|key| seen.insert(key.name().clone())).collect();
+    last.reverse();
+    last
+}

@@ -1,0 +1,150 @@
+//! Converts the addresses, ports and TLS directives. Only the port that takes the place of Redis's is reachable from other hosts.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use super::conversion::Conversion;
+use super::report::Verdict;
+use super::syntax::Directive;
+use keyval_settings::Settings;
+
+const REDIS_PORT: u16 = 6379;
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// keyval accepts both families at this address.
+const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
+const LOCAL_PORT: &str = "Redis had no such port, so it is local.";
+const LOCAL_PEER_PORT: &str = "Local, because the peer port gives access to all data. To add nodes on other hosts, set \
+    mesh.secret and mesh.join, and listen on an address that they reach (docs/install.md).";
+
+impl Conversion {
+    pub(super) fn listeners(&mut self) -> Result<(), String> {
+        let ip = self.take("bind").map(|bind| self.bind_address(&bind)).transpose()?.unwrap_or(ANY);
+        let address = self.port()?.map_or((LOOPBACK, REDIS_PORT), |port| (ip, port)).into();
+        let is_cluster = self.take_yes("cluster-enabled")?.is_some();
+        self.set_local_ports(address);
+        if is_cluster {
+            self.report.set(
+                "cluster.listen",
+                address,
+                "From bind, port and cluster-enabled: cluster clients come here.",
+            );
+        } else {
+            self.report.set("client.listen", address, "From bind and port, or their defaults in Redis.");
+            let comment = "As in a standalone Redis, any keys of database 0 work together, and it is limited to one \
+                           node's memory. Remove this before the first start to shard it (docs/databases.md).";
+            self.report.set("databases.pin_zero", true, comment);
+        }
+        self.announce("client.announce", &["replica-announce-ip"], "replica-announce-port")?;
+        let has_tls = self.report.value("tls.cert").is_some();
+        let port = if has_tls { "cluster-announce-tls-port" } else { "cluster-announce-port" };
+        self.announce("cluster.announce", &["cluster-announce-ip", "cluster-announce-hostname"], port)
+    }
+
+    fn set_local_ports(&mut self, taken: SocketAddr) {
+        let defaults = Settings::default();
+        for (key, default, comment) in [
+            ("client.listen", defaults.client.listen, LOCAL_PORT),
+            ("cluster.listen", defaults.cluster.listen, LOCAL_PORT),
+            ("console.listen", defaults.console.listen, LOCAL_PORT),
+            ("peer.listen", defaults.peer.listen, LOCAL_PEER_PORT),
+        ] {
+            let port = default.port() + u16::from(default.port() == taken.port());
+            self.report.set(key, SocketAddr::new(LOOPBACK, port), comment);
+        }
+    }
+
+    /// The one address that takes the place of Redis's list.
+    fn bind_address(&mut self, bind: &Directive) -> Result<IpAddr, String> {
+        let addresses = bind.list()?.into_iter().map(parse_bind_address).collect::<Option<Vec<_>>>();
+        let addresses =
+            addresses.ok_or_else(|| bind.error("expected IP addresses; replace a host name with its address"))?;
+        let (ip, warning) = match (addresses.contains(&ANY_IPV4), addresses.contains(&ANY)) {
+            (true, true) => (ANY, None),
+            (true, false) => (ANY_IPV4, None),
+            (false, true) => (ANY, Some("keyval also accepts IPv4 connections at [::], which Redis did not.".into())),
+            (false, false) => {
+                let external = addresses.iter().find(|ip| !ip.is_loopback());
+                let ip = external.or(addresses.first()).copied().unwrap_or(LOOPBACK);
+                let is_complete = addresses.iter().all(|other| *other == ip || external.is_none());
+                let warning = format!("keyval listens on one address, here {ip}. Clients must use that one.");
+                (ip, (!is_complete || addresses.is_empty()).then_some(warning))
+            }
+        };
+        if let Some(warning) = warning {
+            self.report.review(bind, warning);
+        }
+        Ok(ip)
+    }
+
+    /// The port for clients. None if Redis had no TCP port.
+    fn port(&mut self) -> Result<Option<u16>, String> {
+        let directive = self.take("port");
+        let port = directive.as_ref().map_or(Ok(REDIS_PORT), Directive::port)?;
+        if let Some(tls_port) = self.take_enabled("tls-port") {
+            if port != 0 {
+                let reason = format!(
+                    "Redis also accepted plain connections, on port {port}. keyval has one client port, which now requires TLS. \
+                     tls.mode = \"optional\" would accept both kinds on it."
+                );
+                self.report.review(&tls_port, reason);
+            }
+            self.tls(&tls_port)?;
+            return tls_port.port().map(Some);
+        }
+        if let Some(directive) = directive.filter(|_| port == 0) {
+            let reason = "Redis had no TCP port. keyval needs one, which every user of this host can reach: set client.password.";
+            self.report.review(&directive, reason);
+        }
+        for unused in self.remaining.extract_if(.., |it| it.name.starts_with("tls-")).collect::<Vec<_>>() {
+            match matches!(unused.name.as_str(), "tls-replication" | "tls-cluster") && unused.is_yes()? {
+                true => self.report.review(&unused, "TLS is off without tls-port. tls.cert turns it on for all ports."),
+                false => self.report.note(Verdict::Unnecessary, &unused, "TLS is off, because there is no tls-port."),
+            }
+        }
+        Ok(Some(port).filter(|port| *port != 0))
+    }
+
+    fn tls(&mut self, tls_port: &Directive) -> Result<(), String> {
+        for (name, key) in [("tls-cert-file", "tls.cert"), ("tls-key-file", "tls.key"), ("tls-ca-cert-file", "tls.ca")]
+        {
+            if let Some(file) = self.take_enabled(name) {
+                self.report.convert(&file, key, self.path(&file)?)?;
+            }
+        }
+        if self.report.value("tls.cert").is_none() {
+            return Err(tls_port.error("needs tls-cert-file"));
+        }
+        let directive = self.take("tls-auth-clients");
+        let choice = directive.as_ref().map_or(Ok("yes"), |it| it.choice(&["yes", "no", "optional"]))?;
+        if choice == "yes" && self.report.value("tls.ca").is_none() {
+            return Err(directive.as_ref().unwrap_or(tls_port).error(
+                "client certificates are required, so keyval needs tls-ca-cert-file; join the files of tls-ca-cert-dir into one",
+            ));
+        }
+        self.report.set("tls.require_client_cert", choice == "yes", "From tls-auth-clients, whose default is yes.");
+        Ok(())
+    }
+
+    /// A later name in `hosts` overrides an earlier one.
+    fn announce(&mut self, key: &'static str, hosts: &[&str], port: &str) -> Result<(), String> {
+        let mut hosts: Vec<Directive> = hosts.iter().filter_map(|name| self.take_enabled(name)).collect();
+        let Some(host) = hosts.pop() else { return Ok(()) };
+        let address = match (host.text()?, self.take_enabled(port)) {
+            (name, None) => name.to_owned(),
+            (name, Some(port)) if name.contains(':') => format!("[{name}]:{}", port.port()?),
+            (name, Some(port)) => format!("{name}:{}", port.port()?),
+        };
+        self.report.convert(&host, key, address)
+    }
+}
+
+/// A leading `-` marks an address that Redis skips if the host lacks it.
+pub(super) fn parse_bind_address(text: &str) -> Option<IpAddr> {
+    match text.strip_prefix('-').unwrap_or(text) {
+        "*" => Some(ANY_IPV4),
+        "::*" => Some(ANY),
+        name if name.eq_ignore_ascii_case("localhost") => Some(LOOPBACK),
+        address => address.parse().ok(),
+    }
+}

@@ -1,0 +1,94 @@
+//! `keyval ctl verify --archive`: each node reads its own archive through, all at the same time, and says what it found.
+
+use std::thread;
+
+use serde::Serialize;
+
+use super::COMPARING;
+use keyval_client::{Client, ClientError};
+use keyval_messages::status::{ArchiveChecked, Nodes};
+use keyval_os::output::table;
+
+/// What one node said.
+#[derive(Debug, Serialize)]
+pub(super) struct Checked {
+    name: String,
+    #[serde(flatten)]
+    found: Option<ArchiveChecked>,
+    /// Why nothing is known of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    silent: Option<String>,
+}
+
+impl Checked {
+    /// Whether nothing is wrong with it.
+    pub(super) fn is_well(&self) -> bool {
+        self.found.as_ref().is_some_and(|found| found.damaged.is_empty())
+    }
+}
+
+/// Asks all nodes that hold data.
+///
+/// # Errors
+/// When the node that is asked for the roster does not tell it.
+pub(super) fn check(client: &mut Client, password: Option<&str>) -> Result<Vec<Checked>, ClientError> {
+    let roster: Nodes = client.json(&["MESH", "NODES"])?;
+    let drones = roster.nodes.iter().filter(|node| node.role == "drone");
+    Ok(thread::scope(|scope| {
+        let ask = |door: &str| Client::connect(door, password, COMPARING)?.json::<ArchiveChecked>(&["MESH", "CHECK"]);
+        let asked: Vec<_> = drones.map(|node| (node, scope.spawn(move || ask(&node.client)))).collect();
+        let heard = asked.into_iter().map(|(node, answer)| {
+            let answer = answer.join().expect("asking does not panic");
+            let silent = answer.as_ref().err().map(ToString::to_string);
+            Checked { name: node.name.clone(), found: answer.ok(), silent }
+        });
+        heard.collect()
+    }))
+}
+
+/// For people.
+pub(super) fn render(nodes: &[Checked]) -> String {
+    let mut rows = vec![["node", "ranges", "bytes", "archive"].map(str::to_owned).to_vec()];
+    for node in nodes {
+        let row = |ranges: String, bytes: String, what: String| vec![node.name.clone(), ranges, bytes, what];
+        rows.push(match (&node.found, &node.silent) {
+            (Some(found), _) if !found.archives => row("-".into(), "-".into(), "none (archive.mode = off)".into()),
+            (Some(found), _) => {
+                let damaged = match found.damaged.len() {
+                    0 => "undamaged".to_owned(),
+                    count => format!("DAMAGED: {count} ranges, rewritten from memory"),
+                };
+                row(found.ranges.to_string(), found.bytes.to_string(), damaged)
+            }
+            (None, why) => row("-".into(), "-".into(), format!("SILENT: {}", why.as_deref().unwrap_or_default())),
+        });
+    }
+    let damaged = nodes.iter().filter_map(|node| Some((node, node.found.as_ref()?)));
+    let damaged = damaged.flat_map(|(node, found)| found.damaged.iter().map(move |damage| (node, damage)));
+    let lines = damaged.map(|(node, damage)| format!("{}: range {}: {}", node.name, damage.range, damage.what));
+    std::iter::once(table(&rows)).chain(lines).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use keyval_messages::status::ArchiveDamage;
+
+    #[test]
+    fn who_is_damaged_or_silent_is_named() {
+        let damage = ArchiveDamage { range: 7, what: "its checksum is wrong".into() };
+        let well = ArchiveChecked { archives: true, ranges: 12, bytes: 4096, damaged: Vec::new() };
+        let damaged = ArchiveChecked { damaged: vec![damage], ..well.clone() };
+        let node = |name: &str, found: Option<ArchiveChecked>| Checked {
+            name: name.into(),
+            silent: found.is_none().then(|| "no answer in time".into()),
+            found,
+        };
+        let nodes = [node("a", Some(well)), node("b", Some(damaged)), node("c", None)];
+        assert_eq!(nodes.iter().map(Checked::is_well).collect::<Vec<_>>(), [true, false, false]);
+        let text = render(&nodes);
+        for part in ["undamaged", "DAMAGED: 1", "b: range 7: its checksum is wrong", "SILENT: no answer in time"] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+    }
+}

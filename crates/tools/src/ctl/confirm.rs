@@ -1,0 +1,45 @@
+//! Asks the operator before `keyval ctl drop` removes a live node or gives up data.
+
+use std::io::{self, Write};
+
+use keyval_client::{Client, ClientError};
+use keyval_messages::status::{Map, NodeStatus, Nodes};
+
+/// Returns what to pass to `MESH DROP`, or `None` if the operator declines. A confirmed node is named by its id, because its name may
+/// pass to a successor while the question is open.
+pub(super) fn node_to_drop(client: &mut Client, name_or_id: &str) -> Result<Option<String>, ClientError> {
+    let roster: Nodes = client.json(&["MESH", "NODES"])?;
+    // The mesh explains why a name matches no node, or several.
+    let Some(node) = find(&roster.nodes, name_or_id) else { return Ok(Some(name_or_id.to_owned())) };
+    let is_confirmed = warning(node, &client.json(&["MESH", "MAP"])?).is_none_or(|warning| ask(&warning));
+    Ok(is_confirmed.then(|| node.id.clone()))
+}
+
+/// The node with this name, or else the only one whose id begins like this.
+fn find<'a>(nodes: &'a [NodeStatus], text: &str) -> Option<&'a NodeStatus> {
+    let prefix = text.to_ascii_lowercase();
+    let mut by_id = nodes.iter().filter(|node| prefix.len() >= 4 && node.id.starts_with(&prefix));
+    nodes.iter().find(|node| node.name == text).or_else(|| by_id.next().filter(|_| by_id.next().is_none()))
+}
+
+fn warning(node: &NodeStatus, map: &Map) -> Option<String> {
+    let NodeStatus { name, id, state, holds, .. } = node;
+    if state != "suspect" {
+        return Some(format!(
+            "{name} ({id}) is {state} and holds {holds} ranges. Dropping it stops it and discards its replicas at once;\n\
+             `keyval ctl drain {name}` moves them to other nodes first."
+        ));
+    }
+    let waiting = map.runs.iter().filter(|run| !run.served && run.holders.iter().any(|holder| holder.id == *id));
+    let ranges: usize = waiting.map(|run| usize::from(run.ranges.1 - run.ranges.0) + 1).sum();
+    (ranges > 0).then(|| {
+        format!("{name} ({id}) is a replica of {ranges} ranges that no node serves. Dropping it gives up its copy of their data.")
+    })
+}
+
+/// Anything but "y" or "yes" declines, including the end of the input.
+fn ask(warning: &str) -> bool {
+    let _ = write!(io::stderr(), "{warning}\nDrop it? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
+}

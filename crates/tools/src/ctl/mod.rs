@@ -1,0 +1,501 @@
+//! `keyval ctl`: asks a running mesh, or orders it to do something.
+//!
+//! A thin client of the `MESH ...` commands at any node's plain door: what it prints, any Redis client can ask for. Here is how
+//! people read the answers (`render`), and the code with which it ends: 1 where something is wrong.
+
+mod archives;
+mod confirm;
+mod hotkeys;
+mod ready;
+mod recover;
+mod render;
+mod reports;
+mod top;
+
+use std::io::{self, IsTerminal, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::backup::{self, Failure, Target};
+use keyval_client::{Client, ClientError, TlsArguments};
+use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
+use keyval_os::output::{complain, say, say_to};
+
+/// Longer than any order takes to reach the commander and to be agreed.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Longer than it takes to read a mesh of any size through; a node that cannot compare says so long before.
+const COMPARING: Duration = Duration::from_secs(3600);
+
+/// Between two looks of a watcher.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// Arguments of `keyval ctl`.
+#[derive(Debug, Args)]
+pub struct Arguments {
+    /// Client address of any node, or a redis:// or rediss:// URL. The port defaults to 6234.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        default_value = "127.0.0.1:6234",
+        env = "KEYVAL_AT",
+        hide_env_values = true,
+        global = true
+    )]
+    at: String,
+    /// Print the node's reply as JSON.
+    #[arg(long, global = true)]
+    json: bool,
+    /// The user to log in as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true, global = true)]
+    user: Option<String>,
+    /// The client password, if one is set.
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true, global = true)]
+    password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Config {
+    /// Change a mesh-wide setting, overriding the nodes' own settings.
+    Set {
+        /// archive.wait_for_members, databases.pin_zero, node_expiry, replication.on_total_loss or replication.repair_after.
+        key: String,
+        /// The value as in config/default.toml, without quotes.
+        value: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Show the mesh's health, its problems and what is being done about them. Exits with 1 if the mesh is unhealthy.
+    Status,
+    /// List the nodes and how many ranges each holds.
+    Nodes,
+    /// Show which nodes hold which slots. Exits with 1 if any slot is not served.
+    Map,
+    /// Show a key's slot, range and replicas. Exits with 1 if the key is not served.
+    Locate {
+        /// The key.
+        key: String,
+    },
+    /// Show the state of a range or node, and the events that led to it.
+    Explain {
+        /// range:N, slot:N, db:N (a pinned database), node:NAME, a number (a slot) or a node's name.
+        #[arg(value_name = "RANGE|SLOT|NODE")]
+        what: String,
+    },
+    /// Check that all replicas hold the same data, without blocking clients. Exits with 1 if a replica differs or does not reply.
+    Verify {
+        /// range:N, slot:N or db:N (a pinned database). Defaults to all ranges.
+        #[arg(value_name = "RANGE|SLOT")]
+        what: Option<String>,
+        /// Check the archives for corruption instead. Every node reads its whole archive.
+        #[arg(long, conflicts_with = "what")]
+        archive: bool,
+    },
+    /// Make the commander hand over to another voter.
+    StepDown {
+        /// The voter to hand over to. Defaults to the most suitable one.
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+    },
+    /// Remove a permanently stopped node from the roster immediately. On a terminal, asks first if the node is running or ranges
+    /// wait for its data.
+    Drop {
+        /// The node's name or id.
+        node: String,
+        /// Do not ask for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Move all ranges off a node without blocking clients. The node then leaves the mesh and exits.
+    Drain {
+        /// The node's name or id.
+        node: String,
+        /// Only list the ranges that would move.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Cancel a drain, so that the node stays in the mesh.
+    Abort {
+        /// The node's name or id.
+        node: String,
+    },
+    /// Make a node a voter once its Raft log has caught up, replacing another voter if necessary.
+    Promote {
+        /// The node's name or id.
+        node: String,
+    },
+    /// Make a node a non-voter.
+    Demote {
+        /// The node's name or id.
+        node: String,
+    },
+    /// Set a node's share of the data relative to the other nodes, overriding its node.weight.
+    Weight {
+        /// The node's name or id.
+        node: String,
+        /// A number (100 is the default weight), or "own" to return to the node's setting.
+        #[arg(value_name = "NUMBER|own")]
+        weight: String,
+    },
+    /// Set a node's zone, overriding its node.zone. The replicas of a range go to different zones if there are enough.
+    Zone {
+        /// The node's name or id.
+        node: String,
+        /// A zone name, "none" for no zone, or "own" to return to the node's setting.
+        #[arg(value_name = "NAME|none|own")]
+        zone: String,
+    },
+    /// Change mesh-wide settings.
+    #[command(subcommand)]
+    Config(Config),
+    /// Retry postponed moves now, and list the ranges that have yet to move. The mesh balances itself, so this starts no
+    /// additional moves.
+    Rebalance {
+        /// Only list the ranges that have yet to move.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Recover a mesh that cannot elect a commander because a majority of the voters and their data directories are permanently lost.
+    #[command(group(clap::ArgGroup::new("what").required(true)))]
+    Recover {
+        /// Only list the surviving nodes and their dictionary versions.
+        #[arg(long, group = "what")]
+        list: bool,
+        /// Continue from this dictionary version, on a node that has it. Nodes that do not reply are dropped.
+        #[arg(long = "use", group = "what", value_name = "VERSION")]
+        known: Option<u64>,
+    },
+    /// Check whether it is safe to restart the next node in a rolling restart. Exits with 1 if it is not.
+    Rolling {
+        /// Check once and print the result.
+        #[arg(long, required = true)]
+        check: bool,
+    },
+    /// Pause client writes in the whole mesh; reads continue. A write that has waited for client.park is rejected without being
+    /// applied.
+    Pause,
+    /// Resume client writes.
+    Resume,
+    /// Take a point-in-time backup of all keys; writes pause briefly. Run the same command again to resume an interrupted
+    /// backup.
+    Backup {
+        /// A directory for this backup alone, or `s3://BUCKET/NAME` in an S3-compatible store. S3 is configured as for the AWS CLI
+        /// (AWS_PROFILE, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL) and needs room for the whole backup in TMPDIR (or /var/tmp).
+        #[arg(value_parser = backup::target())]
+        target: Target,
+    },
+    /// Export all keys as JSON Lines, or as an RDB file for Redis and Valkey. Each range is read at a different point in time.
+    Export {
+        /// The output file, or - for standard output.
+        file: PathBuf,
+        /// Write a CBOR sequence instead. A string is [key, value, expiry in Unix milliseconds or null]; a collection adds type, part and parts.
+        #[arg(long)]
+        cbor: bool,
+        /// Write an RDB file instead, which Redis from 7.0 on and Valkey load.
+        #[arg(long, conflicts_with = "cbor")]
+        rdb: bool,
+        /// Write the RDB version of one server, which is needed if a hash field has an expiry.
+        #[arg(long = "for", value_name = "SERVER", requires = "rdb", conflicts_with = "cbor", ignore_case = true)]
+        server: Option<backup::Server>,
+    },
+    /// Import keys, with their expiry times, from a JSON Lines file or from an RDB file of Redis or Valkey.
+    Import {
+        /// The input file, or - for standard input.
+        file: PathBuf,
+        /// Read a CBOR sequence, as written by export --cbor.
+        #[arg(long)]
+        cbor: bool,
+        /// Refuse a line or CBOR item that is longer than this. The default fits the largest value in hexadecimal.
+        #[arg(long, value_name = "SIZE", default_value = "1025MiB", value_parser = keyval_settings::parse_size)]
+        max_line: usize,
+        #[command(flatten)]
+        rdb: backup::RdbOptions,
+    },
+    /// Show each node's commands, errors, hit rate, latency, clients, memory, CPU and traffic, live.
+    Top(top::Options),
+    /// List the most used and the largest keys of the mesh. Exits with 1 if a node does not answer.
+    Hotkeys(hotkeys::Options),
+    /// Print the mesh's event history, then follow new events.
+    Watch {
+        /// Start after this event number.
+        #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+        after: u64,
+        /// Print the history and exit.
+        #[arg(long)]
+        once: bool,
+    },
+    /// Check that the node replies and knows the commander, for use in health checks. Exits with 1 otherwise.
+    Health,
+    /// Check that a node that has just started is up and that no range lacks a replica, for use in startup probes. Unlike rolling
+    /// --check, it passes while another node is down or full. Exits with 1 otherwise.
+    Ready,
+}
+
+/// Runs `keyval ctl`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
+    match obey(arguments, &mut io::stdout()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            if arguments.json {
+                say(error.to_json());
+            }
+            complain(error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Whether nothing is wrong.
+fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
+    let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
+    let patience = if let Verb::Verify { .. } = arguments.verb { COMPARING } else { PATIENCE };
+    let mut client = Client::connect(at, password, patience)?;
+    let mut asked = Asked { client: &mut client, json, output };
+    let is_well = match &arguments.verb {
+        Verb::Status => asked.tell(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
+        Verb::Nodes => asked.tell(&["MESH", "NODES"], render::nodes, |_: &Nodes| true),
+        Verb::Map => asked.tell(&["MESH", "MAP"], render::map, |map: &Map| map.runs.iter().all(|run| run.served)),
+        Verb::Locate { key } => {
+            asked.tell(&["MESH", "LOCATE", key], render::location, |location: &Location| location.served)
+        }
+        Verb::Explain { what } => asked.tell(&["MESH", "EXPLAIN", what], render::explanation, |_: &Explanation| true),
+        Verb::Verify { archive: true, .. } => {
+            let nodes = archives::check(asked.client, password)?;
+            say_to(asked.output, if asked.json { to_json(&nodes) } else { archives::render(&nodes) });
+            Ok(nodes.iter().all(archives::Checked::is_well))
+        }
+        Verb::Verify { what, .. } => {
+            let words: Vec<&str> = ["MESH", "VERIFY"].into_iter().chain(what.as_deref()).collect();
+            let all = what.is_none();
+            let render = |verification: &Verification| render::verification(verification, all);
+            asked.tell(&words, render, |verification: &Verification| verification.well)
+        }
+        Verb::StepDown { to: None } => asked.order(&["STEPDOWN"], false),
+        Verb::StepDown { to: Some(to) } => asked.order(&["STEPDOWN", to], false),
+        Verb::Drop { node, yes } if *yes || !io::stdin().is_terminal() => asked.order(&["DROP", node], false),
+        Verb::Drop { node, .. } => match confirm::node_to_drop(asked.client, node)? {
+            Some(node) => asked.order(&["DROP", &node], false),
+            None => Err(ClientError::Refused("cancelled; nothing was dropped".into())),
+        },
+        Verb::Drain { node, dry_run } => asked.order(&["DRAIN", node], *dry_run),
+        Verb::Abort { node } => asked.order(&["ABORT", node], false),
+        Verb::Promote { node } => asked.order(&["PROMOTE", node], false),
+        Verb::Demote { node } => asked.order(&["DEMOTE", node], false),
+        Verb::Weight { node, weight } => asked.order(&["WEIGHT", node, weight], false),
+        Verb::Zone { node, zone } => asked.order(&["ZONE", node, zone], false),
+        Verb::Config(Config::Set { key, value }) => {
+            asked.order(&["CONFIGURE", key, &keyval_settings::normalize(key, value)], false)
+        }
+        Verb::Rebalance { dry_run } => asked.order(&["REBALANCE"], *dry_run),
+        Verb::Recover { known: None, .. } => {
+            let survivors = recover::list(asked.client, password)?;
+            say_to(asked.output, if asked.json { to_json(&survivors) } else { recover::render(&survivors) });
+            Ok(true)
+        }
+        Verb::Recover { known: Some(version), .. } => {
+            let done = recover::go_on_with(*version, asked.client, password)?;
+            say_to(asked.output, if asked.json { to_json(&done) } else { render::done(&done) });
+            Ok(true)
+        }
+        Verb::Rolling { .. } => {
+            asked.tell(&["MESH", "STATUS"], render::rolling, |status: &Status| render::in_the_way(status).is_empty())
+        }
+        Verb::Pause => asked.order(&["PAUSE"], false),
+        Verb::Resume => asked.order(&["RESUME"], false),
+        Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
+        Verb::Top(options) => top::run(asked.client, options, json, asked.output),
+        Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
+        Verb::Ready => asked.tell(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
+        Verb::Watch { after, once } => asked.watch(*after, *once),
+        Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
+        Verb::Export { file, rdb: true, server, .. } => {
+            return backup::export_rdb(at, password, file, *server, json, asked.output).map(|()| true);
+        }
+        Verb::Export { file, cbor, .. } => {
+            return backup::export(at, password, file, *cbor, json, asked.output).map(|()| true);
+        }
+        Verb::Import { file, cbor, max_line, rdb } => {
+            let file = backup::ImportFile { path: file, cbor: *cbor, max_line: *max_line, rdb };
+            return backup::import(at, password, &file, json, asked.output).map(|()| true);
+        }
+    };
+    Ok(is_well?)
+}
+
+struct Asked<'a> {
+    client: &'a mut Client,
+    json: bool,
+    output: &'a mut dyn Write,
+}
+
+impl Asked<'_> {
+    /// Asks, prints the answer as wished, and says whether it is a good one.
+    fn tell<T: DeserializeOwned + Serialize>(
+        &mut self,
+        words: &[&str],
+        render: impl Fn(&T) -> String,
+        is_well: impl Fn(&T) -> bool,
+    ) -> Result<bool, ClientError> {
+        let answer: T = self.client.json(words)?;
+        say_to(self.output, if self.json { to_json(&answer) } else { render(&answer) });
+        Ok(is_well(&answer))
+    }
+
+    /// Gives an order, or asks what would come of it.
+    fn order(&mut self, words: &[&str], dry_run: bool) -> Result<bool, ClientError> {
+        let words: Vec<&str> = ["MESH"].iter().chain(words).copied().chain(dry_run.then_some("DRYRUN")).collect();
+        self.tell(&words, render::done, |_: &OrderDone| true)
+    }
+
+    /// Asks again and again. The node holds the answer until something happens.
+    fn watch(&mut self, mut after: u64, once: bool) -> Result<bool, ClientError> {
+        loop {
+            let asked = Instant::now();
+            let watched: Watched = self.client.json(&["MESH", "WATCH", &after.to_string()])?;
+            if watched.missed > 0 && !self.json {
+                say_to(self.output, format_args!("({} older events are no longer kept)", watched.missed));
+            }
+            for event in &watched.events {
+                say_to(self.output, if self.json { to_json(event) } else { render::event(event) });
+            }
+            after = watched.last;
+            if once {
+                return Ok(true);
+            }
+            // One that does not hold it is not to be asked as fast as it can answer.
+            if watched.events.is_empty() && asked.elapsed() < LOOK {
+                thread::sleep(LOOK); // between looks
+            }
+        }
+    }
+}
+
+fn to_json<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(value).expect("plain data always has an encoding")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+
+    use super::*;
+    use keyval_messages::status::{NodeCounts, NodeName, RangeCounts};
+
+    /// A door that gives one answer to whatever is said, for one connection; what was said comes back.
+    fn door(answer: &'static str) -> (String, thread::JoinHandle<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = listener.local_addr().unwrap().to_string();
+        let said = thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let mut said = [0; 1024];
+            let length = stream.read(&mut said).unwrap();
+            stream.write_all(answer.as_bytes()).unwrap();
+            String::from_utf8_lossy(&said[..length]).into_owned()
+        });
+        (at, said)
+    }
+
+    fn order(verb: Verb, answer: &'static str) -> (Result<bool, Failure>, String) {
+        let (at, said) = door(answer);
+        let heard = obey(
+            &Arguments { at, json: true, user: None, password: None, tls: TlsArguments::default(), verb },
+            &mut Vec::new(),
+        );
+        (heard, said.join().unwrap())
+    }
+
+    fn bulk(text: &str) -> &'static str {
+        Box::leak(format!("${}\r\n{text}\r\n", text.len()).into_boxed_str())
+    }
+
+    fn status(well: bool, commander: bool) -> &'static str {
+        let commander = commander.then(|| keyval_messages::status::Commander {
+            id: "1".into(),
+            name: "n".into(),
+            client: "h:1".into(),
+        });
+        let status = Status {
+            me: NodeName::default(),
+            state: "up".into(),
+            mesh: None,
+            term: 1,
+            version: 1,
+            commander,
+            nodes: NodeCounts::default(),
+            ranges: RangeCounts::default(),
+            progress: None,
+            feature_level: None,
+            tls: None,
+            well,
+            problems: Vec::new(),
+        };
+        bulk(&to_json(&status))
+    }
+
+    #[test]
+    fn the_code_says_whether_something_is_wrong() {
+        assert!(order(Verb::Status, status(true, false)).0.unwrap());
+        assert!(!order(Verb::Status, status(false, true)).0.unwrap());
+        // Health is about the node alone.
+        assert!(order(Verb::Health, status(false, true)).0.unwrap());
+        assert!(!order(Verb::Health, status(true, false)).0.unwrap());
+    }
+
+    #[test]
+    fn orders_are_mesh_commands() {
+        let (heard, said) = order(Verb::Drop { node: "node-2".into(), yes: true }, bulk(r#"{"lines":["dropped"]}"#));
+        assert!(heard.unwrap());
+        assert_eq!(said, "*3\r\n$4\r\nMESH\r\n$4\r\nDROP\r\n$6\r\nnode-2\r\n");
+        let (heard, said) = order(Verb::StepDown { to: None }, "-REFUSED nobody else votes\r\n");
+        assert_eq!(heard.unwrap_err().to_string(), "REFUSED nobody else votes");
+        assert_eq!(said, "*2\r\n$4\r\nMESH\r\n$8\r\nSTEPDOWN\r\n");
+    }
+
+    #[test]
+    fn what_cannot_be_asked_is_named() {
+        let (heard, _) = order(Verb::Status, "HTTP/1.1 400 Bad Request\r\n\r\n");
+        assert!(heard.unwrap_err().to_string().contains("not the client port"));
+        let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let asked = Arguments {
+            at: nobody.clone(),
+            json: false,
+            user: None,
+            password: None,
+            tls: TlsArguments::default(),
+            verb: Verb::Nodes,
+        };
+        let error = obey(&asked, &mut Vec::new()).unwrap_err().to_string();
+        assert!(error.starts_with(&nobody) && error.contains("--at"), "{error}");
+    }
+
+    #[test]
+    fn the_password_is_said_first() {
+        let (at, said) = door("-WRONGPASS no\r\n");
+        let asked = Arguments {
+            at,
+            json: false,
+            user: None,
+            password: Some("p".into()),
+            tls: TlsArguments::default(),
+            verb: Verb::Nodes,
+        };
+        assert_eq!(obey(&asked, &mut Vec::new()).unwrap_err().to_string(), "WRONGPASS no");
+        assert_eq!(said.join().unwrap(), "*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n");
+    }
+}

@@ -1,0 +1,211 @@
+//! `keyval migrate --check`: reports what would not carry over, and estimates the memory. It needs no mesh.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use indicatif::HumanBytes;
+use keyval_client::{Client, command};
+use serde::Serialize;
+
+use super::selection::Selection;
+use super::source::Source;
+use super::source::info::item;
+use super::{Error, Result, libraries};
+use crate::backup::scalars::Blob;
+use keyval_messages::client::Reply;
+use keyval_os::output::say;
+
+/// The types that keyval has, each with the command for its length and the bytes that an element of a large collection takes
+/// more than in Valkey (docs/performance.md).
+const TYPES: [(&str, &str, u64); 6] = [
+    ("string", "STRLEN", 0),
+    ("list", "LLEN", 40),
+    ("set", "SCARD", 0),
+    ("hash", "HLEN", 0),
+    ("zset", "ZCARD", 20),
+    ("stream", "XLEN", 40),
+];
+
+/// A collection with more elements is not packed into its key.
+const MAX_PACKED_ELEMENTS: u64 = 128;
+
+/// Commands that operators and replicas send, and programs do not need.
+const ADMINISTRATIVE: &str = "acl bgrewriteaof bgsave cluster config debug failover latency memory migrate module pfdebug \
+    pfselftest psync replconf replicaof restore-asking slaveof sync trimslots";
+
+#[derive(Default, Serialize)]
+struct Findings {
+    source: String,
+    shards: usize,
+    /// Why the source would refuse a replica.
+    replication_refused: Option<String>,
+    /// Whether the source did not reveal if the user may replicate.
+    replication_unknown: bool,
+    /// By database.
+    keys: BTreeMap<u64, u64>,
+    types: BTreeMap<String, u64>,
+    libraries: usize,
+    /// For one replica of each key.
+    estimated_bytes: u64,
+    unsupported_types: BTreeMap<String, Examples>,
+    /// With the number of calls.
+    unsupported_commands: BTreeMap<String, u64>,
+    unmapped_databases: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Examples {
+    keys: u64,
+    example: Blob,
+}
+
+/// Returns whether everything carries over.
+pub fn run(source: &mut Source, mut selection: Selection, json: bool) -> Result<bool> {
+    let primaries = source.primaries();
+    let mut findings = Findings { source: source.product.clone(), shards: primaries.len(), ..Findings::default() };
+    for primary in &primaries {
+        findings.inspect_server(source, primary)?;
+    }
+    findings.libraries = libraries::of_source(source)?.len();
+    for database in source.databases()? {
+        findings.unmapped_databases.extend(selection.databases.target(database).err().map(|why| why.to_string()));
+        source.scan(database, &selection.patterns, |source, at, keys| {
+            findings.inspect_keys(source, at, database, keys)
+        })?;
+    }
+    if json {
+        say(serde_json::json!(findings))
+    } else {
+        say(findings.render())
+    }
+    Ok(findings.problems().is_empty())
+}
+
+impl Findings {
+    fn inspect_server(&mut self, source: &mut Source, primary: &str) -> Result<()> {
+        for (name, statistics) in source.info(primary, "commandstats")?.with_prefix("cmdstat_") {
+            let calls = item(statistics, "calls").and_then(|calls| calls.parse().ok()).unwrap_or(0);
+            if calls > 0 && !is_supported(name) {
+                *self.unsupported_commands.entry(name.to_uppercase().replace('|', " ")).or_default() += calls;
+            }
+        }
+        // Without arguments, PSYNC shows whether it exists and starts nothing.
+        for reply in source.pipeline(primary, 0, &[command(&["PSYNC"]), command(&["REPLCONF"])])? {
+            match reply {
+                Reply::Error(why) if !why.contains("wrong number") => self.replication_refused = Some(why.into_owned()),
+                _ => {}
+            }
+        }
+        if self.replication_refused.is_none() {
+            match psync_permission(&mut source.access.connect(primary)?)? {
+                Permission::Granted => {}
+                Permission::Denied(why) => self.replication_refused = Some(why),
+                Permission::Unknown => self.replication_unknown = true,
+            }
+        }
+        Ok(())
+    }
+
+    fn inspect_keys(&mut self, source: &mut Source, primary: &str, database: u64, keys: Vec<Bytes>) -> Result<()> {
+        let commands: Vec<_> = keys.iter().map(|key| command(&[b"TYPE", &key[..]])).collect();
+        let (mut commands_for_size, mut element_sizes) = (Vec::new(), Vec::new());
+        for (key, reply) in keys.into_iter().zip(source.pipeline(primary, database, &commands)?) {
+            let type_name = match reply {
+                Reply::Simple(name) if name != "none" => name.into_owned(),
+                Reply::Error(why) => return Err(Error::refusal(&why)),
+                _ => continue,
+            };
+            *self.keys.entry(database).or_default() += 1;
+            let Some((_, length, element_bytes)) = TYPES.iter().find(|(name, ..)| *name == type_name) else {
+                self.unsupported_types.entry(type_name).or_insert(Examples { keys: 0, example: Blob(key) }).keys += 1;
+                continue;
+            };
+            *self.types.entry(type_name).or_default() += 1;
+            commands_for_size.extend([command(&[&b"MEMORY"[..], b"USAGE", &key]), command(&[length.as_bytes(), &key])]);
+            element_sizes.push(*element_bytes);
+        }
+        let replies = source.pipeline(primary, database, &commands_for_size)?;
+        self.estimated_bytes +=
+            replies.chunks(2).zip(element_sizes).map(|(pair, size)| estimate(pair, size)).sum::<u64>();
+        Ok(())
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let types = self.unsupported_types.iter().map(|(name, Examples { keys, example })| {
+            format!("{keys} keys have the unsupported type {name}, such as {example}")
+        });
+        let commands = self.unsupported_commands.iter();
+        let commands = commands.map(|(name, calls)| format!("the unsupported command {name} was called {calls} times"));
+        types.chain(commands).chain(self.unmapped_databases.iter().cloned()).collect()
+    }
+
+    fn render(&self) -> String {
+        let keys: Vec<_> = self.keys.iter().map(|(database, keys)| format!("{keys} in database {database}")).collect();
+        let types: Vec<_> = self.types.iter().map(|(name, keys)| format!("{keys} {name}")).collect();
+        let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
+        let [once, twice] = [1, 2].map(|replicas| HumanBytes(self.estimated_bytes * replicas));
+        let mut lines = vec![
+            format!("source: {}, {} shards, {} function libraries", self.source, self.shards, self.libraries),
+            format!("keys: {}", list(keys)),
+            format!("types: {}", list(types)),
+            format!("memory: about {once} for each replica, so {twice} in a mesh with two"),
+            match &self.replication_refused {
+                Some(why) => format!("replication: forbidden, so the copy will not be live ({why})"),
+                None if self.replication_unknown => {
+                    "replication: unknown, because the user cannot run ACL DRYRUN".to_owned()
+                }
+                None => "replication: allowed".to_owned(),
+            },
+        ];
+        lines.extend(self.problems().iter().map(|problem| format!("problem: {problem}")));
+        lines.extend(self.problems().is_empty().then(|| "everything carries over".to_owned()));
+        lines.join("\n")
+    }
+}
+
+enum Permission {
+    Granted,
+    Denied(String),
+    Unknown,
+}
+
+/// Whether the user's ACL rules allow `PSYNC`. A server checks them only for a command with the right number of arguments.
+fn psync_permission(client: &mut Client) -> Result<Permission> {
+    let mut ask = |arguments: &[&str]| client.ask(arguments).map_err(Error::source);
+    if let Reply::Bulk(user) = ask(&["ACL", "WHOAMI"])? {
+        match ask(&["ACL", "DRYRUN", &String::from_utf8_lossy(&user), "PSYNC", "?", "-1"])? {
+            Reply::Bulk(why) => return Ok(Permission::Denied(format!("NOPERM {}", String::from_utf8_lossy(&why)))),
+            Reply::Simple(_) => return Ok(Permission::Granted),
+            _ => {}
+        }
+    }
+    // PSYNC is sent only once the transaction is known to be open, so it cannot start a synchronization.
+    if !matches!(ask(&["MULTI"])?, Reply::Simple(_)) {
+        return Ok(Permission::Unknown);
+    }
+    let reply = ask(&["PSYNC", "?", "-1"])?;
+    ask(&["DISCARD"])?;
+    Ok(match reply {
+        Reply::Error(why) if why.starts_with("NOPERM") => Permission::Denied(why.into_owned()),
+        Reply::Simple(_) => Permission::Granted,
+        // Since Redis 7.0, PSYNC is refused in a transaction before the rules are checked.
+        _ => Permission::Unknown,
+    })
+}
+
+/// From the replies to `MEMORY USAGE` and the length command. The length stands in where the former is forbidden.
+fn estimate(replies: &[Reply], element_bytes: u64) -> u64 {
+    let [usage, length] =
+        [0, 1].map(|index| if let Reply::Integer(number) = replies[index] { number as u64 } else { 0 });
+    usage.max(length) + if length > MAX_PACKED_ELEMENTS { length * element_bytes } else { 0 }
+}
+
+/// `name` is as in `INFO commandstats`, such as `get` or `client|list`.
+fn is_supported(name: &str) -> bool {
+    let (name, subcommand) = name.split_once('|').map_or((name, None), |(name, subcommand)| (name, Some(subcommand)));
+    let has_subcommand = |spec: &keyval_commands::Spec| {
+        spec.subcommands.is_empty() || subcommand.is_none_or(|name| spec.subcommand(name.as_bytes()).is_some())
+    };
+    ADMINISTRATIVE.split_whitespace().any(|known| known == name)
+        || keyval_commands::lookup(name.as_bytes()).is_some_and(has_subcommand)
+}

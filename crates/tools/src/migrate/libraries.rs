@@ -1,0 +1,86 @@
+//! Keeps the mesh's function libraries equal to the source's. Those of a cluster are the union over its primaries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use keyval_engine::rdb;
+use keyval_types::Database;
+
+use super::source::Source;
+use super::target::Target;
+use super::{Error, Result};
+use crate::backup::scalars::Blob;
+use keyval_messages::client::Reply;
+
+/// The code of each library, by name.
+pub type Code = BTreeMap<Bytes, Bytes>;
+
+pub struct Libraries {
+    /// The libraries that the migration may overwrite and delete.
+    owned: BTreeSet<Bytes>,
+    /// Whether it may overwrite the others too.
+    replace: bool,
+}
+
+impl Libraries {
+    /// Unless `replace`, refuses a mesh that has other code under a name that the source uses.
+    pub fn new(source: &mut Source, target: &mut Target, replace: bool) -> Result<Self> {
+        let (theirs, ours) = (of_source(source)?, of_mesh(target)?);
+        let replaces_all = replace && target.selection.is_whole_mesh();
+        let mut libraries = Self { owned: ours.keys().filter(|_| replaces_all).cloned().collect(), replace };
+        libraries.claim(&theirs, &ours).map(|()| libraries)
+    }
+
+    /// Takes over the names that the source uses, unless that would overwrite a user's library.
+    fn claim(&mut self, theirs: &Code, ours: &Code) -> Result<()> {
+        let differs = |name: &Bytes| ours.get(name).is_some_and(|code| *code != theirs[name]);
+        if let Some(name) = theirs.keys().find(|name| !self.replace && !self.owned.contains(*name) && differs(name)) {
+            let name = Blob(name.clone());
+            return Err(Error::Input(format!("the mesh has another function library {name}; --replace overwrites it")));
+        }
+        self.owned.extend(theirs.keys().cloned());
+        Ok(())
+    }
+
+    pub fn copy(&mut self, source: &mut Source, target: &mut Target) -> Result<()> {
+        let (theirs, ours) = (of_source(source)?, of_mesh(target)?);
+        self.claim(&theirs, &ours)?;
+        for name in ours.keys().filter(|name| self.owned.contains(*name) && !theirs.contains_key(*name)) {
+            target.write(Database::ZERO, &[&b"FUNCTION"[..], b"DELETE", name])?;
+        }
+        for (name, code) in theirs.iter().filter(|(name, code)| ours.get(*name) != Some(code)) {
+            let loaded = target.write(Database::ZERO, &[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code]);
+            let name = Blob(name.clone());
+            loaded.map_err(|why| Error::Input(format!("cannot migrate the function library {name}: {why}")))?;
+        }
+        Ok(())
+    }
+}
+
+pub fn of_source(source: &mut Source) -> Result<Code> {
+    let mut libraries = Code::new();
+    for primary in source.primaries() {
+        match source.call(&primary, 0, &["FUNCTION", "DUMP"]) {
+            Err(Error::Source(why)) if why.starts_with("ERR unknown") => {}
+            reply => libraries.extend(decode(reply?)?),
+        }
+    }
+    Ok(libraries)
+}
+
+pub fn of_mesh(target: &mut Target) -> Result<Code> {
+    decode(target.call(Database::ZERO, &["FUNCTION", "DUMP"])?)
+}
+
+fn decode(reply: Reply) -> Result<Code> {
+    let sources = if let Reply::Bulk(dump) = reply { rdb::decode_libraries(&dump, usize::MAX).ok() } else { None };
+    let sources = sources.ok_or_else(|| Error::Input("a reply to FUNCTION DUMP is malformed".into()))?;
+    Ok(sources.into_iter().map(|code| (name(&code), code)).collect())
+}
+
+/// The code starts with a line like `#!lua name=mylib`.
+fn name(code: &Bytes) -> Bytes {
+    let is_name = |word: &&[u8]| word.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"name="));
+    let word = code.split(u8::is_ascii_whitespace).find(is_name).map_or(&[][..], |word| &word[5..]);
+    word.iter().copied().filter(|byte| !b"\"'".contains(byte)).collect()
+}

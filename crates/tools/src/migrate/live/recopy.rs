@@ -1,0 +1,75 @@
+//! Copies the stale keys from the source again.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::follower::Follower;
+use crate::migrate::store::Store;
+use crate::migrate::target::SETTLE_TIME;
+use crate::migrate::{Error, Result};
+
+/// The most keys in one transaction on the source.
+const MAX_KEYS: usize = 500;
+
+/// How long the source may be unreadable. A link gives up sooner if the source is down.
+const RETRY_LIMIT: Duration = Duration::from_secs(150);
+
+impl Follower<'_> {
+    /// Keys stay stale while the source is unavailable, or while a command with an unknown outcome could overwrite their copy.
+    pub fn recopy(&mut self) -> Result<()> {
+        if self.writer.heads().last_uncertain.is_some_and(|time| time.elapsed() < SETTLE_TIME) {
+            return Ok(());
+        }
+        match self.recopy_all() {
+            Err(Error::Unavailable(_))
+                if self.recopy_failing_since.get_or_insert_with(Instant::now).elapsed() < RETRY_LIMIT =>
+            {
+                // The next round reports it if no server replies.
+                let _ = self.rediscover();
+                Ok(())
+            }
+            result => {
+                self.recopy_failing_since = None;
+                result
+            }
+        }
+    }
+
+    fn recopy_all(&mut self) -> Result<()> {
+        for (database, keys) in self.marks.stale() {
+            keys.chunks(MAX_KEYS).try_for_each(|keys| self.recopy_keys(database, keys))?;
+        }
+        if self.are_libraries_stale {
+            self.libraries.copy(self.source, self.target)?;
+            self.are_libraries_stale = false;
+        }
+        match self.marks.stale_since() {
+            Some(_) => Err(Error::Unavailable("some keys are on a server that is not followed".into())),
+            None => Ok(()),
+        }
+    }
+
+    fn recopy_keys(&mut self, database: u64, keys: &[Bytes]) -> Result<()> {
+        let (mut store, mut copies) = (Store::new(self.target, &mut self.writer, database)?, Vec::new());
+        let read = self.source.dump_with_position(database, keys, &mut |dump, position| {
+            // An offset means something only in a stream that is followed.
+            let Some(position) = position else { return Ok(()) };
+            let shard = self.shards.iter().position(|shard| shard.replication_id == position.replication_id);
+            let Some(shard) = shard else { return Ok(()) };
+            let (key, expires_ms) = ((database, dump.name.clone()), dump.expires_ms);
+            store.put(dump, |value| self.deadlines.record(&key, expires_ms, value, true))?;
+            copies.push((key, shard, position.offset));
+            Ok(())
+        });
+        store.flush()?;
+        // A write that was repeated must not be applied again after later commands.
+        self.settle();
+        self.progress.update(|status| status.recopied += copies.len() as u64);
+        for (key, shard, offset) in copies {
+            self.slots.observe(shard, &key.1);
+            self.marks.record_copy(key, shard, offset);
+        }
+        read
+    }
+}

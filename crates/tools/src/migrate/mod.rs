@@ -1,0 +1,152 @@
+//! `keyval migrate`: copies a running Redis or Valkey server or cluster into a mesh.
+//!
+//! `source` and `target` are the two sides, and `selection` says which keys go where. `live` follows the source as a replica, and
+//! `scan` is the fallback where that is forbidden. `check` and `verify` only read.
+
+mod check;
+mod error;
+mod libraries;
+mod live;
+mod progress;
+mod scan;
+mod selection;
+mod source;
+mod store;
+mod summary;
+mod target;
+mod triggers;
+mod verify;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use keyval_client::TlsArguments;
+
+use self::error::{Error, Result};
+use self::libraries::Libraries;
+use self::progress::Progress;
+use self::selection::Selection;
+use self::source::{Source, SourceArguments};
+use self::target::Target;
+use self::triggers::Triggers;
+use super::backup::rdb::databases::DatabaseMapping;
+use super::backup::rdb::evictions::Evictions;
+use keyval_os::output::{complain, say};
+
+/// Arguments of `keyval migrate`.
+#[derive(Debug, Args)]
+#[command(after_help = "To cut over, stop the source's writers, then type `cutover` or send SIGUSR1.")]
+pub struct Arguments {
+    #[command(flatten)]
+    source: SourceArguments,
+    /// Client address of any node of the mesh, or a redis:// or rediss:// URL.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:6234", env = "KEYVAL_AT", hide_env_values = true)]
+    at: String,
+    /// The user to log in to the mesh as, instead of the default user.
+    #[arg(long, env = keyval_client::USER_VARIABLE, hide_env_values = true)]
+    user: Option<String>,
+    /// The mesh's client password, if one is set.
+    #[arg(long, env = keyval_client::password_variable(), hide_env_values = true)]
+    password: Option<String>,
+    #[command(flatten)]
+    tls: TlsArguments,
+    /// Copy database FROM into database TO. Repeat it for several; the others keep their numbers.
+    #[arg(long = "db", value_name = "FROM:TO")]
+    databases: Vec<DatabaseMapping>,
+    /// Only the keys that match this glob pattern. Repeat it for several.
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// Only report what would not carry over, and how much memory the mesh needs. Exits with 1 if something would not.
+    #[arg(long, group = "mode")]
+    check: bool,
+    /// Only compare the keys, values and expiry times of both sides. Exits with 1 if they differ.
+    #[arg(long, group = "mode")]
+    verify: bool,
+    /// Copy once with SCAN and DUMP, without following the source's writes.
+    #[arg(long, group = "mode")]
+    scan: bool,
+    /// Cut over as soon as the copy has caught up, for a source whose writers are already stopped.
+    #[arg(long, group = "mode")]
+    cut_over: bool,
+    /// How long a cut-over waits for the source's writes to stop before it fails.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
+    cut_over_timeout: Duration,
+    /// First delete the mesh's keys, as far as --db and --match select them, instead of refusing a mesh that has any.
+    #[arg(long, conflicts_with_all = ["check", "verify"])]
+    replace: bool,
+    /// Print progress and results as JSON Lines.
+    #[arg(long)]
+    json: bool,
+}
+
+/// What both ways of copying work with.
+struct Migration {
+    source: Source,
+    target: Target,
+    libraries: Libraries,
+    progress: Progress,
+}
+
+/// Runs `keyval migrate`.
+pub fn run(arguments: &Arguments) -> ExitCode {
+    match execute(arguments) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            report_failure(&error, arguments.json);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn report_failure(error: &Error, json: bool) {
+    if json {
+        say(serde_json::json!({ "phase": "failed", "error": error.to_string() }));
+    }
+    complain(error);
+}
+
+/// Returns whether nothing is wrong.
+fn execute(arguments: &Arguments) -> Result<bool> {
+    let triggers = Triggers::install(arguments.json)?;
+    let selection = Selection::new(&arguments.databases, &arguments.patterns)?;
+    let mut source = Source::connect(&arguments.source)?;
+    if arguments.check {
+        return check::run(&mut source, selection, arguments.json);
+    }
+    keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
+    let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Error::Input)?;
+    let mut target = Target::connect(endpoint, selection)?;
+    if arguments.verify {
+        return verify::run(&mut source, &mut target, arguments.json);
+    }
+    let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
+    target.claim_all(&source.databases()?, arguments.replace)?;
+    let evictions = Evictions::watch(&mut target.door()?);
+    let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
+    let is_live = !arguments.scan && follow(&mut migration, &triggers, arguments)?;
+    if !is_live {
+        scan::copy(&mut migration)?;
+    }
+    let evicted = evictions.report();
+    if evicted > 0 {
+        return Err(Error::Evicted(evicted));
+    }
+    migration.progress.finish(is_live);
+    Ok(true)
+}
+
+/// Migrates live. Returns false if the source forbids replication.
+fn follow(migration: &mut Migration, triggers: &Triggers, arguments: &Arguments) -> Result<bool> {
+    if arguments.cut_over {
+        triggers.request_cut_over();
+    }
+    match live::run(migration, triggers, arguments.cut_over_timeout) {
+        Err(error @ Error::NoReplication(_)) => {
+            migration.progress.notice(format_args!("{error}; falling back to SCAN and DUMP"));
+            Ok(false)
+        }
+        result => result.map(|()| true),
+    }
+}

@@ -1,0 +1,78 @@
+//! Replaces keys of the mesh with their dumps from the source.
+
+use bytes::Bytes;
+use keyval_engine::rdb::Value;
+use keyval_types::Database;
+
+use super::source::Dump;
+use super::target::Target;
+use super::{Error, Result};
+use crate::backup::rdb::convert::from_rdb;
+use crate::backup::rdb::load::{MAX_PAYLOAD_BYTES, MAX_PAYLOAD_ELEMENTS, count_elements};
+use crate::backup::writing::{Payload, Writer};
+use crate::backup::{Failure, value};
+
+const MAX_QUEUED_BYTES: usize = 4 << 20;
+
+/// The writes to one database. They are complete only after [`Self::flush`].
+pub struct Store<'a, 'door> {
+    target: &'a mut Target,
+    writer: &'a mut Writer<'door>,
+    from: u64,
+    to: Database,
+    /// The keys that the source does not have.
+    absent: Vec<Bytes>,
+    /// Kept until they are written, so that the key that the mesh refuses can be found.
+    queue: Vec<Payload>,
+    queued_bytes: usize,
+}
+
+impl<'a, 'door> Store<'a, 'door> {
+    pub fn new(target: &'a mut Target, writer: &'a mut Writer<'door>, from: u64) -> Result<Self> {
+        let to = target.claim(from)?;
+        writer.select(to)?;
+        Ok(Self { target, writer, from, to, absent: Vec::new(), queue: Vec::new(), queued_bytes: 0 })
+    }
+
+    /// `inspect` sees the value, if the key exists.
+    pub fn put(&mut self, dump: Dump, inspect: impl FnOnce(&Value)) -> Result<()> {
+        let value = dump.decode().map_err(|why| Error::key(self.from, &dump.name, why))?;
+        let Dump { name, payload, expires_ms } = dump;
+        let (Some(value), Some(payload)) = (value, payload) else {
+            self.absent.push(name);
+            return Ok(());
+        };
+        inspect(&value);
+        let (type_name, elements) = (value.type_name(), count_elements(&value));
+        if elements > MAX_PAYLOAD_ELEMENTS || payload.len() > MAX_PAYLOAD_BYTES {
+            return self.put_large(value::Key { name, value: from_rdb(value, true), expires_ms });
+        }
+        self.queued_bytes += payload.len();
+        self.queue.push(Payload { name, type_name, elements, expires_ms, dump: payload.into() });
+        if self.queued_bytes > MAX_QUEUED_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// The writer skips a value that has expired, so the old one is deleted first.
+    fn put_large(&mut self, key: value::Key) -> Result<()> {
+        let name = key.name.clone();
+        self.target.delete(self.to, std::slice::from_ref(&name))?;
+        self.writer.put(key).and_then(|()| self.writer.flush()).map_err(|why| Error::key(self.from, &name, why))
+    }
+
+    pub fn flush(&mut self) -> Result<()> {
+        self.target.delete(self.to, &std::mem::take(&mut self.absent))?;
+        let queue = std::mem::take(&mut self.queue);
+        self.queued_bytes = 0;
+        if self.write(&queue).is_err() {
+            for payload in queue.chunks(1) {
+                self.write(payload).map_err(|why| Error::key(self.from, &payload[0].name, why))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, payloads: &[Payload]) -> Result<(), Failure> {
+        payloads.iter().try_for_each(|payload| self.writer.put_payload(payload.clone()))?;
+        self.writer.flush()
+    }
+}

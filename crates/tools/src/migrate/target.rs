@@ -1,0 +1,256 @@
+//! The mesh that is copied into: commands for the whole of it, and the guard for the keys that it already has.
+//!
+//! A migration *claims* a database before it writes to it. From then on the selected keys of that database are the migration's,
+//! and it deletes them if it has to start again.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
+use keyval_types::Database;
+
+use super::selection::Selection;
+use super::source::info::Info;
+use super::source::{Dump, Scan, strings};
+use super::{Error, Result};
+use crate::backup::door::{Door, is_passing};
+use crate::backup::scalars::Blob;
+use keyval_messages::client::Reply;
+use keyval_messages::status::{Location, Map, Nodes};
+use keyval_os::clock::wall_ms;
+use keyval_os::output::complain;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the mesh may be unavailable.
+const RETRY_LIMIT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// A command with an unknown outcome may still be applied for this long: a node replies within twice the default `client.park` and
+/// one second.
+pub const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// How far the clocks of the nodes may differ from each other.
+const CLOCK_MARGIN_MS: u64 = 1_000;
+
+pub struct Target {
+    pub selection: Selection,
+    /// How far the clock of a node may be ahead of ours.
+    clock_lead_ms: u64,
+    options: ConnectOptions,
+    /// The client addresses of the nodes. The first is in use.
+    addresses: Vec<String>,
+    client: Option<(Client, Database)>,
+    claimed: BTreeSet<Database>,
+}
+
+impl Target {
+    pub fn connect(Endpoint { address, password, .. }: Endpoint, selection: Selection) -> Result<Self> {
+        let options = ConnectOptions { password, patience: REPLY_TIMEOUT };
+        let mut client = options.connect(&address).map_err(Error::mesh)?;
+        let info = Info::parse(&client.text(&["INFO", "server", "memory"]).map_err(Error::mesh)?);
+        if !info.is_keyval() {
+            return Err(Error::Input(format!("--at: {address} is not a keyval node")));
+        }
+        if info.text("maxmemory_policy") != "noeviction" {
+            complain("warning: memory.policy is not noeviction, so a mesh that is too small silently drops keys");
+        }
+        let time = strings(client.call(&["TIME"]).map_err(Error::mesh)?);
+        let seconds = time.first().and_then(|seconds| String::from_utf8_lossy(seconds).parse::<u64>().ok());
+        let clock_lead_ms = (seconds.unwrap_or(0) * 1000).saturating_sub(wall_ms()) + CLOCK_MARGIN_MS;
+        let nodes = client.json::<Nodes>(&["MESH", "NODES"]).map_or(Vec::new(), |roster| roster.nodes);
+        let addresses = [address].into_iter().chain(nodes.into_iter().map(|node| node.client)).collect();
+        Ok(Self { selection, clock_lead_ms, options, addresses, client: None, claimed: BTreeSet::new() })
+    }
+
+    /// The latest time that a node's clock may show.
+    pub fn latest_ms(&self) -> u64 {
+        wall_ms() + self.clock_lead_ms
+    }
+
+    /// A node that is running, for a [`Writer`](crate::backup::writing::Writer).
+    pub fn door(&mut self) -> Result<Door> {
+        self.call(Database::ZERO, &["PING"])?;
+        Ok(Door::new(&self.addresses[0], self.options.password.as_deref()))
+    }
+
+    pub fn is_zero_pinned(&mut self) -> Result<bool> {
+        // A pinned database can be located only after its first use.
+        self.call(Database::ZERO, &["DBSIZE"])?;
+        let location: Location = self.retry(Database::ZERO, |client| client.json(&["MESH", "LOCATE", "key"]))?;
+        Ok(self.map()?.databases.iter().any(|pinned| pinned.range == location.range))
+    }
+
+    fn map(&mut self) -> Result<Map> {
+        self.retry(Database::ZERO, |client| client.json(&["MESH", "MAP"]))
+    }
+
+    /// The databases that the migration covers, each with its target.
+    pub fn scope(&mut self, in_source: &BTreeSet<u64>) -> Result<Vec<(u64, Database)>> {
+        let map = self.map()?;
+        let pinned = map.databases.iter().filter_map(|pinned| Database::new(pinned.database as i64));
+        self.selection.scope(in_source, &pinned.chain([Database::ZERO]).collect::<Vec<_>>())
+    }
+
+    /// Claims the databases of [`Self::scope`]. Unless `replace`, they must have no selected key.
+    pub fn claim_all(&mut self, in_source: &BTreeSet<u64>, replace: bool) -> Result<()> {
+        for (from, to) in self.scope(in_source)? {
+            if replace {
+                self.claimed.insert(to);
+            }
+            self.claim(from)?;
+        }
+        Ok(())
+    }
+
+    /// The database for the keys of a source database, which is claimed on its first use.
+    pub fn claim(&mut self, from: u64) -> Result<Database> {
+        let to = self.selection.databases.target(from)?;
+        if !self.claimed.contains(&to) {
+            if let Some(key) = self.any_key(to)? {
+                return Err(self.occupied(from, to, &key));
+            }
+            self.claimed.insert(to);
+        }
+        Ok(to)
+    }
+
+    fn any_key(&mut self, database: Database) -> Result<Option<Bytes>> {
+        let (mut scan, patterns) = (Scan::default(), self.selection.patterns.clone());
+        while let Some(mut keys) = scan.next_page(&patterns, |arguments| self.call(database, arguments))? {
+            if let Some(key) = keys.pop() {
+                return Ok(Some(key));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether a claimed database has a selected key.
+    pub fn has_keys(&mut self) -> Result<bool> {
+        self.claimed()
+            .into_iter()
+            .try_fold(false, |found, (_, database)| Ok(found || self.any_key(database)?.is_some()))
+    }
+
+    /// Fails unless the mesh serves every claimed database.
+    pub fn check_available(&mut self) -> Result<()> {
+        self.claimed().into_iter().try_for_each(|(_, database)| self.call(database, &["DBSIZE"]).map(drop))
+    }
+
+    fn occupied(&self, from: u64, to: Database, key: &Bytes) -> Error {
+        let (key, is_whole) = (Blob(key.clone()), self.selection.is_whole_mesh());
+        let advice = match is_whole {
+            true => "use --replace to delete all keys of the mesh first, or --db or --match to keep them".to_owned(),
+            false => format!("use --replace, with --db {from}:{to}, to delete the selected keys first"),
+        };
+        Error::Input(format!("database {to} of the mesh already has keys, such as {key}; {advice}"))
+    }
+
+    /// The claimed databases of the mesh, each after its source database.
+    pub fn claimed(&self) -> Vec<(u64, Database)> {
+        self.selection.databases.pairs().filter(|(_, to)| self.claimed.contains(to)).collect()
+    }
+
+    /// Deletes the selected keys of every claimed database.
+    pub fn clear_all(&mut self) -> Result<()> {
+        self.claimed().into_iter().try_for_each(|(_, database)| self.clear(database))
+    }
+
+    /// Deletes the selected keys of a database.
+    pub fn clear(&mut self, database: Database) -> Result<()> {
+        match self.selection.patterns.is_all() {
+            true => self.write(database, &["FLUSHDB"]),
+            false => self.scan(database, |target, keys| target.delete(database, &keys)),
+        }
+    }
+
+    pub fn delete(&mut self, database: Database, keys: &[Bytes]) -> Result<()> {
+        let arguments: Vec<&[u8]> = [&b"DEL"[..]].into_iter().chain(keys.iter().map(|key| &key[..])).collect();
+        if keys.is_empty() { Ok(()) } else { self.write(database, &arguments) }
+    }
+
+    /// Visits the selected keys of a database in pages.
+    pub fn scan(
+        &mut self,
+        database: Database,
+        mut visit: impl FnMut(&mut Self, Vec<Bytes>) -> Result<()>,
+    ) -> Result<()> {
+        let (mut scan, patterns) = (Scan::default(), self.selection.patterns.clone());
+        while let Some(keys) = scan.next_page(&patterns, |arguments| self.call(database, arguments))? {
+            visit(self, keys)?;
+        }
+        Ok(())
+    }
+
+    /// Reads keys, and keeps what `reduce` makes of each.
+    pub fn dump<T>(&mut self, database: Database, keys: &[Bytes], reduce: impl Fn(Dump) -> T) -> Result<Vec<T>> {
+        let commands = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PEXPIRETIME"].map(|name| command(&[name, key])));
+        let commands = commands.collect::<Vec<_>>().concat();
+        self.retry(database, |client| {
+            client.send(&commands)?;
+            keys.iter().map(|key| Ok(reduce(Dump::new(key.clone(), receive(client)?, &receive(client)?)))).collect()
+        })
+    }
+
+    /// Sends a command that only reads.
+    pub fn call(&mut self, database: Database, arguments: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        self.retry(database, |client| client.send(&command(arguments)).and_then(|()| receive(client)))
+    }
+
+    /// Sends a write that may be repeated. When this returns, no earlier attempt can be applied any more.
+    pub fn write(&mut self, database: Database, arguments: &[impl AsRef<[u8]>]) -> Result<()> {
+        let mut attempts = 0;
+        self.retry(database, |client| {
+            attempts += 1;
+            client.send(&command(arguments)).and_then(|()| receive(client))
+        })?;
+        if attempts > 1 {
+            thread::sleep(SETTLE_TIME); // not a guess: see `SETTLE_TIME`
+        }
+        Ok(())
+    }
+
+    /// Tries one node after the other while the mesh is unavailable.
+    fn retry<T>(
+        &mut self,
+        database: Database,
+        mut work: impl FnMut(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T> {
+        let start = Instant::now();
+        loop {
+            match self.attempt(database, &mut work) {
+                Ok(result) => return Ok(result),
+                Err(error) if start.elapsed() > RETRY_LIMIT => return Err(Error::mesh(error)),
+                Err(ClientError::Io { .. }) => self.addresses.rotate_left(1),
+                Err(ClientError::Refused(why)) if is_passing(&why) && !why.starts_with("MOVED") => {}
+                Err(error) => return Err(Error::mesh(error)),
+            }
+            thread::sleep(RETRY_PAUSE); // not a guess: a pause between tries
+        }
+    }
+
+    fn attempt<T>(
+        &mut self,
+        database: Database,
+        work: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let (mut client, selected) = match self.client.take() {
+            Some(open) => open,
+            None => (self.options.connect(&self.addresses[0])?, Database::ZERO),
+        };
+        if selected != database {
+            client.call(&["SELECT", &database.to_string()])?;
+        }
+        let result = work(&mut client)?;
+        self.client = Some((client, database));
+        Ok(result)
+    }
+}
+
+fn receive(client: &mut Client) -> Result<Reply, ClientError> {
+    match client.receive()? {
+        Reply::Error(why) => Err(ClientError::Refused(why.into_owned())),
+        reply => Ok(reply),
+    }
+}
