@@ -1,19 +1,25 @@
 #!/usr/bin/env bash
-# Builds release 0.1.0 from the git history, unless it is cached, and prints the path of its binary.
+# Builds a release from the git history into target/released, unless it is there already, and prints the path of its binary.
 #
-# Usage: KEYVAL_RELEASED_BINARY=$(tests/released-binary.sh) cargo test --test cluster upgrade -- --ignored
+# Usage: tests/released-binary.sh [VERSION]    (default: 0.1.0)
 set -euo pipefail
 
-commit=0bdd7d9
+version=${1:-0.1.0}
+case $version in
+    0.1.0) commit=0bdd7d9 ;;
+    0.2.0) commit=392de0ab ;;
+    *) echo "unknown release: $version" >&2 && exit 2 ;;
+esac
 root=$(cd "$(dirname "$0")/.." && pwd)
-binary="$root/target/released/keyval-0.1.0"
+binary="$root/target/released/keyval-$version"
 
 if [ ! -x "$binary" ]; then
     if ! git -C "$root" cat-file -e "$commit^{commit}" 2>/dev/null; then
-        echo "release 0.1.0 (commit $commit) is not in this clone; run: git fetch --unshallow" >&2
+        echo "release $version (commit $commit) is not in this clone; run: git fetch --unshallow" >&2
         exit 1
     fi
     source="$root/target/released/source"
+    rm -rf "$source"
     mkdir -p "$source"
     git -C "$root" archive "$commit" | tar -x -C "$source"
     CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_DEBUG=false CARGO_PROFILE_RELEASE_OPT_LEVEL=1 \

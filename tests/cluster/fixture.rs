@@ -93,8 +93,13 @@ fn assert_data_directories_open(fixture: &str) {
 }
 
 #[test]
-fn released_data_directories_serve_every_key() {
+fn data_directories_of_0_1_0_serve_every_key() {
     assert_data_directories_open("0.1.0");
+}
+
+#[test]
+fn data_directories_of_0_2_0_serve_every_key() {
+    assert_data_directories_open("0.2.0");
 }
 
 #[test]
@@ -103,18 +108,23 @@ fn data_directories_of_feature_level_2_serve_every_key() {
 }
 
 #[test]
-fn a_released_backup_and_both_export_forms_load_whole() {
-    let folder = tempfile::tempdir().expect("a folder");
-    unpack("0.1.0", folder.path());
+fn released_backups_and_both_export_forms_load_whole() {
     let mesh = Mesh::of(Plan::of(1, 1).beside_others().with("KEYVAL__MESH__RANGES", "64"));
+    assert_files_load(&mesh, "0.1.0");
+    assert_files_load(&mesh, "0.2.0");
+}
+
+fn assert_files_load(mesh: &Mesh, fixture: &str) {
+    let folder = tempfile::tempdir().expect("a folder");
+    unpack(fixture, folder.path());
     let loads: [(&[&str], &str); 3] =
         [(&["restore"], "backup"), (&["ctl", "import"], "export.jsonl"), (&["ctl", "import", "--cbor"], "export.cbor")];
     for (command, file) in loads {
         let path = folder.path().join(file);
         keyval(&[command, &[path.to_str().expect("text"), "--at", &mesh.nodes[0].client]].concat());
-        assert_serves_fixture(&mesh, folder.path());
+        assert_serves_fixture(mesh, folder.path());
         mesh.ask(0, &["FLUSHALL"]).expect("a reply");
-        assert_eq!(verify(&mesh)["keys"], 0);
+        assert_eq!(verify(mesh)["keys"], 0);
     }
 }
 
@@ -144,9 +154,7 @@ fn a_data_directory_of_feature_level_5_keeps_databases_scripts_and_parameters() 
     open_state("state-5");
 }
 
-#[test]
-fn a_data_directory_of_feature_level_6_keeps_its_users_too() {
-    let mesh = open_state("state-6");
+fn assert_has_users(mesh: &Mesh) {
     let denied = "-NOPERM User reader has no permissions to run the 'dbsize' command";
     expect(
         &mut connect(&mesh.nodes[0].client, 0),
@@ -154,17 +162,36 @@ fn a_data_directory_of_feature_level_6_keeps_its_users_too() {
     );
 }
 
-#[test]
-fn a_data_directory_of_feature_level_7_keeps_its_event_history_too() {
-    let mesh = open_state("state-7");
+fn assert_has_event_history(mesh: &Mesh) {
     let recorded = fs::read_to_string(mesh.folder().join("events.jsonl")).expect("the fixture has its events");
     let recorded: Vec<Value> = recorded.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-    assert!(recorded.len() > 2 && history(&mesh, 0).starts_with(&recorded), "{recorded:?}");
+    assert!(recorded.len() > 2 && history(mesh, 0).starts_with(&recorded), "{recorded:?}");
+}
+
+fn assert_transaction_is_complete(mesh: &Mesh) {
+    let balance = |database| pinned::ask(&mut connect(&mesh.nodes[0].client, database), "INCRBY balance 0");
+    assert_eq!(balance(1), format!("-{}", balance(2)));
+}
+
+#[test]
+fn a_data_directory_of_feature_level_6_keeps_its_users_too() {
+    assert_has_users(&open_state("state-6"));
+}
+
+#[test]
+fn a_data_directory_of_feature_level_7_keeps_its_event_history_too() {
+    assert_has_event_history(&open_state("state-7"));
 }
 
 #[test]
 fn a_data_directory_of_feature_level_8_completes_its_committed_transaction() {
-    let mesh = open_state("state-8");
-    let balance = |database| pinned::ask(&mut connect(&mesh.nodes[0].client, database), "INCRBY balance 0");
-    assert_eq!(balance(1), format!("-{}", balance(2)));
+    assert_transaction_is_complete(&open_state("state-8"));
+}
+
+#[test]
+fn a_data_directory_of_0_2_0_keeps_all_its_state() {
+    let mesh = open_state("0.2.0-state");
+    assert_has_users(&mesh);
+    assert_has_event_history(&mesh);
+    assert_transaction_is_complete(&mesh);
 }

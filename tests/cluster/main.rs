@@ -56,6 +56,7 @@ mod rdb;
 mod recovery;
 mod refusals;
 mod rejoin;
+mod releases;
 mod repair;
 mod reports;
 mod roster;

@@ -19,6 +19,7 @@ use serde_json::Value;
 
 use crate::client::{Client, Reply};
 use crate::proxy::Proxy;
+use crate::releases::is_released_binary;
 
 /// Who measures times has the machine to itself; others run side by side.
 static MACHINE: RwLock<()> = RwLock::new(());
@@ -551,11 +552,6 @@ pub fn binary() -> &'static str {
     BINARY.get_or_init(|| std::env::var("KEYVAL_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_keyval").to_owned()))
 }
 
-/// The 0.1.0 release, if `KEYVAL_RELEASED_BINARY` names it.
-pub fn released_binary() -> Option<PathBuf> {
-    fs::canonicalize(std::env::var_os("KEYVAL_RELEASED_BINARY")?).ok()
-}
-
 /// How long a thread has run, by its folder in /proc; none once it has ended.
 pub fn has_run(thread: &Path) -> Option<Duration> {
     let text = fs::read_to_string(thread.join("schedstat")).ok()?;
@@ -616,8 +612,7 @@ fn local(plan: &Plan, port: u16, folder: &Path) -> Child {
 
 /// Whether a living process of this number runs our binary. One that has ended, but was not waited for, has none.
 fn is_ours(pid: i32) -> bool {
-    fs::read_link(format!("/proc/{pid}/exe"))
-        .is_ok_and(|exe| exe == Path::new(binary()) || Some(exe) == released_binary())
+    fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe == Path::new(binary()) || is_released_binary(&exe))
 }
 
 /// Its memory goes before its sockets do.

@@ -240,12 +240,16 @@ fn backups_exports_and_dumps_keep_each_key_in_its_database() {
     }
 }
 
-/// `tests/fixtures/generate-databases.sh` made the fixture.
+/// `tests/fixtures/generate-databases.sh` made the fixtures.
 #[test]
-fn a_backup_and_both_export_forms_of_feature_level_5_load_into_their_databases() {
+fn backups_and_both_export_forms_of_earlier_builds_load_into_their_databases() {
+    ["feature-level-5", "0.2.0-databases"].into_iter().for_each(assert_fixture_loads);
+}
+
+fn assert_fixture_loads(fixture: &str) {
     let mesh = start(plan(1, 1));
     let folder = tempfile::tempdir().expect("a folder");
-    unpack("feature-level-5", folder.path());
+    unpack(fixture, folder.path());
     for (command, name) in [
         (&["restore"][..], "backup"),
         (&["ctl", "import"], "export.jsonl"),

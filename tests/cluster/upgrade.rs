@@ -1,6 +1,4 @@
-//! A mesh of real 0.1.0 binaries is upgraded node by node while clients write.
-//!
-//! `KEYVAL_RELEASED_BINARY=$(tests/released-binary.sh) cargo test --test cluster upgrade -- --ignored`
+//! A mesh of released binaries is upgraded node by node while clients write: `make test-long ONLY=upgrade`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,7 +11,8 @@ use serde_json::Value;
 
 use crate::backup::verify;
 use crate::client::{Client, Reply};
-use crate::mesh::{Mesh, Plan, binary, released_binary, until, until_every};
+use crate::mesh::{Mesh, Plan, binary, until, until_every};
+use crate::releases::{Release, V0_1, V0_2};
 use crate::shift::{Bell, Shift};
 
 const NODES: usize = 3;
@@ -23,8 +22,9 @@ const POLL: Duration = Duration::from_millis(100);
 /// The keys whose writes were acknowledged, for each node that they were sent to. A key is its own value.
 type Acknowledged = [Mutex<Vec<String>>; NODES];
 
+/// The binaries of 0.1.0 and of this build.
 pub fn builds() -> (PathBuf, PathBuf) {
-    (released_binary().expect("set KEYVAL_RELEASED_BINARY to the output of tests/released-binary.sh"), binary().into())
+    (V0_1.binary(), binary().into())
 }
 
 fn plan() -> Plan {
@@ -77,16 +77,30 @@ fn level(mesh: &Mesh, at: usize) -> Value {
     mesh.ctl(at, &["status"]).unwrap_or_default()["feature_level"].take()
 }
 
-fn assert_held_back_by(mesh: &Mesh, at: usize, names: &[&str]) {
+/// Waits until these nodes keep the mesh at the release's feature level. Nobody does if this build has no higher level.
+fn assert_held_back_by(mesh: &Mesh, release: Release, at: usize, names: &[&str]) {
+    let names = if release.level < FeatureLevel::HIGHEST { names } else { &[] };
     until_every(POLL, &format!("{names:?} hold the level back"), TIMEOUT, || {
         let level = level(mesh, at);
-        assert_eq!(level["committed"], FeatureLevel::BASE.0);
+        assert_eq!(level["committed"], release.level.0);
         level["held_back_by"].as_array().into_iter().flatten().map(|node| &node["name"]).eq(names)
     });
-    let Ok(Reply::Error(refusal)) = mesh.ask(at, &["HSET", "hash", "field", "value"]) else {
-        panic!("HSET is not refused")
-    };
-    assert!(refusal.contains("needs feature level") && refusal.ends_with(&names.join(", ")), "{refusal}");
+    if release.level == FeatureLevel::BASE {
+        let Ok(Reply::Error(refusal)) = mesh.ask(at, &["HSET", "hash", "field", "value"]) else {
+            panic!("HSET is not refused")
+        };
+        assert!(refusal.contains("needs feature level") && refusal.ends_with(&names.join(", ")), "{refusal}");
+    }
+}
+
+/// Has each node coordinate a script over several ranges and types, and checks that no earlier run is lost.
+fn run_cross_range_scripts(mesh: &Mesh, runs: &mut usize) {
+    let script = "return redis.call('INCR', 'runs') + redis.call('RPUSH', 'log', 'x') + redis.call('HINCRBY', 'totals', 'runs', 1)";
+    for node in 0..NODES {
+        *runs += 1;
+        let reply = mesh.ask(node, &["EVAL", script, "0"]).expect("a reply");
+        assert_eq!(reply.text(), Some((3 * *runs).to_string()), "{reply:?}");
+    }
 }
 
 fn assert_exits_with(mesh: &mut Mesh, node: usize, message: &str) {
@@ -96,27 +110,31 @@ fn assert_exits_with(mesh: &mut Mesh, node: usize, message: &str) {
     eprintln!("{}", line.unwrap_or_else(|| panic!("no {message:?} in {log}")));
 }
 
-/// Moves from 0.1.0 to the current build, with a rollback and with commanders of both builds on the way.
-fn upgrade(mesh: &mut Mesh, acknowledged: &Acknowledged) {
-    let (old, new) = builds();
-    let replace = |mesh: &mut Mesh, node, build| {
+/// Moves from a release to the current build, with a rollback and with commanders of both builds on the way.
+fn upgrade(mesh: &mut Mesh, release: Release, acknowledged: &Acknowledged) {
+    let (old, new) = (release.binary(), PathBuf::from(binary()));
+    let mut runs = 0;
+    let mut replace = |mesh: &mut Mesh, node, build| {
         replace(mesh, node, build);
         settle(mesh, acknowledged);
+        if release.level >= V0_2.level {
+            run_cross_range_scripts(mesh, &mut runs);
+        }
     };
     make_commander(mesh, 0);
     replace(mesh, 1, &new);
     assert_eq!(mesh.commander(&[0, 1, 2]).0, 0, "an old commander has admitted the upgraded node");
-    assert_held_back_by(mesh, 1, &["node-1", "node-3"]);
+    assert_held_back_by(mesh, release, 1, &["node-1", "node-3"]);
 
     make_commander(mesh, 1);
     replace(mesh, 2, &new);
-    assert_held_back_by(mesh, 2, &["node-1"]);
+    assert_held_back_by(mesh, release, 2, &["node-1"]);
     replace(mesh, 2, &old);
-    assert_held_back_by(mesh, 1, &["node-1", "node-3"]);
+    assert_held_back_by(mesh, release, 1, &["node-1", "node-3"]);
 
     make_commander(mesh, 2);
     replace(mesh, 0, &new);
-    assert_held_back_by(mesh, 0, &["node-3"]);
+    assert_held_back_by(mesh, release, 0, &["node-3"]);
     replace(mesh, 2, &new);
     until("the level is committed", TIMEOUT, || {
         (0..NODES).all(|node| level(mesh, node)["committed"] == FeatureLevel::HIGHEST.0)
@@ -124,10 +142,9 @@ fn upgrade(mesh: &mut Mesh, acknowledged: &Acknowledged) {
     settle(mesh, acknowledged);
 }
 
-#[test]
-#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
-fn a_released_mesh_is_upgraded_node_by_node_without_losing_a_write() {
-    let (old, new) = builds();
+fn assert_upgrades_without_losing_a_write(release: Release) {
+    let (old, new) = (release.binary(), PathBuf::from(binary()));
+    let raises_level = release.level < FeatureLevel::HIGHEST;
     let mut mesh = Mesh::without_nodes(plan());
     mesh.binary.clone_from(&old);
     for _ in 0..NODES {
@@ -144,13 +161,15 @@ fn a_released_mesh_is_upgraded_node_by_node_without_losing_a_write() {
             scope.spawn(move || write_until_stopped(&address, keys, &bell));
         }
         settle(&mesh, &acknowledged);
-        upgrade(&mut mesh, &acknowledged);
+        upgrade(&mut mesh, release, &acknowledged);
 
-        // The old build now stops at the log, and the node is unharmed by the attempt.
         replace(&mut mesh, 0, &old);
-        assert_exits_with(&mut mesh, 0, "upgrade this node");
-        mesh.binary = new;
-        mesh.restart(0);
+        if raises_level {
+            // The old build now stops at the log, and the node is unharmed by the attempt.
+            assert_exits_with(&mut mesh, 0, "upgrade this node");
+            mesh.binary = new;
+            mesh.restart(0);
+        }
         settle(&mesh, &acknowledged);
     });
 
@@ -168,12 +187,28 @@ fn a_released_mesh_is_upgraded_node_by_node_without_losing_a_write() {
 
     mesh.binary = old;
     let joiner = mesh.add(0);
-    assert_exits_with(&mut mesh, joiner, "BadVersion");
-    assert_eq!(mesh.roster_size(0), Some(NODES));
+    if raises_level {
+        assert_exits_with(&mut mesh, joiner, "BadVersion");
+        assert_eq!(mesh.roster_size(0), Some(NODES));
+    } else {
+        mesh.until_well(joiner, NODES + 1, TIMEOUT);
+    }
 }
 
 #[test]
-#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+#[ignore = "needs a released binary: make test-long"]
+fn a_mesh_of_0_1_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_1);
+}
+
+#[test]
+#[ignore = "needs a released binary: make test-long"]
+fn a_mesh_of_0_2_0_is_upgraded_node_by_node_without_losing_a_write() {
+    assert_upgrades_without_losing_a_write(V0_2);
+}
+
+#[test]
+#[ignore = "needs a released binary: make test-long"]
 fn the_released_build_refuses_a_snapshot_of_a_higher_level() {
     let mut mesh = Mesh::without_nodes(plan());
     mesh.add(0);

@@ -15,7 +15,8 @@ use crate::backup::{keyval, verify};
 use crate::fixture::unpack;
 use crate::mesh::{Mesh, binary};
 
-const FIXTURE: &str = "feature-level-4";
+/// Made by `tests/fixtures/generate-collections.sh`.
+const FIXTURES: [&str; 2] = ["feature-level-4", "0.2.0-collections"];
 
 /// The command that writes each kind of file, the one that loads it, and its name.
 const FILES: [(&[&str], &[&str], &str); 3] = [
@@ -96,17 +97,23 @@ fn a_backup_has_one_state_of_collections_that_are_written_meanwhile() {
 }
 
 #[test]
-fn a_backup_and_both_export_forms_of_feature_level_4_load_whole() {
+fn a_backup_and_both_export_forms_of_earlier_builds_load_whole() {
     let mesh = start(plan(1), 1);
-    let folder = tempfile::tempdir().expect("a folder");
-    unpack(FIXTURE, folder.path());
-    assert_each_file_loads(&mesh, folder.path());
+    for fixture in FIXTURES {
+        let folder = tempfile::tempdir().expect("a folder");
+        unpack(fixture, folder.path());
+        assert_each_file_loads(&mesh, folder.path());
+    }
 }
 
 #[test]
-fn a_data_directory_of_feature_level_4_serves_and_dumps_every_type() {
+fn data_directories_of_earlier_builds_serve_and_dump_every_type() {
+    FIXTURES.into_iter().for_each(assert_serves_and_dumps_every_type);
+}
+
+fn assert_serves_and_dumps_every_type(fixture: &str) {
     let mut mesh = Mesh::without_nodes(plan(1).with("KEYVAL__ARCHIVE__MODE", "behind"));
-    unpack(FIXTURE, mesh.folder());
+    unpack(fixture, mesh.folder());
     let (directory, dumped) = (mesh.folder().join("node-1"), mesh.folder().join("dumped.jsonl"));
     keyval(&["dump", directory.to_str().expect("text"), "--keys", dumped.to_str().expect("text")]);
 

@@ -43,7 +43,12 @@ fn a_database_of_format_3_opens_whole() {
 }
 
 #[test]
-#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+fn a_database_of_0_2_0_opens_whole() {
+    assert_fixture_opens("0.2.0-postgres", 3);
+}
+
+#[test]
+#[ignore = "needs a released binary: make test-long"]
 fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
     let Some(server) = Server::start() else { return };
     let (old, new) = builds();
@@ -86,7 +91,7 @@ fn the_database_is_migrated_only_after_the_last_released_node_is_upgraded() {
 }
 
 #[test]
-#[ignore = "needs the 0.1.0 binary in KEYVAL_RELEASED_BINARY"]
+#[ignore = "needs a released binary: make test-long"]
 fn a_released_mesh_keeps_working_beside_an_upgraded_one() {
     let Some(server) = Server::start() else { return };
     let (mut released, mut keys) = (Mesh::without_nodes(plan(1, 1, &server.url(), "through")), Keys::new());

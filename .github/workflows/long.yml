@@ -1,0 +1,48 @@
+name: Slow tests
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  test-long:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.95-bookworm
+      # Some tests mount small file systems and create network namespaces.
+      options: --init --shm-size=6g --privileged
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [cluster, upgrade differential deployment, model simulation fuzz, planted]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade test builds the releases from the history.
+          fetch-depth: 0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/install ruby-sidekiq
+      - run: . .ci/environment && make test-long ONLY="$PARTS"
+        shell: bash
+        env:
+          PARTS: ${{ matrix.parts }}
+
+  containers:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-tools
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: make test-docker

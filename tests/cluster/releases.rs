@@ -1,0 +1,31 @@
+//! The released versions that this build must upgrade from. `tests/released-binary.sh` builds their binaries.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use keyval_types::FeatureLevel;
+
+#[derive(Clone, Copy)]
+pub struct Release {
+    version: &'static str,
+    /// The highest feature level that it supports.
+    pub level: FeatureLevel,
+}
+
+pub const V0_1: Release = Release { version: "0.1.0", level: FeatureLevel::BASE };
+pub const V0_2: Release = Release { version: "0.2.0", level: FeatureLevel(8) };
+
+impl Release {
+    pub fn binary(self) -> PathBuf {
+        self.find_binary().unwrap_or_else(|| panic!("run tests/released-binary.sh {} first", self.version))
+    }
+
+    fn find_binary(self) -> Option<PathBuf> {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/released");
+        fs::canonicalize(folder.join(format!("keyval-{}", self.version))).ok()
+    }
+}
+
+pub fn is_released_binary(path: &Path) -> bool {
+    [V0_1, V0_2].into_iter().any(|release| release.find_binary().is_some_and(|binary| binary == path))
+}

@@ -1,0 +1,45 @@
+# shellcheck shell=bash
+# Runs the stages of a test run, goes on after a failure, and ends with a table of their results and times. Source this file.
+#
+# Scripts that run inside a script that sourced it add their stages to the outermost table.
+
+if [ -z "${KEYVAL_STAGES:-}" ]; then
+  KEYVAL_STAGES=$(mktemp -d)
+  export KEYVAL_STAGES
+  stages_owner=$$
+fi
+touch "$KEYVAL_STAGES/table"
+
+# stage NAME COMMAND...: runs the command and records its result. Returns the command's status.
+stage() {
+  local name=$1 status=0 result=passed TIMEFORMAT='%0R %0U %0S' wall user system
+  local log=$KEYVAL_STAGES/$name.log times=$KEYVAL_STAGES/$name.times
+  shift
+  echo "==== $name"
+  { time "$@" 2>&1 | tee "$log"; } 2>"$times" || status=$?
+  if [ "$status" != 0 ]; then
+    result=FAILED
+  elif tail -n 1 "$log" | grep -q '^[a-z-]*: skipped: '; then
+    result=skipped
+  fi
+  read -r wall user system <"$times"
+  printf '%-28s %-8s %8s %8s\n' "$name" "$result" "$(minutes "$wall")" "$(minutes $((user + system)))" >>"$KEYVAL_STAGES/table"
+  return "$status"
+}
+
+minutes() {
+  printf '%d:%02d' $(($1 / 60)) $(($1 % 60))
+}
+
+# finish: exits, with 1 if a stage has failed. The outermost script prints the table.
+finish() {
+  local status=0
+  if grep -q ' FAILED ' "$KEYVAL_STAGES/table"; then status=1; fi
+  if [ "${stages_owner:-}" = $$ ]; then
+    printf '\n%-28s %-8s %8s %8s\n' stage result time CPU
+    cat "$KEYVAL_STAGES/table"
+    printf '%-37s %8s\n' total "$(minutes $SECONDS)"
+    rm -rf "$KEYVAL_STAGES"
+  fi
+  exit "$status"
+}
