@@ -1,10 +1,10 @@
-//! The address that a node tells others.
+//! Finds the address that a node announces to others.
 //!
-//! Where a door listens at every address of the host (0.0.0.0), somebody must choose the one that others should dial. The
-//! system knows from which it would speak to them: a UDP socket that is connected to an address of the block kept for
-//! documentation (RFC 5737, RFC 3849) shows it, and sends nothing. Where there is no way out, as in a network of its own, the same is asked
-//! for those whom this node is to join; then the host's own name is looked up, as container engines write it into the hosts file; where that
-//! fails too, only this host is left. A host with several addresses, or behind a port mapping, sets `announce`.
+//! A port that listens on a wildcard address (0.0.0.0) needs a concrete address for others to dial. Connecting a UDP socket to a
+//! documentation address (RFC 5737, RFC 3849) reveals the source address of the default route, and sends nothing. Without a default
+//! route, as in an isolated network, the routes to the `mesh.join` addresses are tried. Next comes a lookup of the host name, which
+//! container engines write into the hosts file, and finally loopback. A host with several addresses, or behind a port mapping, should
+//! set `announce`.
 //!
 //! A port on `[::]` accepts both IPv4 and IPv6. It announces an address of the peer port's family, if the host has one.
 
@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 const ANY_IPV4: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const ANY_IPV6: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
-/// What others are told, as host:port: as set, with the listening port where none is set; else the listening address.
+/// The host:port to announce: the `announce` setting, with the listening port if it has none, or else the listening address.
 pub(super) fn announced(listen: SocketAddr, announce: &str, others: &[String], prefer_ipv6: bool) -> String {
     match (announce, port_of(announce)) {
         ("", _) if listen.ip().is_unspecified() => {
@@ -37,19 +37,19 @@ pub(super) fn widened(listen: SocketAddr, announce: &str, others: &[String]) -> 
     }
 }
 
-/// Whether others were to be told an address of this host, and only one was found at which nobody else reaches it.
+/// Whether the address had to be detected, and detection found only one that other hosts cannot reach.
 pub(super) fn is_out_of_reach(listen: SocketAddr, announce: &str, announced: &str) -> bool {
     let is_loopback = |address: &str| address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
     listen.ip().is_unspecified() && announce.is_empty() && is_loopback(announced)
 }
 
-/// Whether nobody but this host itself is meant by host:port.
+/// Whether host:port is a loopback address.
 pub(super) fn is_this_host(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether this is one address: host or host:port, not that of every interface.
+/// Whether the text is a host or host:port other than a wildcard address.
 pub(super) fn is_concrete(announce: &str) -> bool {
     let host = match announce.rsplit_once(':') {
         Some((host, port)) if port_of(announce).is_some() && port != "0" => host,
@@ -64,7 +64,7 @@ pub(super) fn is_concrete(announce: &str) -> bool {
         && !bare.contains(|letter: char| letter.is_whitespace() || matches!(letter, '/' | ','))
 }
 
-/// The host's name as the system has it.
+/// The host name that the operating system reports.
 pub(super) fn host_name() -> Option<String> {
     let name = rustix::system::uname().nodename().to_str().ok()?.to_owned();
     (!name.is_empty() && name != "localhost" && name != "(none)").then_some(name)

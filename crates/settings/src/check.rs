@@ -1,4 +1,4 @@
-//! What must fit together: bounds, and the inequalities on which leases rest (docs/protocol.md, "Times").
+//! Validates settings: their bounds, and the inequalities that leases depend on (docs/protocol.md, "Times").
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,25 +9,25 @@ use super::{Settings, SettingsError, address, keys};
 use keyval_messages::ownership::{GiveUp, Role};
 use keyval_types::SLOTS;
 
-/// More threads than this in one process help nobody.
+/// More workers than this in one process bring no benefit.
 pub(super) const MOST_WORKERS: usize = 256;
 
-/// A beat is T/5, and machines are told the time every 10 ms: a shorter T would find nodes late that are not.
+/// The heartbeat interval is a fifth of `failure_timeout`, and machines tick every 10 ms. A shorter timeout would suspect healthy nodes.
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(100);
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
 const LONGEST_PARK: Duration = Duration::from_secs(60);
 
-/// Clocks of one kind differ by some parts in a million even when all is well.
+/// Even healthy clocks of the same kind drift apart by some parts per million.
 const LEAST_DRIFT_PPM: u32 = 1_000;
 
 const LONGEST_NAME: usize = 64;
 
-/// Less is filled by the pages of ranges that have a key or two each.
+/// The smallest memory limit in bytes. A smaller one would be used up by the pages of nearly empty ranges.
 pub const LEAST_MEMORY: usize = 4 << 20;
 
 type Verdict = Result<(), SettingsError>;
 
-/// Looks at every rule; `said` are the keys that some source has set.
+/// Checks every rule. `explicit` lists the keys that some source has set.
 pub(super) fn check(settings: &Settings, said: &[&str]) -> Verdict {
     check_times(settings)?;
     check_node(settings, said)?;
@@ -60,7 +60,7 @@ fn check_times(settings: &Settings) -> Verdict {
     require(settings, timing.drift_ppm >= LEAST_DRIFT_PPM, &["clock_drift"], || {
         "must be at least 0.1%: no two clocks run at the same rate".into()
     })?;
-    // A holder that misses two beacons must still have its lease when the third comes.
+    // A replica that misses two heartbeats must still have its lease when the third arrives.
     let member = timing.holder(timing.lease());
     require(settings, member >= timing.beat() * 3, &drift, || {
         format!(
@@ -68,8 +68,8 @@ fn check_times(settings: &Settings) -> Verdict {
             member.show()
         )
     })?;
-    // A sole holder's lease must outlast the loss of the commander: the longest election by the slowest clock, a beat in
-    // which it was not renewed, and one until it is asked for again.
+    // A sole replica's lease must outlast a commander failover: the longest election on the slowest clock, plus one heartbeat
+    // interval since the last renewal and one until the next request.
     let sole = timing.holder(timing.sole_lease());
     let election = timing.giver(timeout * 3 / 2) + timing.beat() * 3;
     require(settings, sole >= election, &drift, || {
@@ -181,7 +181,7 @@ fn check_doors(settings: &Settings) -> Verdict {
     Ok(())
 }
 
-/// Whether this can be a node's name: it is printed in tables, in lines of events and in `CLIENT` lists.
+/// Whether the text is a valid node name. Names are printed in tables, events and `CLIENT` lists.
 pub(super) fn is_name(name: &str) -> bool {
     let fits = |letter: char| letter.is_alphanumeric() || matches!(letter, '.' | '_' | '-');
     !name.is_empty() && name.chars().count() <= LONGEST_NAME && name.chars().all(fits)

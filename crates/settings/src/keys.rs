@@ -1,13 +1,13 @@
-//! The one table of keys: name, where its value stands, how it is read and shown.
+//! The table of all setting keys, with each key's scope and how its value is parsed and shown.
 
 use super::log_level::LogLevel;
 use super::sentinel::ServiceNames;
 use super::text::{self, Bytes, Drift, Text};
 use super::{Settings, redis_conf};
 
-/// A key as it is written in a file, `section.name`.
+/// A setting key.
 pub struct Key {
-    /// Its whole name.
+    /// The full name, as in `section.name`.
     pub name: &'static str,
     /// Whether it belongs to the node or to the mesh.
     pub scope: Scope,
@@ -15,20 +15,20 @@ pub struct Key {
     pub secret: bool,
     /// Whether it holds a list.
     pub list: bool,
-    /// Puts a value in its place; what is wanted, where this is none.
+    /// Parses a value and stores it in the settings. The error describes what was expected.
     pub(super) read: fn(&mut Settings, &str) -> Result<(), String>,
     /// The value as it could be written in a file.
     pub(super) show: fn(&Settings) -> String,
 }
 
-/// Whose a setting is.
+/// Whether a setting applies to one node or to the whole mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Each node has its own.
     Node,
-    /// The founder's holds for all.
+    /// The value of the node that founded the mesh applies to all nodes.
     Mesh,
-    /// Laid down when the mesh is founded, for good.
+    /// Fixed permanently when the mesh is founded.
     Founding,
 }
 
@@ -171,7 +171,7 @@ pub(super) fn near(name: &str) -> Option<&'static str> {
         .or_else(|| redis_conf::matching_setting(last))
 }
 
-/// How many letters must be put in, taken out or changed to make one of the other (Levenshtein, 1966).
+/// The Levenshtein distance between two names.
 fn edits(one: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();

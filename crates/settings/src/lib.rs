@@ -1,12 +1,13 @@
-//! Settings: built-in defaults, then a file, then the environment, then flags; each overrules those before it.
+//! A node's settings. Each source overrides the previous ones: built-in defaults, a file, the environment, flags.
 //!
-//! `config/default.toml` explains every key at its default and is the reference. A key that does not exist, a value that
-//! cannot be read, and a set that contradicts itself end the start, with one message that names the key and where it came
-//! from. `file` and `environment` read those sources, `keys` is the one table of keys, `text` how a value of each kind is written, `check` what must fit together,
-//! `address` how a node finds the address that it tells others.
+//! `config/default.toml` is the reference, and explains every key at its default. An unknown key, an invalid value or an inconsistent
+//! combination stops the node from starting, with one message that names the key and its source.
 //!
-//! Some settings belong to the mesh rather than to a node: those of the founder travel in the dictionary
-//! ([`Settings::mesh_settings`]), and the file of a node that joins has no say in them.
+//! `file` and `environment` read the sources, `keys` is the table of keys, `text` parses and formats values, `check` validates
+//! combinations, and `address` finds the address that a node announces.
+//!
+//! Some settings are mesh-wide. The founding node's values are stored in the dictionary ([`Settings::mesh_settings`]), and those of a
+//! joining node are ignored.
 
 mod address;
 mod check;
@@ -42,10 +43,10 @@ pub use text::show_size;
 pub use tls::{TlsMode, TlsSettings, tls_files};
 pub use units::parse_size;
 
-/// What the names of the environment begin with: `KEYVAL__NODE__NAME` is `node.name`.
+/// The prefix of environment variables: `KEYVAL__NODE__NAME` sets `node.name`.
 pub const PREFIX: &str = "KEYVAL";
 
-/// Everything a node can be told before it starts. See config/default.toml.
+/// All startup settings of a node. See config/default.toml.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct Settings {
@@ -73,7 +74,7 @@ pub struct Settings {
     pub log: LogSettings,
 }
 
-/// `[node]`: what this node is.
+/// `[node]`: this node's identity and resources.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct NodeSettings {
@@ -91,7 +92,7 @@ pub struct NodeSettings {
     pub drained_file: Option<PathBuf>,
 }
 
-/// `[client]`: the plain door, and what holds for clients of both doors.
+/// `[client]`: the client port, and limits for clients of both the client port and the cluster port.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct ClientSettings {
@@ -122,7 +123,7 @@ pub struct AclSettings {
     pub protect_monitoring: bool,
 }
 
-/// `[cluster]`, `[console]`, `[peer]`: where a door listens.
+/// `[cluster]`, `[console]`, `[peer]`: the listening and announced addresses of a port.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct DoorSettings {
@@ -131,7 +132,7 @@ pub struct DoorSettings {
     pub announce: String,
 }
 
-/// `[mesh]`: which mesh this node belongs to, and how it gets there.
+/// `[mesh]`: how this node finds and joins its mesh.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct MeshDoor {
@@ -143,7 +144,7 @@ pub struct MeshDoor {
     pub ranges: u16,
 }
 
-/// The keys that stand before all sections.
+/// The timing settings, which are top-level keys outside any section.
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "config/default.toml explains each")]
 pub struct TimeSettings {
@@ -211,7 +212,7 @@ pub struct ElectionSettings {
 /// `[chaos]`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChaosSettings {
-    /// 0: it commands for as long as it can.
+    /// How often the commander steps down to exercise failover. 0: never.
     pub commander_max_beacons: u32,
 }
 
@@ -223,48 +224,48 @@ pub struct LogSettings {
     pub format: LogFormat,
 }
 
-/// What SIGTERM means.
+/// What a node does on SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnTerm {
-    /// The node will be back: its seat is kept.
+    /// The node stops but stays in the roster, because it is expected to return.
     Restart,
-    /// It leaves the roster.
+    /// The node leaves the roster.
     Leave,
 }
 
-/// Who waits for the archive.
+/// Whether there is an archive, and whether writes wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArchiveMode {
-    /// There is none.
+    /// Nothing is archived.
     Off,
-    /// Nobody, as long as it keeps up.
+    /// Writes are archived asynchronously, and wait only if the archive falls behind.
     Behind,
-    /// Whoever writes.
+    /// A write is acknowledged only after it is archived.
     Through,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Time, level, place, text; with colours where the output is a terminal.
+    /// Time, level, module and message, coloured on a terminal.
     Text,
-    /// Without time and place, for whoever adds them.
+    /// Without time and module, for a log collector that adds its own.
     Plain,
     /// One JSON object per line.
     Json,
 }
 
-/// A text that is never printed.
+/// A string that is hidden in debug output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
 impl Secret {
-    /// Whether one is set.
+    /// Whether the secret is not empty.
     pub fn is_set(&self) -> bool {
         !self.0.is_empty()
     }
 
-    /// Its bytes.
+    /// The secret's bytes.
     pub fn bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
@@ -279,42 +280,42 @@ impl fmt::Debug for Secret {
 /// Why a node cannot start with these settings. One line; it names the key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// The file cannot be read, or is no TOML.
+    /// The file cannot be read, or is not valid TOML.
     #[error("{path}: {why}")]
     File {
-        /// Which file.
+        /// The file's path.
         path: String,
-        /// As the reader of files says it.
+        /// The I/O or syntax error.
         why: String,
     },
     /// There is no such key.
     #[error("{key} ({origin}): unknown setting; config/default.toml lists all settings{}", hint(.near))]
     UnknownKey {
-        /// As it was written.
+        /// The key as the user wrote it.
         key: String,
         /// The file, the environment, or the flags.
         origin: String,
-        /// A key that is spelled much like it.
+        /// A known key that the user may have meant.
         near: Option<&'static str>,
     },
-    /// The value cannot be read.
+    /// A value is invalid.
     #[error("{key} = {value:?} ({origin}): {why}")]
     BadValue {
-        /// Which key.
+        /// The key that has the invalid value.
         key: String,
-        /// As it was written; hidden when secret.
+        /// The value as the user wrote it, unless it is secret.
         value: String,
         /// The file, the environment, or the flags.
         origin: String,
-        /// What is wanted.
+        /// A description of the expected value.
         why: String,
     },
-    /// Values that can be read, and do not go together.
+    /// The values are valid individually, but not together.
     #[error("{keys}: {why}")]
     Inconsistent {
         /// The keys with their values.
         keys: String,
-        /// Why they do not go together, and what would.
+        /// Why the values conflict, and how to fix that.
         why: String,
     },
 }
@@ -323,22 +324,22 @@ fn hint(near: &Option<&'static str>) -> String {
     near.map(|near| format!(" (did you mean {near}?)")).unwrap_or_default()
 }
 
-/// Where settings are looked for.
+/// The sources to load settings from.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// A TOML file.
     pub file: Option<PathBuf>,
-    /// Names and values to take for the environment; the process's own when none are given.
+    /// Environment variables to use. `None`: those of the process.
     pub environment: Option<Vec<(String, String)>>,
-    /// Keys and values, as after `--set`; a later one overrules an earlier.
+    /// Keys and values from `--set`. A later one overrides an earlier one.
     pub flags: Vec<(String, String)>,
 }
 
 impl Settings {
-    /// Reads all sources and checks what came of them.
+    /// Reads all sources and validates the result.
     ///
     /// # Errors
-    /// When a source cannot be read, or says what cannot be meant.
+    /// When a source cannot be read, a key is unknown, or a value is invalid or inconsistent with others.
     pub fn load(sources: &Sources) -> Result<Self, SettingsError> {
         load_with_warnings(sources, &mut Vec::new())
     }
@@ -372,7 +373,7 @@ impl Settings {
         Ok(settings)
     }
 
-    /// What the founder of a mesh lays down for all nodes.
+    /// The mesh-wide settings that apply if this node founds a mesh.
     pub fn mesh_settings(&self) -> MeshSettings {
         MeshSettings {
             ranges: self.mesh.ranges,
@@ -392,7 +393,7 @@ impl Settings {
         }
     }
 
-    /// What holds in a mesh, by the keys under which its founder set it: the other way round.
+    /// The inverse of [`Settings::mesh_settings`]: lists a mesh's settings as keys and values.
     pub fn of_mesh(settings: &MeshSettings) -> Vec<(&'static str, String)> {
         let mut all = Self::default();
         all.mesh.ranges = settings.ranges;
@@ -417,7 +418,7 @@ impl Settings {
         shared.map(|key| (key.name, (key.show)(&all))).collect()
     }
 
-    /// What this node was told and the mesh does not go by, since it was founded otherwise: key, what was said, what holds.
+    /// The local settings that the mesh's own override, each as key, local value and effective value.
     pub fn overruled(&self, settings: &MeshSettings) -> Vec<(&'static str, String, String)> {
         let (own, usual) = (Self::of_mesh(&self.mesh_settings()), Self::of_mesh(&MeshSettings::default()));
         let all = own.into_iter().zip(usual).zip(Self::of_mesh(settings));
@@ -425,22 +426,22 @@ impl Settings {
         differs.map(|(((key, said), _), (_, holds))| (key, said, holds)).collect()
     }
 
-    /// Whether no address of this host is known that other hosts could dial, though it listens at all it has.
+    /// Whether the node listens on a wildcard address, but no address was found that other hosts could dial.
     pub fn is_out_of_reach(&self) -> bool {
         address::is_out_of_reach(self.peer.listen, &self.peer.announce, &self.addresses().peer)
     }
 
-    /// Whether there are nodes on other hosts: among those whom it is to join, or whom it knows.
+    /// Whether `mesh.join` or the given known peers include an address on another host.
     pub fn has_others(&self, known: &[String]) -> bool {
         self.mesh.join.iter().chain(known).any(|address| !address::is_this_host(address))
     }
 
-    /// The times that follow from `failure_timeout`. A node goes by those of its mesh as soon as it has one.
+    /// The timeouts derived from `failure_timeout`. Once a node has joined a mesh, it uses the mesh's instead.
     pub fn timing(&self) -> Timing {
         Timing { failure_timeout: self.times.failure_timeout, drift_ppm: self.times.clock_drift }
     }
 
-    /// This node as it presents itself to a mesh.
+    /// The description of this node that is sent to a mesh when joining.
     pub fn candidate(&self, id: NodeId, incarnation: Incarnation) -> Candidate {
         Candidate {
             id,
@@ -448,7 +449,7 @@ impl Settings {
             name: self.name(id),
             addresses: self.addresses(),
             zone: self.node.zone.clone(),
-            // A witness holds nothing.
+            // A witness stores no data.
             weight: if self.node.role == Role::Witness { 0 } else { self.node.weight },
             role: self.node.role,
             archives: self.archive.mode != ArchiveMode::Off && self.node.role == Role::Drone,
@@ -456,15 +457,15 @@ impl Settings {
         }
     }
 
-    /// The name for people: as set, else the host's, else one made of the id.
+    /// The node's display name: `node.name`, else the host name, else one derived from the id.
     pub fn name(&self, id: NodeId) -> String {
         let host = || address::host_name().filter(|name| check::is_name(name));
         let by_id = || format!("node-{:06x}", id.0 & 0xff_ffff);
         if self.node.name.is_empty() { host().unwrap_or_else(by_id) } else { self.node.name.clone() }
     }
 
-    /// Where others reach this node's doors: as announced, else where it listens, and where that is every address of the
-    /// host, the address from which the host would speak to others.
+    /// The addresses at which others reach this node's ports: the `announce` setting, else the listening address. A wildcard is
+    /// replaced by the source address of the host's outgoing route.
     pub fn addresses(&self) -> Addresses {
         let peer = peer_listen_address(self);
         let announced = |listen, announce| address::announced(listen, announce, &self.mesh.join, peer.is_ipv6());
@@ -476,9 +477,8 @@ impl Settings {
         }
     }
 
-    /// How many worker threads: as set, else one for each processor but one, which the control plane, the disk and the
-    /// kernel share. A command that crosses from one worker to another costs twice one that does not (measured on two
-    /// processors), so a small machine has a single worker.
+    /// The number of worker threads. The default leaves one processor for the control plane, the disk and the kernel. A command that
+    /// crosses workers costs twice as much as one that does not (measured on two processors), so a small machine has a single worker.
     pub fn workers(&self) -> usize {
         let others = || std::thread::available_parallelism().map_or(1, |all| usize::from(all).saturating_sub(1).max(1));
         self.node.workers.unwrap_or_else(others).min(check::MOST_WORKERS)
@@ -517,7 +517,7 @@ pub fn peer_listen_address(settings: &Settings) -> SocketAddr {
     address::widened(settings.peer.listen, &settings.peer.announce, &settings.mesh.join)
 }
 
-/// A value as it was written, and where.
+/// A value as the user wrote it, with its source.
 struct Written {
     written: String,
     is_list: bool,
@@ -679,7 +679,7 @@ impl Default for ReplicationSettings {
 }
 
 impl ArchiveSettings {
-    /// Whether all drones keep what they hold in one place.
+    /// Whether all drones share one archive in a database.
     pub fn is_shared(&self) -> bool {
         self.mode != ArchiveMode::Off && !self.url.0.is_empty()
     }

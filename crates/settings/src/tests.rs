@@ -1,4 +1,4 @@
-//! Each source overrules the one before it; each mistake has its message.
+//! Tests of the precedence of sources and of the error messages.
 
 use std::io::Write;
 
@@ -31,7 +31,7 @@ fn with(flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
     Settings::load(&Sources { environment: Some(Vec::new()), flags: pairs(flags), ..Sources::default() })
 }
 
-/// The one line an operator sees; it must name the keys.
+/// The error message for these settings, which must be one line that names the keys.
 fn complaint(flags: &[(&str, &str)]) -> String {
     let line = with(flags).expect_err("refused").to_string();
     for (key, _) in flags {
@@ -182,7 +182,7 @@ fn inconsistent_sets_are_refused_by_name() {
         let line = complaint(flags);
         assert!(line.contains(why), "{line}");
     }
-    // Doors at different addresses of a host may share a port.
+    // Listeners on different addresses of a host may share a port number.
     with(&[("client.listen", "127.0.0.1:7"), ("cluster.listen", "127.0.0.2:7")]).unwrap();
 }
 
@@ -224,7 +224,7 @@ fn what_holds_in_a_mesh_is_told_as_it_was_set() {
     let own = founder.entries();
     assert!(told.iter().all(|entry| own.contains(entry)), "{told:?}");
     assert!(told.contains(&("replication.factor", "3".into())) && !told.iter().any(|(key, _)| *key == "node.name"));
-    // Who joins with other words of its own is told so; who says nothing is not.
+    // A joining node is warned only about differing values that it has set explicitly.
     let later = with(&[("replication.factor", "2"), ("replication.min_copies", "2")]).unwrap();
     let usual = Settings::default();
     let overruled = later.overruled(&founder.mesh_settings());

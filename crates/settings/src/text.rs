@@ -1,4 +1,4 @@
-//! How a value of each kind is written: once, for files, environment and flags alike.
+//! Parses and formats each type of setting. Files, environment variables and flags share this syntax.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use super::{ArchiveMode, LogFormat, OnTerm, Secret, TlsMode, units};
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
 
-/// The port of the peer door where an address in `mesh.join` names none.
+/// The default port for addresses in `mesh.join`.
 const PEER_PORT: u16 = 16234;
 
-/// A value with one way of being written.
+/// A setting's value that can be parsed from text and formatted as text.
 pub(super) trait Text: Sized {
-    /// The value of a text; what is wanted, where it is none.
+    /// Parses a value. The error describes what was expected.
     fn read(text: &str) -> Result<Self, String>;
 
     /// Like [`Self::read`], for a value that takes its missing parts from the setting's default.
@@ -21,7 +21,7 @@ pub(super) trait Text: Sized {
         Self::read(text)
     }
 
-    /// The text of a value, which gives the same value when it is read.
+    /// Formats the value so that [`Self::read`] returns it unchanged.
     fn show(&self) -> String;
 }
 
@@ -53,7 +53,7 @@ pub(super) fn expand_home(text: &str) -> Result<PathBuf, String> {
 #[derive(Clone, Copy)]
 pub(super) struct Bytes(usize);
 
-/// A part of the whole, in millionths.
+/// A clock drift in parts per million.
 #[derive(Clone, Copy)]
 pub(super) struct Drift(u32);
 
@@ -157,7 +157,7 @@ impl Text for Duration {
     }
 }
 
-/// A span, or `never` for none.
+/// A duration, or `never` for none.
 impl Text for Option<Duration> {
     fn read(text: &str) -> Result<Self, String> {
         if is_same_name(text, "never") {

@@ -1,7 +1,7 @@
-//! A disk that is made up, for tests of what keeps a file on one: it can be full, and lose its power at any write.
+//! A simulated disk for tests. It can be full, and can lose power at any write.
 //!
-//! An operating system writes back what it was given in any order, and a sector at a time. So whatever came since the last sync
-//! may be there after a loss of power or not, each write by itself, and the last of them in part.
+//! An operating system writes back in any order, a sector at a time. So after a power loss each write since the last sync may
+//! independently be present or missing, and the last surviving one may be torn.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,23 +9,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rand::Rng;
 use redb::StorageBackend;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
-/// One file on a disk. Clones are the same one.
+/// One file on a simulated disk. Clones share the file.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     file: Arc<Mutex<File>>,
-    /// How many writes and syncs it takes until the power goes off.
+    /// The number of writes and syncs left before the power fails. `None`: it never fails.
     power: Arc<Mutex<Option<u32>>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct File {
     now: Vec<u8>,
-    /// As it was when it was last synced.
+    /// The content as of the last sync.
     stable: Vec<u8>,
-    /// What came since, in its order.
+    /// The changes since the last sync, in order.
     unsynced: Vec<Change>,
     full: bool,
 }
@@ -37,33 +37,33 @@ enum Change {
 }
 
 impl Disk {
-    /// One with this on it.
+    /// Creates a file with this content, already synced.
     pub fn with(now: Vec<u8>) -> Self {
         let file = Arc::new(Mutex::new(File { stable: now.clone(), now, ..File::default() }));
         Self { file, power: Arc::default() }
     }
 
-    /// The same file, on the disk of this one: they lose their power together.
+    /// Puts this file on the same disk as `other`, so that both lose power together.
     pub fn beside(self, other: &Self) -> Self {
         Self { power: other.power.clone(), ..self }
     }
 
-    /// All that is there.
+    /// The current content, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
         self.lock().now.clone()
     }
 
-    /// From now on it has no room, or has some again.
+    /// Makes writes and syncs fail as on a full disk, or succeed again.
     pub fn fill(&self, full: bool) {
         self.lock().full = full;
     }
 
-    /// After so many writes and syncs more it does nothing.
+    /// Makes the disk fail after this many further writes and syncs.
     pub fn lose_power_after(&self, changes: u32) {
         *self.power.lock().expect("nobody panics while holding it") = Some(changes);
     }
 
-    /// What may be there when the power is back.
+    /// Picks at random one of the states that the file could have after a power loss.
     pub fn after_power_loss(&self, random: &mut impl Rng) -> Self {
         let file = self.lock();
         let (mut now, kept) = (file.stable.clone(), random.gen_range(0.0..=1.0));
@@ -111,7 +111,7 @@ impl Change {
     }
 }
 
-/// Nothing is kept beyond the end of a file, where that it became longer was lost.
+/// Drops the bytes beyond the end of the file, which occur if the change that extended it was lost.
 fn write(bytes: &mut [u8], at: usize, data: &[u8]) {
     if let Some(here) = bytes.get_mut(at..) {
         let length = data.len().min(here.len());
@@ -137,7 +137,7 @@ impl StorageBackend for Disk {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut file = self.take()?;
-        // Quicker than to copy all of it, for a sync comes after a few pages.
+        // Replaying the few unsynced pages is faster than copying the whole file.
         let File { stable, unsynced, .. } = &mut *file;
         unsynced.drain(..).for_each(|change| change.apply(stable));
         Ok(())

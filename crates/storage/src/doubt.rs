@@ -1,12 +1,12 @@
-//! Files of the library that keeps journal and archive (redb), where they are not what it believes of them.
+//! Helps the journal and the archive open redb files that may be corrupt or half created.
 
 use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-/// Whether a store was being made in this file when its process or the power ended. Its first bytes are written last, when all
-/// that a store without content has is on disk; so there is nothing in it that anybody could miss.
+/// Whether a crash or power loss interrupted the creation of this redb file. redb writes the magic number last, once the empty
+/// database is on disk, so such a file holds no data and is safe to delete.
 pub fn is_unfinished(path: &Path) -> bool {
     const MARK: usize = 9;
     const HEADER: usize = 512;
@@ -15,12 +15,12 @@ pub fn is_unfinished(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| BufReader::new(file).bytes().enumerate().all(is_nothing))
 }
 
-/// Opens a store that may be damaged. The library asserts what it believes of a file: where it is wrong, the file is damaged, and
-/// that is what the operator is told, not which line asserted it. None then.
+/// Runs `open` on a redb file that may be corrupt, and returns `None` if it panics. redb asserts its assumptions about a file, so a
+/// panic means corruption, and the operator should see `damage` rather than the failed assertion.
 pub fn doubting<T>(damage: &impl Display, open: impl FnOnce() -> T) -> Option<T> {
     #[cfg(panic = "abort")]
     {
-        // Nothing comes back from a panic here, so the hook says it.
+        // A panic aborts the process in this build, so the panic hook has to report the damage.
         let (before, damage) = (std::panic::take_hook(), damage.to_string());
         std::panic::set_hook(Box::new(
             move |panic| tracing::error!(target: "keyval::io", "cannot start: {damage} ({panic})"),

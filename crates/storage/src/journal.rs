@@ -1,14 +1,13 @@
-//! What a node keeps on disk: who it is, its vote, and the log. One file, `node.redb`, in its data directory.
+//! A node's identity, Raft vote and Raft log, stored in the file `node.redb` in its data directory.
 //!
-//! One [`Journal::write`] is one transaction, stable when it returns. The store commits in two phases: its quicker way
-//! mends a damaged last commit by going back to the one before, and a voter must never take back what it said. Every
-//! record carries a checksum of its own over its name and its bytes, so that a flipped byte names the record.
+//! Each [`Journal::write`] is one transaction, durable when it returns. Commits are two-phase, because redb's faster mode repairs a
+//! damaged last commit by rolling it back, and a voter must never retract a vote or an acknowledgement. Every record has a checksum
+//! over its key and its bytes, so an error can name the corrupt record.
 //!
-//! Whatever is wrong is said in one message with the path and what to try, and nothing is touched: a damaged journal is
-//! never mended by guessing. A directory that has no file yet gets one with a new node id; so a node that lost its disk
-//! comes back as another node, and never votes twice.
+//! A damaged journal is never repaired or modified. The error gives the path and what to try. A directory without a journal gets
+//! one with a new node id, so a node that lost its disk returns as a different node and never votes twice.
 //!
-//! The journal has no thread: the election actor gives it one. Not here: what the records mean (`messages::election`).
+//! Calls block, so the control actor makes them on a dedicated thread. `keyval_messages::election` defines the records.
 
 use std::fs::{self, File};
 use std::io;
@@ -34,22 +33,22 @@ use keyval_wire::codec;
 /// The file in the data directory.
 pub const FILE: &str = "node.redb";
 
-/// The form of what is written here. A file of another form is refused: its log has records that cannot be read here.
+/// The on-disk format. A file of any other format is refused, because its log records cannot be decoded.
 const FORMAT: u32 = 2;
 
 const META: TableDefinition<&str, &[u8]> = TableDefinition::new("meta");
 const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 const CHECKSUM: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
 
-/// The log is read once and lives in memory: the store needs little.
+/// redb's page cache can be small, because the log is read once and then kept in memory.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// Who a node is.
+/// Identifies a node and one run of its process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Made when the data directory was first used, kept for life.
+    /// Generated when the data directory is first used, and never changed.
     pub node: NodeId,
-    /// This start; higher than at every start before.
+    /// Identifies this start of the node. It is higher than that of every earlier start.
     pub incarnation: Incarnation,
 }
 
@@ -78,7 +77,7 @@ pub enum JournalError {
 }
 
 impl JournalError {
-    /// The stable name, as logs and docs/errors.md have it.
+    /// The stable error code, as it appears in logs and docs/errors.md.
     pub fn code(&self) -> &'static str {
         match self {
             Self::InUse { .. } => "DataDirInUse",
@@ -99,7 +98,7 @@ type Outcome<T> = Result<T, JournalError>;
 /// Removes the journal of a data directory, after its node has left the mesh: its id will never be admitted again.
 ///
 /// # Errors
-/// When that cannot be done.
+/// When the file cannot be deleted, or the directory cannot be synced.
 pub fn forget(directory: &Path) -> Result<(), JournalError> {
     let path = directory.join(FILE);
     fs::remove_file(&path)
@@ -108,10 +107,10 @@ pub fn forget(directory: &Path) -> Result<(), JournalError> {
         .map_err(|error| io_error(&path, &error))
 }
 
-/// What the journal of a node holds that does not run.
+/// The contents of a stopped node's journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// Who the node is, in its last life.
+    /// The node's id and its last incarnation.
     pub identity: Identity,
     /// The mesh it belongs to, if it belongs to one.
     pub mesh: Option<MeshId>,
@@ -119,10 +118,10 @@ pub struct Kept {
     pub recovered: Recovered,
 }
 
-/// Looks into the journal of a data directory, whose node does not run, and changes nothing: what is opened is a copy in memory.
+/// Reads the journal of a stopped node. The file is not modified, because redb opens an in-memory copy of it.
 ///
 /// # Errors
-/// When there is none, its node runs, or what it holds cannot be believed.
+/// When the journal is missing, in use or corrupt.
 pub fn look(directory: &Path) -> Outcome<Kept> {
     let path = directory.join(FILE);
     if let Err(DatabaseError::DatabaseAlreadyOpen) = ReadOnlyDatabase::open(&path) {
@@ -145,7 +144,7 @@ pub fn look(directory: &Path) -> Outcome<Kept> {
     Ok(Kept { identity, mesh: journal.meta("mesh")?, recovered: journal.recover()? })
 }
 
-/// The open journal of one node. No other process can open it meanwhile.
+/// The open journal of one node. It locks the file against other processes.
 #[derive(Debug)]
 pub struct Journal {
     path: PathBuf,
@@ -155,17 +154,17 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal of a data directory, or makes both. Begins a new life: the incarnation is on disk when this
+    /// Opens the journal in a data directory, creating both if necessary. Starts a new incarnation, which is durable when this
     /// returns.
     ///
     /// # Errors
-    /// When the directory cannot be used, or what it holds cannot be believed.
+    /// When the directory cannot be used, or the journal is corrupt or has another format.
     pub fn open(directory: &Path) -> Outcome<Self> {
         let path = directory.join(FILE);
         make_directory(directory)?;
         let known = path.metadata().is_ok_and(|file| file.len() > 0);
         let store = match doubting(&path, || open_store(&path, known)) {
-            // A node that ended while it made its first journal has told nobody who it is.
+            // A node that crashed while creating its journal has not announced its id yet, so it can safely start over.
             Err(JournalError::Damaged { .. }) if known && doubt::is_unfinished(&path) => {
                 fs::remove_file(&path).map_err(|error| io_error(&path, &error))?;
                 return Self::open(directory);
@@ -173,7 +172,7 @@ impl Journal {
             store => store?,
         };
         if !known {
-            // The file's name must be as lasting as its content.
+            // Sync the directory, so that the new file's name is as durable as its content.
             File::open(directory)
                 .and_then(|directory| directory.sync_all())
                 .map_err(|error| io_error(&path, &error))?;
@@ -181,10 +180,10 @@ impl Journal {
         Self::begin(path, store, new_node_id(), clock::wall_ms())
     }
 
-    /// Opens the journal of a disk that is made up; its id, if it has none yet, and its wall clock are made up as well.
+    /// Opens a journal on a simulated disk. `new` is the node id to use if the journal has none, and `wall_ms` the simulated time.
     ///
     /// # Errors
-    /// When what it holds cannot be believed.
+    /// When the journal is corrupt.
     #[cfg(any(test, feature = "test-util"))]
     pub fn open_made_up(disk: impl StorageBackend, new: NodeId, wall_ms: u64) -> Outcome<Self> {
         let path = PathBuf::from("made up");
@@ -199,20 +198,20 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Who this node is.
+    /// This node's id and current incarnation.
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// The mesh it belongs to, once it belongs to one.
+    /// The mesh that this node belongs to, once it has founded or joined one.
     pub fn mesh(&self) -> Option<MeshId> {
         self.mesh
     }
 
-    /// Remembers the mesh this node belongs to, for ever.
+    /// Permanently records the mesh that this node belongs to.
     ///
     /// # Errors
-    /// When it belongs to another one, or the disk fails.
+    /// When the node already belongs to another mesh, or the disk fails.
     pub fn set_mesh(&mut self, mesh: MeshId) -> Outcome<()> {
         if let Some(found) = self.mesh.filter(|found| *found != mesh) {
             return Err(JournalError::OtherMesh { path: self.path.clone(), found, wanted: mesh });
@@ -222,7 +221,7 @@ impl Journal {
         Ok(())
     }
 
-    /// What is kept: term and vote, the newest snapshot, and the log after it.
+    /// Loads the Raft state: term and vote, the newest snapshot, and the log after it.
     ///
     /// # Errors
     /// When a record is damaged, or missing.
@@ -233,24 +232,24 @@ impl Journal {
         Ok(Recovered { hard, snapshot, entries })
     }
 
-    /// Makes these stable, in one transaction and all or none of them, in their order.
+    /// Applies the saves in order, in one atomic and durable transaction.
     ///
     /// # Errors
-    /// When the disk does not take them. What was written before still holds; this journal must not be used on.
+    /// When the disk fails. Earlier writes remain valid, but the journal must be reopened before further use.
     pub fn write(&mut self, saves: &[Save]) -> Outcome<()> {
         self.change(|transaction| saves.iter().try_for_each(|save| put(transaction, save)))
     }
 
-    /// Opens the same journal again, after it has failed.
+    /// Reopens the journal after a failed write.
     ///
     /// # Errors
-    /// When the disk still does not take anything.
+    /// When the disk still fails, or the file is gone.
     pub fn open_again(&mut self) -> Outcome<()> {
         if !self.path.exists() {
             return Err(self.damaged("it no longer exists"));
         }
         let nothing = Database::builder().create_with_backend(InMemoryBackend::new());
-        // The lock of the file goes first.
+        // Drop the old database first, to release its lock on the file.
         drop(std::mem::replace(&mut self.store, nothing.map_err(|error| open_error(&self.path, error))?));
         self.store = doubting(&self.path, || open_store(&self.path, true))?;
         Ok(())
@@ -276,7 +275,7 @@ impl Journal {
         Ok(())
     }
 
-    /// The form of what was written here, if anything was: one that can be read.
+    /// Returns the stored format, or `None` for a new journal. Fails if this version cannot read the format.
     fn know_form(&self) -> Outcome<Option<u32>> {
         let path = self.path.clone();
         match self.meta::<u32>("format")? {
@@ -324,7 +323,7 @@ impl Journal {
         records.into_iter().map(unseal).collect()
     }
 
-    /// The value of what was sealed under a name.
+    /// Verifies the checksum of a record stored under `name`, and decodes it.
     fn unseal<T: DeserializeOwned>(&self, name: &[u8], in_words: &str, sealed: &[u8]) -> Outcome<T> {
         let bytes = sealed.split_first_chunk::<4>().filter(|(sum, bytes)| **sum == checksum(name, bytes));
         let Some((_, bytes)) = bytes else {
@@ -353,7 +352,7 @@ fn put(transaction: &WriteTransaction, save: &Save) -> Result<(), redb::Error> {
     let mut log = transaction.open_table(LOG)?;
     if let Some(snapshot) = &save.snapshot {
         put_meta(transaction, "snapshot", snapshot)?;
-        // A record that was damaged since reads as another course: then the snapshot replaces everything.
+        // A corrupt entry is treated as conflicting with the snapshot, which then replaces the whole log.
         let reached = log.get(snapshot.index)?.is_some_and(|sealed| {
             let entry = sealed.value().get(4..).map(codec::decode::<Entry>);
             entry.is_some_and(|entry| entry.is_ok_and(|entry| entry.term == snapshot.term))
@@ -375,8 +374,8 @@ fn put_meta<T: Serialize>(transaction: &WriteTransaction, name: &str, value: &T)
     Ok(())
 }
 
-/// A value with the checksum of its bytes and of the name it is kept under: a record moved elsewhere is as bad as one
-/// that was changed.
+/// Encodes a value after a checksum of its bytes and its key. Covering the key detects a misplaced record as well as a
+/// modified one.
 fn seal<T: Serialize>(name: &[u8], value: &T) -> Vec<u8> {
     let mut sealed = vec![0; 4];
     codec::encode_into(value, &mut sealed);
@@ -419,13 +418,13 @@ fn open_store(path: &Path, known: bool) -> Outcome<Database> {
     let file = Preallocated::open(path).map_err(error)?;
     let mut store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file).map_err(error)?;
     if known {
-        // Reads every page: what is damaged is found now, not when a vote depends on it.
+        // Reads every page, so that corruption is found at startup and not when a vote depends on it.
         store.check_integrity().map_err(|error| open_error(path, error))?;
     }
     Ok(store)
 }
 
-/// Opens a store that may be damaged.
+/// Runs `open`, and turns a panic of redb into [`JournalError::Damaged`].
 fn doubting<T>(path: &Path, open: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     let damaged = JournalError::Damaged { path: path.into(), what: "its pages are inconsistent".into() };
     doubt::doubting(&damaged, open).unwrap_or(Err(damaged))

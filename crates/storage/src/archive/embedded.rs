@@ -1,18 +1,18 @@
-//! The archive in a file beside the node: what a copy was when it was last folded, and behind it what was appended since.
+//! The archive on the node's own disk: a two-level log-structured merge store (O'Neil et al. 1996) on top of redb.
 //!
-//! An append is one transaction of a few large values, however many ranges it speaks of, and no key has an entry of its own: hundreds of
-//! thousands of small changes a second cost as many bytes, and little more. Each range has a *base*, each of its keys once, and
-//! a *tail*, its pieces of the log. [`Archive::compact`] folds tails into their bases before they outgrow them, so reading a copy never
-//! takes much more than its size. This is a log-structured merge (O'Neil et al. 1996) of two levels, a tree for each range.
+//! An append is one transaction of a few large values, however many ranges it touches. Keys have no redb entries of their own, so
+//! small changes cost little more than their bytes. Each range has a *base*, a sorted run that holds each key once, and a *tail*,
+//! its changes in the shared log since then. [`Archive::compact`] merges a tail into its base before it outgrows it, so loading a
+//! range never reads much more than its size.
 //!
-//! What is small, as when somebody waits for each write, is noted beside the store first (`pad`), with one sync. The changes of what is large
-//! lie beside it for good (`annex`).
+//! There are three files. The *store* is the redb database. Small appends first go to a write-ahead log (`wal`), which takes a single
+//! sync. The changes of large appends stay outside redb, in a value log called the *annex* (`annex`).
 //!
-//! Whatever is read has a checksum: a byte that is not what was written costs one range, until that begins anew, and no other (two bytes of
-//! the pad may cost all).
-//! Where the store itself fails it is opened again with the next request, and read through an `overlay` until a write succeeds.
-//! `reclaim` returns space when the node is quiet. Why this shape, and what it costs:
-//! docs/decisions/0008-archive-engine.md.
+//! Everything that is read is checksummed. One corrupt byte loses at most one range, until that range is rewritten from scratch. Two
+//! corrupt bytes in the write-ahead log may lose all ranges.
+//!
+//! After a failure the store is reopened by the next request, and read through an `overlay` until a write succeeds. `reclaim` returns
+//! space when the node is quiet. docs/decisions/0008-archive-engine.md has the reasons and the costs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,35 +51,35 @@ use opened::Opened;
 use overlay::Overlay;
 use store::{Fault, Files, Opener, Readers, Reading};
 
-/// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest. Folding fills it.
+/// The size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache holds the rest.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// How much is done and written at a time, in bytes but for the last.
+/// Size limits and thresholds, in bytes except for `sweep`.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// How long a sheet of the log becomes. Shorter ones cost more to write, longer ones more to read for one range's sake.
+    /// The size of a log segment. Smaller ones cost more to write, larger ones more to read for a single range.
     sheet: usize,
-    /// How long a piece of a base becomes.
+    /// The size of a piece of a base.
     piece: usize,
-    /// No tail is folded for its own sake before it is longer.
+    /// A range's tail must exceed this size before its length triggers a compaction.
     tail: u64,
-    /// How much of a tail is folded at once, or as much as the range holds: so much memory it takes.
+    /// How much of a tail one compaction takes, or the size of the range if that is larger. Bounds the memory used.
     fold: u64,
-    /// Nor is what is oldest in the log before that is longer.
+    /// The log must exceed this size before ranges are compacted to free its oldest appends.
     log: u64,
-    /// How much a step of folding reads.
+    /// How much one compaction step reads.
     step: usize,
-    /// How many values a step deletes, at least while there are as many.
+    /// The number of obsolete redb values that one step deletes, if there are that many.
     sweep: u64,
-    /// How long the pad is. Whoever writes while the store takes what stands there waits for it: a few milliseconds for this much.
+    /// The size of the write-ahead log. Writers wait while a full one is checkpointed, a few milliseconds at the default size.
     pad: usize,
-    /// What changes more is not noted there, but goes to the store at once.
+    /// A larger append bypasses the write-ahead log.
     note: usize,
-    /// What changes more lies in the annex, which is worth one more sync then.
+    /// A larger append goes to the annex, which at that size is worth the extra sync.
     annex: usize,
 }
 
-/// Sheets and pieces fill a page of the store, with what it notes beside them.
+/// Segments and pieces are sized to fill a redb page together with redb's own overhead.
 const USUAL: Sizes = Sizes {
     sheet: (16 << 10) - 64,
     piece: (64 << 10) - 64,
@@ -93,9 +93,11 @@ const USUAL: Sizes = Sizes {
     annex: 64 << 10,
 };
 
-/// An archive in a directory. No other process can open it meanwhile.
+/// An archive in a local directory, locked against other processes.
 pub struct Embedded {
+    /// The directory, as error messages show it.
     place: String,
+    /// Opens the files for writing.
     open: Opener,
     /// Opens the same files without writing to them.
     open_overlay: Option<Opener>,
@@ -116,28 +118,28 @@ struct State {
 }
 
 impl Embedded {
-    /// The store's file in the archive's directory.
+    /// The name of the redb file in the archive's directory.
     pub const FILE: &str = "archive.redb";
 
-    /// The pad's, beside it.
+    /// The name of the write-ahead log.
     pub const PAD: &str = "archive.pad";
 
-    /// That of the annex.
+    /// The name of the value log, which holds the changes of large appends.
     pub const ANNEX: &str = "archive.annex";
 
-    /// All its files. The store's comes last: who removes them in this order leaves none of the others without it.
+    /// All files of an archive. The redb file is last, so that deleting them in this order never leaves the others without it.
     pub const FILES: [&str; 3] = [Self::PAD, Self::ANNEX, Self::FILE];
 
-    /// Opens the archive in a directory, or makes both.
+    /// Opens the archive in a directory, creating both if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be used, or what it holds cannot be believed.
+    /// When the directory cannot be used, or the archive is corrupt.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
         create_files(directory)
             .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
         match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
-            // Who ended while it made its first archive has kept nothing in it.
+            // The process crashed while creating the archive, so it holds no data yet.
             Err(ArchiveError::Ruined { .. }) if doubt::is_unfinished(&path) => {
                 fs::remove_file(&path)
                     .map_err(|error| ArchiveError::Unavailable { place, cause: store::io_cause(&error) })?;
@@ -147,11 +149,11 @@ impl Embedded {
         }
     }
 
-    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost. On a full or read-only disk it
+    /// Opens an archive that must already exist, so that a lost one is not silently replaced. On a full or read-only disk it
     /// can be read, and appends fail until the disk recovers.
     ///
     /// # Errors
-    /// As [`Embedded::open`], and when its store is missing or has nothing in it.
+    /// As [`Embedded::open`], and when the redb file is missing or empty.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
         let what = match Self::is_in(directory) {
             false => "is missing",
@@ -193,7 +195,7 @@ impl Embedded {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state changes in single steps, each after the disk has.
+        // The state is only updated after the disk, in single steps, so it is consistent even if the lock is poisoned.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -277,7 +279,7 @@ impl Embedded {
         let tail = held.tail.iter().filter(|place| place.length > 0).map(|place| reading.piece(range, *place));
         base.chain(tail)
             .try_for_each(|text| changes::read_all(text?).map(&mut *each).map_err(|what| store::damaged(range, what)))
-            // A store that cannot be read is opened again, whoever finds out.
+            // A reader's failure also makes the next request reopen the store.
             .map_err(|fault| self.record_fault(&mut self.state(), fault))?;
         Ok(copy)
     }
@@ -360,7 +362,7 @@ impl Archive for Embedded {
         let mut damaged = Vec::new();
         for range in ranges {
             match self.read(range, &mut |_| ()) {
-                // Not held, or not any more.
+                // A range may have been dropped since it was listed.
                 Ok(_) | Err(ArchiveError::Missing(_)) => {}
                 Err(ArchiveError::Damaged { what, .. }) => damaged.push((range, what)),
                 Err(error) => return Err(error),

@@ -1,4 +1,4 @@
-//! An archive that forgets: the simplest thing that does what an archive does, for tests and for worlds that are made up.
+//! An in-memory archive: the reference implementation, for tests and simulations.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,10 +9,10 @@ use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::{Change, RecordKind, Value};
 use keyval_types::{Epoch, RangeId};
 
-/// How many keys are handed out at a time.
+/// The number of keys in each batch of a read.
 const PIECE: usize = 256;
 
-/// Copies in a map.
+/// An archive that keeps its copies in a map, and loses them with the process.
 #[derive(Debug, Default)]
 pub struct Memory {
     held: Mutex<BTreeMap<RangeId, Held>>,
@@ -30,7 +30,7 @@ pub(super) type Records = BTreeMap<RecordKey, (RecordKind, Value)>;
 
 impl Memory {
     fn held(&self) -> MutexGuard<'_, BTreeMap<RangeId, Held>> {
-        // Nothing between two statements of ours leaves the map half changed.
+        // No update can panic halfway, so the map behind a poisoned lock is still consistent.
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,8 @@
-//! The archive: what a node holds, kept where it outlives the process. Slower than memory, and more reliable.
+//! The archive: a durable copy of each range that a node holds in memory.
 //!
-//! One trait, small enough to be read in a minute, and one file a back end. All of them pass the same tests (`tests`).
+//! [`Archive`] has three backends: [`Embedded`], [`Postgres`] and [`Memory`]. All of them pass the same tests (`tests`).
 //!
-//! Not here: what is archived and when (`machines::chain`), and who waits for it (`actors::archivist`).
+//! `keyval_machines::chain` decides what is archived and when. The node's archive actors make the calls.
 
 mod embedded;
 mod latest;
@@ -26,38 +26,38 @@ use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::Change;
 use keyval_types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
 
-/// Where copies are kept. Safe to be asked from several threads; one of them writes.
+/// Durable storage for copies of ranges. Several threads may read concurrently, but only one writes.
 pub trait Archive: Debug + Send + Sync {
-    /// Makes these stable, all or none of them, in their order.
+    /// Applies the records in order, atomically and durably.
     ///
     /// # Errors
-    /// When a record's epoch is below the fence of its range ([`ArchiveError::Fenced`]), when it changes a copy that is lost
-    /// ([`ArchiveError::Damaged`]), or the back end does not take them now.
+    /// When a record's epoch is below the fence of its range ([`ArchiveError::Fenced`]), a record changes a damaged copy
+    /// ([`ArchiveError::Damaged`]), or the backend is unavailable.
     fn append(&self, records: &[Record]) -> Result<(), ArchiveError>;
 
-    /// What is held, without reading it.
+    /// Lists the stored copies without reading their keys.
     ///
     /// # Errors
-    /// When the back end cannot be read.
+    /// When the backend cannot be read.
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError>;
 
-    /// Reads a copy: in bounded pieces, the changes that make it out of nothing.
+    /// Reads a copy, passing `each` bounded batches of the changes that rebuild the range from empty.
     ///
     /// # Errors
-    /// When it is not held, damaged, or cannot be read. What was handed out until then is worth nothing.
+    /// When the copy is missing, damaged or unreadable. The caller must then discard the batches it has received.
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError>;
 
-    /// From now on nothing of the range is taken from an epoch below this one.
+    /// Refuses all further records of the range whose epoch is below `epoch`.
     ///
     /// # Errors
-    /// When the back end does not take it now.
+    /// When the backend is unavailable.
     fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError>;
 
-    /// Does a bounded piece of what saves space; while clients are busy, only what cannot wait until they rest. Says whether there is
-    /// more of that to do.
+    /// Runs one bounded compaction step, and returns whether more remain. If clients are `busy`, only work that cannot be
+    /// postponed is done.
     ///
     /// # Errors
-    /// When the back end fails; nothing that is held is lost by it.
+    /// When the backend fails. No stored data is lost.
     fn compact(&self, busy: bool) -> Result<bool, ArchiveError>;
 
     /// Estimates the most that the next [`Archive::compact`] will rewrite. A step cannot stop in the middle of a large value.
@@ -71,16 +71,17 @@ pub trait Archive: Debug + Send + Sync {
     /// Reads everything, and names the ranges whose records are damaged or missing.
     ///
     /// # Errors
-    /// When the back end cannot be read at all.
+    /// When the backend cannot be read at all.
     fn check(&self) -> Result<Vec<(RangeId, String)>, ArchiveError>;
 
-    /// What is kept from now on is of this mesh.
+    /// Sets the mesh that subsequent writes belong to.
     fn join(&self, _mesh: MeshId) {}
 
-    /// Reads the newest whole copy that any node of the mesh has kept, where they share one place, if it ends with a later write than this.
+    /// In a shared archive, reads the newest complete copy that any node of the mesh has stored, if its last write is later than
+    /// `after`.
     ///
     /// # Errors
-    /// As [`Archive::read`]; where the place is this node's alone there is none.
+    /// As [`Archive::read`]. An archive that is not shared always returns [`ArchiveError::Missing`].
     fn read_any(
         &self,
         range: RangeId,
@@ -106,54 +107,54 @@ pub trait Archive: Debug + Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Nothing more is read for a while.
+    /// Hints that no reads will follow for a while, so the backend can close its read connections.
     fn rest(&self) {}
 
-    /// How much there is, as far as that is known without looking for it.
+    /// The size of the archive, as far as it is known without a scan.
     fn volume(&self) -> Volume {
         Volume::default()
     }
 }
 
-/// How much an archive takes.
+/// The space that an archive uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
-    /// Bytes that it takes where it is, with what is free in it.
+    /// Bytes of storage in use, including free space inside the files.
     pub stored: u64,
-    /// Bytes of changes that [`Archive::compact`] has still to fold into their copies.
+    /// Bytes of logged changes that [`Archive::compact`] has not compacted yet.
     pub unfolded: u64,
 }
 
-/// Why an archive did not do what it was asked.
+/// Why an archive operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// A holder that the mesh has gone on without wanted to write late.
+    /// A replica tried to write with an outdated epoch.
     #[error("ArchiveFenced: range {range} is fenced at epoch {fence}, but this write is from epoch {epoch}")]
     Fenced {
-        /// Which range.
+        /// The range that was written.
         range: RangeId,
-        /// What is still taken.
+        /// The lowest epoch that is still accepted.
         fence: Epoch,
-        /// What came.
+        /// The epoch of the refused write.
         epoch: Epoch,
     },
-    /// The copy is not there.
+    /// The archive has no copy of the range.
     #[error("range {0} is not in the archive")]
     Missing(RangeId),
-    /// What was written is not what is read.
+    /// The copy of one range is corrupt.
     #[error("ArchiveCopyDamaged: the archive's copy of range {range} is damaged: {what}")]
     Damaged {
-        /// Which range.
+        /// The affected range.
         range: RangeId,
         /// What is wrong.
         what: String,
     },
-    /// Two processes never write to one archive.
+    /// Another process has the archive open.
     #[error(
         "ArchiveInUse: the archive at {place} is in use by another keyval process; give each node its own node.data_dir"
     )]
     InUse {
-        /// Where it is.
+        /// The archive's directory or database.
         place: String,
     },
     /// Another version of keyval wrote it.
@@ -161,29 +162,29 @@ pub enum ArchiveError {
         "ArchiveOtherFormat: the archive at {place} has format {found}, but this version of keyval uses format {known}; start the version that wrote it"
     )]
     OtherFormat {
-        /// Where it is.
+        /// The archive's directory or database.
         place: String,
-        /// Its form.
+        /// The archive's format.
         found: u64,
-        /// Ours.
+        /// The newest format that this version supports.
         known: u64,
     },
-    /// None of it can be read.
+    /// The whole archive is corrupt.
     #[error(
         "ArchiveDamaged: the archive at {place} is damaged: {what}; nothing was changed. Move it away to start a new one"
     )]
     Ruined {
-        /// Where it is.
+        /// The archive's directory or database.
         place: String,
         /// What is wrong.
         what: String,
     },
-    /// It works again when somebody has made room, or the device or the other side is back.
+    /// A temporary failure, such as a full disk, a failing device or an unreachable database.
     #[error("ArchiveUnavailable: the archive at {place} is unavailable: {cause}")]
     Unavailable {
-        /// Where it is.
+        /// The archive's directory or database.
         place: String,
-        /// Why.
+        /// The underlying error, with advice if there is any.
         cause: String,
     },
 }

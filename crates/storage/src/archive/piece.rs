@@ -1,9 +1,9 @@
-//! Changes on the disk: many in one value, and never believed when they come back.
+//! Packs many changes into large, checksummed redb values.
 //!
-//! The store below takes few large values much more cheaply than many small ones. So changes are written into *sheets*, each one value
-//! of the store and as large as fits a page of it. What one record says of its range is a *piece* of a sheet, or of several, and
-//! has a checksum of its own: who reads one range need not believe its neighbours. The checksum covers range and sheet as well, so that a
-//! piece that is found elsewhere is as bad as one that was changed. What a change is as bytes: `messages::changes`.
+//! redb stores a few large values much more cheaply than many small ones. So changes are written into *segments*, each one redb
+//! value sized to fill a page. A *piece* is a run of one range's changes within a segment. Each piece has its own checksum, so
+//! corruption in one range does not affect its neighbours. The checksum also covers the range and the segment number, which detects a
+//! misplaced piece. `keyval_messages::changes` defines the encoding of a change.
 
 use smallvec::SmallVec;
 use twox_hash::XxHash3_64;
@@ -12,65 +12,70 @@ use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::RangeId;
 
-/// How many bytes a piece has beside its changes.
+/// The size in bytes of the checksum at the start of each piece.
 pub const CHECKSUM: usize = 8;
 
-/// Where a piece is.
+/// The location of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// In which sheet.
+    /// The number of the segment that contains the piece.
     pub sheet: u64,
-    /// Where in it.
+    /// The byte offset within the segment.
     pub from: u32,
-    /// How long. Nothing at all where a record said what a copy is, and changed no key.
+    /// The length in bytes. 0 for a record that only updates a copy's metadata and changes no key.
     pub length: u32,
 }
 
-/// Where the pieces of one record are. Mostly there is one.
+/// The locations of one record's pieces. Usually there is just one.
 pub type Places = SmallVec<[Place; 1]>;
 
-/// Writes changes into sheets that have numbers without gaps.
+/// Packs changes into consecutively numbered segments.
 #[derive(Debug)]
 pub struct Sheets {
-    /// How long a sheet becomes, but for a single change that is longer.
+    /// The maximum segment size in bytes. A single larger change gets a segment of its own.
     limit: usize,
-    /// From this length on nothing is added to a piece.
+    /// A piece is closed once it has reached this many bytes.
     longest: usize,
+    /// The number of the open segment.
     next: u64,
+    /// Finished segments with their numbers, until the caller takes them.
     full: Vec<(u64, Vec<u8>)>,
+    /// The segment being written.
     open: Vec<u8>,
+    /// The range whose changes are being written.
     range: RangeId,
-    /// Where the piece that is being written began in the open sheet.
+    /// The offset of the current piece in the open segment.
     piece: usize,
+    /// The finished pieces of the current range.
     pieces: Places,
 }
 
 impl Sheets {
-    /// Begins with a sheet of this number.
+    /// Starts at segment number `first`.
     pub fn new(first: u64, limit: usize) -> Self {
         Self { limit, ..Self::one(first, usize::MAX, Vec::new()) }
     }
 
-    /// A single sheet, however long it becomes, in this memory, which is empty. Its pieces are about as long as that.
+    /// Writes one segment of unlimited size into the empty buffer `open`, in pieces of about `longest` bytes.
     pub fn one(number: u64, longest: usize, open: Vec<u8>) -> Self {
         let (limit, range) = (usize::MAX, RangeId(0));
         Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Places::new() }
     }
 
-    /// What comes now is of this range. Gives the pieces that were written of the one before.
+    /// Directs subsequent changes to `range`. Returns the pieces written for the previous range.
     pub fn turn_to(&mut self, range: RangeId) -> Places {
         self.close_piece();
         self.range = range;
         std::mem::take(&mut self.pieces)
     }
 
-    /// Adds a change behind those before.
+    /// Appends a change.
     pub fn push(&mut self, change: &Change) {
         self.make_room(changes::most_bytes(change.into()));
         changes::put_change(&mut self.open, change.into());
     }
 
-    /// The same with the bytes of some.
+    /// Appends changes that are already encoded.
     pub fn push_written(&mut self, mut some: &[u8]) {
         while !some.is_empty() {
             let room = self.limit.saturating_sub(self.open.len() + CHECKSUM);
@@ -81,12 +86,12 @@ impl Sheets {
         }
     }
 
-    /// The sheets that are full, with their numbers. The one that is being written stays.
+    /// Takes the finished segments with their numbers, leaving the open one.
     pub fn take_full(&mut self) -> Vec<(u64, Vec<u8>)> {
         std::mem::take(&mut self.full)
     }
 
-    /// Ends the open sheet. Gives the number that the next one will have.
+    /// Finishes the open segment, and returns the number of the next one.
     pub fn close(&mut self) -> u64 {
         self.close_piece();
         if !self.open.is_empty() {
@@ -97,7 +102,7 @@ impl Sheets {
         self.next
     }
 
-    /// For so many bytes, with a checksum where a piece begins.
+    /// Makes room for `bytes` more bytes, plus a checksum if they start a new piece.
     fn make_room(&mut self, bytes: usize) {
         let most = CHECKSUM + bytes;
         if self.open.len() + most > self.limit {
@@ -121,21 +126,21 @@ impl Sheets {
     }
 }
 
-/// Room for what [`seal`] writes.
+/// Starts a piece, with room for the checksum that [`seal`] writes.
 pub fn begin() -> Vec<u8> {
     vec![0; CHECKSUM]
 }
 
-/// Closes a piece for the range and the sheet that it belongs to.
+/// Writes the checksum of a piece, binding it to its range and segment.
 pub fn seal(piece: &mut [u8], range: RangeId, sheet: u64) {
     let (sum, text) = piece.split_at_mut(CHECKSUM);
     sum.copy_from_slice(&checksum(text, range, sheet));
 }
 
-/// What was sealed for this range and sheet.
+/// Verifies a piece's checksum for this range and segment, and returns its payload.
 ///
 /// # Errors
-/// What is wrong with it, in words.
+/// A phrase for an error message, if the piece is truncated or corrupt.
 pub fn unseal(piece: &[u8], range: RangeId, sheet: u64) -> Result<&[u8], String> {
     match piece.split_first_chunk() {
         Some((sum, text)) if checksum(text, range, sheet) == *sum => Ok(text),
@@ -206,7 +211,7 @@ mod tests {
             prop_assert!(read_back(&flipped, RANGE, 5).is_err());
         }
 
-        /// A checksum says that bytes are those that were written, not that what wrote them was right.
+        /// A valid checksum does not prove that the writer was correct, so decoding must never panic.
         #[test]
         fn any_bytes_are_read_or_refused(text: Vec<u8>) {
             let mut piece = [begin(), text].concat();

@@ -1,4 +1,4 @@
-//! What every archive does, told against the trait and run with each back end.
+//! Tests of the [`Archive`] contract, run against every backend.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub type Content = memory::Records;
 pub const A: RangeId = RangeId(0);
 pub const B: RangeId = RangeId(1023);
 
-/// A copy whose last write is this one of this epoch.
+/// The metadata of a copy whose last write has this epoch and sequence number.
 pub fn copy(epoch: u64, sequence: u64) -> Archived {
     let epoch = Epoch(epoch);
     Archived { epoch, generation: Generation(3), applied: Stamp { epoch, sequence: Sequence(sequence) }, whole: true }
@@ -37,7 +37,7 @@ fn gone(range: RangeId) -> Record {
     Record { range, copy: None, changes: Changes::default() }
 }
 
-/// What a copy holds, read as a node does that starts.
+/// Loads a copy as a starting node does.
 pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(Archived, Content), ArchiveError> {
     let mut content = Content::new();
     let copy = archive.read(range, &mut |changes| {
@@ -75,7 +75,7 @@ fn a_copy_is_what_its_changes_made_of_it() {
         archive.append(&[record(A, copy(1, 3), &[put("a", "2"), until(Some(50)), put("c", "")])]).unwrap();
         assert_eq!(keys(archive, A), ["a=2", "b=1 until 50", "c="]);
         archive.append(&[record(A, copy(1, 5), &[until(None), Change::Delete(Bytes::from_static(b"a"))])]).unwrap();
-        // An end for a key that is not there, or not any more, is nothing.
+        // Setting the expiry of a missing or deleted key has no effect.
         archive.append(&[record(A, copy(1, 6), &[Change::Expire(Bytes::from_static(b"a"), Some(1))])]).unwrap();
         assert_eq!(keys(archive, A), ["b=1", "c="]);
         archive.append(&[record(A, copy(1, 8), &[put("d", "1"), Change::Clear, put("e", "1")])]).unwrap();
@@ -97,7 +97,7 @@ fn what_is_gone_leaves_nothing_but_its_fence() {
         assert_eq!(archive.append(&[record(A, copy(3, 9), &[])]), Err(late));
         archive.append(&[record(A, copy(4, 2), &[put("b", "1")])]).unwrap();
         assert_eq!(keys(archive, A), ["b=1"]);
-        // Twice in one append, and in their order.
+        // Records of one range within an append apply in order.
         archive.append(&[gone(A), record(A, copy(5, 1), &[put("c", "1")]), gone(B)]).unwrap();
         assert_eq!(keys(archive, A), ["c=1"]);
         assert_eq!(archive.ranges(), Ok([(A, copy(5, 1))].into()));
@@ -115,7 +115,7 @@ fn who_was_fenced_writes_nothing_at_all() {
         assert_eq!(archive.append(&[record(B, copy(2, 1), &[]), record(A, copy(4, 2), &[])]), Err(late));
         assert_eq!(archive.ranges(), Ok([(A, copy(2, 1))].into()));
         assert_eq!(keys(archive, A), ["a=1"]);
-        // Epochs never fall, within an append neither.
+        // Epochs must not decrease, even within one append.
         let late = ArchiveError::Fenced { range: A, fence: Epoch(6), epoch: Epoch(5) };
         assert_eq!(archive.append(&[record(A, copy(6, 2), &[]), record(A, copy(5, 2), &[])]), Err(late));
         archive.append(&[record(A, copy(5, 2), &[put("a", "2")])]).unwrap();

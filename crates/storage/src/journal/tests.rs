@@ -1,4 +1,4 @@
-//! What the journal keeps, and what it says when it cannot.
+//! Tests of the journal's durability and of its error messages.
 
 use std::fs;
 
@@ -87,7 +87,7 @@ fn what_was_written_is_there_after_a_restart() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    /// Whatever is written, in whatever batches: the journal and the meaning of a save agree.
+    /// For any saves in any batches, the journal recovers the same state as an in-memory model.
     #[test]
     fn the_journal_agrees_with_what_saves_mean(steps in prop::collection::vec((0u8..4, 1u64..12, 1u64..4, 1u64..5), 1..12)) {
         let directory = tempfile::tempdir().unwrap();
@@ -168,7 +168,7 @@ fn a_flipped_byte_names_the_record() {
     assert!(error.to_string().contains("record 13 of the log"), "{error}");
 }
 
-/// Whichever byte of the file is flipped: a clear error, or all that was written, never something else.
+/// Flipping any byte gives either a clear error or exactly the data that was written.
 #[test]
 fn a_flipped_byte_of_the_file_is_found_or_does_no_harm() {
     let directory = tempfile::tempdir().unwrap();
@@ -209,8 +209,7 @@ fn garbage_and_cut_files_are_damaged() {
     assert_eq!(fs::read(&path).unwrap(), b"this was once something else");
 }
 
-/// A node lives on one disk until the power goes off, again and again. What was answered is there in the next life, and what
-/// was being written is there whole or not at all.
+/// Cuts the power repeatedly. Every acknowledged write survives, and the write in progress is applied fully or not at all.
 #[test]
 fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
     let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
@@ -234,9 +233,9 @@ fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
                     known = found;
                     under_way = live(&mut journal, &mut known, random);
                 }
-                // The power went off while it started.
+                // The power failed during startup.
                 Err(JournalError::Io { .. }) => {}
-                // ... while it started for the first time, and before: a file in which nothing was ever written is no obstacle.
+                // It was the first startup, so the file never held data and can be replaced.
                 Err(JournalError::Damaged { .. }) if node.is_none() => {
                     let directory = tempfile::tempdir().unwrap();
                     fs::write(directory.path().join(FILE), disk.bytes()).unwrap();
@@ -254,7 +253,7 @@ fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
     );
 }
 
-/// Writes for as long as the disk takes it. Gives what was not answered.
+/// Writes until the disk fails, and returns the unacknowledged write.
 fn live(journal: &mut Journal, known: &mut Recovered, random: &mut ChaCha8Rng) -> Save {
     loop {
         let (last, term) = (known.last(), known.hard.term.0 + 1);

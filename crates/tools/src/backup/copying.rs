@@ -1,12 +1,12 @@
-//! The copy of all ranges, while clients write, and the cut through it.
+//! Copies all ranges while clients keep writing, and then takes a *cut*: a snapshot that is consistent across ranges.
 //!
-//! Each range is asked for a piece of its keys and for what was written since the piece before, so that its copy is always right at
-//! one stamp. Where it has all keys, it is asked now and then for what was written, before its head has forgotten it.
+//! Each `MESH FOLLOW` returns a page of a range's keys and the writes since the previous page, so the copy is always exact as of one
+//! stamp. A fully copied range is polled for new writes, before they fall out of its head's backlog.
 //!
-//! For the cut clients' writes are paused in the whole mesh. All heads are asked twice how far they are: if each says both
-//! times that it is paused, by the same word, then between the two answers there was an instant at which all of them were, and
-//! no write that came after one that is missing is in the copy. Writes go on at once; what is missing up to the stamps that the heads
-//! named is fetched then. The pause ends by itself if this process does, or takes too long for it.
+//! For the cut, client writes are paused in the whole mesh, and all heads are asked twice for their stamps. If every head reports the
+//! same pause both times, then all were paused at one instant between the two replies. So the cut never contains a write without those
+//! that preceded it. Writes resume immediately, and the changes up to the reported stamps are fetched afterwards. The pause expires by
+//! itself if this process dies or is too slow.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -24,68 +24,68 @@ use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
 
-/// Pieces asked for together: few, so that clients' commands do not wait behind them.
+/// The number of pages of keys requested together. It is small, so that client commands do not queue behind them.
 const PIECES: usize = 8;
-/// Ranges that are asked together for what was written, which is little.
+/// The number of ranges polled together for new writes. These replies are small.
 const FOLLOWED: usize = 64;
-/// So long at most a range is not asked: its head remembers some thousand writes.
+/// The longest time between two polls of a range. A head's backlog holds only a few thousand writes.
 const AWAY: Duration = Duration::from_secs(1);
-/// A range of which so many bytes are written in a second is asked in between.
+/// A range that is written faster than this is polled more often.
 const BUSY: f64 = 64e3;
-/// How often such a range is asked during the pause, at most.
+/// The most times that a busy range is polled during the pause.
 const QUESTIONS: usize = 8;
-/// How often ranges may begin anew, on the average.
+/// The backup fails once the ranges' copies have restarted more often than this on average.
 const ANEW: usize = 5;
-/// After this time the heads have to be paused.
+/// How long all heads may take to confirm the pause.
 const SETTLING: Duration = Duration::from_millis(800);
-/// A pause ends by itself after so many milliseconds: before a node refuses a client's write that waits (`client.park`).
+/// The pause expires after this many milliseconds, before a node would reject a waiting write (`client.park`).
 const PAUSE_MS: &str = "1000";
-/// A range may have no head for so long.
+/// How long a range may go without replying, for example because it has no head.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often the cut is tried.
+/// The number of attempts at a cut.
 const TRIES: u32 = 10;
-/// Nobody is paused while the heads take longer than this to answer; than twice this at the second try, and so on.
+/// Writes are paused only if the heads reply within this time, multiplied by the number of the attempt.
 const SWIFT: Duration = Duration::from_millis(200);
 
-/// What is told of the work while it goes on.
+/// Receives progress reports during a copy.
 pub trait Progress {
-    /// So many ranges of all have been copied, and so many bytes have come.
+    /// Reports the number of fully copied ranges and the bytes received so far.
     fn copied(&self, ranges: usize, bytes: u64);
-    /// Something that is to be known.
+    /// Reports something that the user should know, such as a retry.
     fn say(&self, what: &str);
 }
 
-/// Where the cut lies.
+/// A snapshot position that is consistent across all ranges.
 pub struct Cut {
     /// The last write of each range.
     stamps: Vec<Stamp>,
-    /// When it was made, in milliseconds since 1970.
+    /// When the cut was taken, in Unix milliseconds.
     pub wall_ms: u64,
-    /// From the order to pause until the order to go on was carried out.
+    /// How long client writes were paused.
     pub paused: Duration,
 }
 
-/// A copy that is being made.
+/// A copy of a mesh in progress.
 pub struct Copying<'a, P> {
     door: &'a mut Door,
     data: &'a mut Data,
-    /// As they were at the start. [`Data`] also has those that were created since.
+    /// The mesh's ranges at the start. [`Data`] also has those that were created since.
     ranges: Ranges,
     progress: P,
     followed: Instant,
-    /// Ranges of which much is written, and when that was last seen: they are asked again and again, before their heads forget it.
+    /// The heavily written ranges, each with when that was last seen. They are polled often, so that their backlogs do not overflow.
     busy: BTreeMap<RangeId, Instant>,
-    /// When each range was last asked.
+    /// When each range last replied.
     asked: BTreeMap<RangeId, Instant>,
-    /// How often a range had to begin anew.
+    /// How often the copy of a range had to restart, summed over all ranges.
     anew: usize,
-    /// Since the cut a range began anew: it can no more be had as it was then.
+    /// Whether a range's copy restarted after the cut, so that its state at the cut is no longer available.
     lost: bool,
     bytes: u64,
 }
 
 impl<'a, P: Progress> Copying<'a, P> {
-    /// Begins, or goes on with what the data has.
+    /// Starts a copy, or resumes the one in `data`.
     pub fn new(door: &'a mut Door, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
         Self {
             door,
@@ -101,10 +101,10 @@ impl<'a, P: Progress> Copying<'a, P> {
         }
     }
 
-    /// Copies all ranges, and cuts. The data is complete then.
+    /// Copies all ranges and takes a cut. On success the data file holds every range exactly as of the cut.
     ///
     /// # Errors
-    /// When the mesh is of no use for long, or the disk.
+    /// When the mesh is unavailable for too long, or the disk fails.
     pub fn run(&mut self) -> Result<Cut, Failure> {
         for tries in 1..=TRIES {
             self.catch_up()?;
@@ -134,14 +134,14 @@ impl<'a, P: Progress> Copying<'a, P> {
         self.data.place(range).is_some_and(|place| place.after.is_none())
     }
 
-    /// Until every range has all keys, and little is missing anywhere.
+    /// Copies until every range has all its keys and lags only slightly.
     fn catch_up(&mut self) -> Result<(), Failure> {
         loop {
             self.copy_all()?;
-            // What was written while the last were copied, and then what was written meanwhile.
+            // The first round fetches the writes made during the copy, and the second those made during the first round.
             self.follow_all()?;
             self.follow_all()?;
-            // One that was asked too late has begun anew.
+            // A range that was polled too late has restarted its copy.
             if self.all().all(|range| self.is_whole(range)) {
                 return Ok(());
             }
@@ -157,7 +157,7 @@ impl<'a, P: Progress> Copying<'a, P> {
             if self.ask(pieces, None)? {
                 answered = Instant::now();
             } else if answered.elapsed() > PATIENCE {
-                // Others may answer all the time.
+                // The connection's own timeout does not cover this, because other ranges may keep replying.
                 return Err(Failure::Silent(pieces[0]));
             }
             self.follow_busy()?;
@@ -167,7 +167,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         }
     }
 
-    /// Asks every range that has all keys for what was written since.
+    /// Polls every fully copied range for new writes.
     fn follow_all(&mut self) -> Result<(), Failure> {
         let whole: Vec<RangeId> = self.all().filter(|range| self.is_whole(*range)).collect();
         for ranges in whole.chunks(FOLLOWED) {
@@ -178,15 +178,15 @@ impl<'a, P: Progress> Copying<'a, P> {
         Ok(())
     }
 
-    /// Asks those of which much is written.
+    /// Polls the heavily written ranges.
     fn follow_busy(&mut self) -> Result<(), Failure> {
-        // Clients write in bursts: one that is quiet now may not be so in a moment.
+        // Clients write in bursts, so a range counts as busy for a while after it goes quiet.
         self.busy.retain(|_, seen| seen.elapsed() < AWAY);
         let busy: Vec<RangeId> = self.busy.keys().copied().filter(|range| self.is_whole(*range)).collect();
         busy.chunks(FOLLOWED).try_for_each(|ranges| self.ask(ranges, None).map(drop))
     }
 
-    /// Asks each of these once. No later write than these, if there is a cut. Says whether any has answered.
+    /// Sends one `MESH FOLLOW` for each range, fetching no writes beyond `stamps` if given. Returns whether any range replied.
     fn ask(&mut self, ranges: &[RangeId], stamps: Option<&[Stamp]>) -> Result<bool, Failure> {
         let (count, mut answered) = (self.data.ranges(), false);
         let words = |range: &RangeId| {
@@ -217,19 +217,19 @@ impl<'a, P: Progress> Copying<'a, P> {
         Ok(!self.heads()?.is_empty() && begun.elapsed() <= limit)
     }
 
-    /// Pauses clients' writes for as long as it takes to ask all heads how far they are. None if not all were paused in time.
+    /// Pauses client writes just long enough to collect the stamps of all heads. `None` if not all heads paused in time.
     fn cut(&mut self) -> Result<Option<Cut>, Failure> {
         self.follow_busy()?;
         let begun = Instant::now();
         self.lost = false;
         if let Err(error) = self.door.call(&["MESH", "PAUSE", PAUSE_MS]) {
-            // It may have come about all the same.
+            // The pause may have taken effect despite the error.
             let _ = self.door.call(&["MESH", "RESUME", "BRIEF"]);
             return self.door.wait(error).map(|()| None);
         }
         let stamps = self.stamps_in_pause(begun + SETTLING);
         let taken = if let Ok(Some(stamps)) = &stamps { self.take_busy(stamps) } else { Ok(()) };
-        // Whatever came of it. What was seen stays true if nobody hears this: the pause ends by itself then.
+        // Resume whatever the outcome. If this command is lost, the stamps remain valid and the pause expires by itself.
         if let Err(error) = self.door.call(&["MESH", "RESUME", "BRIEF"]) {
             self.progress.say(&format!(
                 "could not resume client writes; they resume automatically after {PAUSE_MS} ms: {error}"
@@ -241,7 +241,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         Ok(stamps?.map(|stamps| Cut { stamps, wall_ms, paused }))
     }
 
-    /// While nobody writes: what is missing of ranges of which much is written would be forgotten as soon as writes go on.
+    /// Fetches the busy ranges' writes during the pause, because their backlogs would overflow soon after writes resume.
     fn take_busy(&mut self, stamps: &[Stamp]) -> Result<(), Failure> {
         for _ in 0..QUESTIONS {
             let applied = |range: &RangeId| self.data.place(*range).map(|place| place.applied);
@@ -269,7 +269,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         Ok(None)
     }
 
-    /// How far all heads are; nobody where some range has no answer now.
+    /// The stamp and pause state of every head. Empty if some range cannot reply now.
     fn heads(&mut self) -> Result<Vec<Headed>, Failure> {
         let heads = match self.door.call(&["MESH", "STAMPS"]) {
             Ok(Reply::Array(heads)) => heads,
@@ -288,7 +288,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         heads.into_iter().map(head).collect()
     }
 
-    /// Fetches what is missing up to the cut. False if a range can no more be had as it was then.
+    /// Fetches the remaining writes up to the cut. Returns false if a range's state at the cut is no longer available.
     fn complete(&mut self, cut: &Cut) -> Result<bool, Failure> {
         let stamp = |range: RangeId| cut.stamps[usize::from(range.0)];
         loop {
@@ -325,8 +325,8 @@ mod tests {
         fn say(&self, _: &str) {}
     }
 
-    /// The head of the only range, which has two keys and tells them one at a time. Right before the first pause somebody writes more than
-    /// it remembers.
+    /// A fake head of a single range, which returns its two keys one page at a time. Its backlog overflows just before the first
+    /// pause.
     struct Head {
         applied: Sequence,
         paused: bool,

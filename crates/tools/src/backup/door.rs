@@ -1,4 +1,4 @@
-//! The door by which a mesh is asked, for work that takes longer than a connection may last.
+//! A reconnecting connection to a node's client port, for work that must outlast failovers and restarts.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,38 +12,38 @@ use keyval_client::{Client, ClientError, command};
 use keyval_messages::client::Reply;
 use keyval_wire::codec;
 
-/// How long a mesh may be of no use before the work is given up; it can be gone on with.
+/// How long the mesh may be unavailable before the work fails. A backup can be resumed afterwards.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two tries.
+/// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A plain door, connected anew when that is needed.
+/// A connection to one node's client port that reconnects on demand.
 pub struct Door {
     at: String,
     manners: ConnectOptions,
     client: Option<Client>,
-    /// Since when nothing has come of anything.
+    /// When the current run of failures began. `None` after a success.
     vain: Option<Instant>,
 }
 
 impl Door {
-    /// The door of a node, with the clients' password if there is one.
+    /// Prepares a connection to a node, with the client password if there is one. Does not connect yet.
     pub fn new(at: &str, password: Option<&str>) -> Self {
         let manners = ConnectOptions { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
         Self { at: at.to_owned(), manners, client: None, vain: None }
     }
 
-    /// Where it is.
+    /// The node's address.
     pub fn at(&self) -> &str {
         &self.at
     }
 
-    /// How to get there.
+    /// The options for connecting to nodes of this mesh.
     pub fn manners(&self) -> &ConnectOptions {
         &self.manners
     }
 
-    /// Says these together; a reply each, errors too.
+    /// Pipelines the commands, and returns one reply for each, including error replies.
     fn try_all(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, ClientError> {
         let mut client = match self.client.take() {
             Some(client) => client,
@@ -51,15 +51,15 @@ impl Door {
         };
         client.send(&commands.iter().flat_map(|words| command(words)).collect::<Vec<u8>>())?;
         let replies = commands.iter().map(|_| client.receive()).collect::<Result<_, _>>()?;
-        // After an error a late reply could be taken for another's.
+        // Keep the connection only on success: after an error, a late reply could be mistaken for that of another command.
         self.client = Some(client);
         Ok(replies)
     }
 
-    /// Says these together. None where the mesh has no answer at this time.
+    /// Pipelines the commands and decodes their replies. `None` stands for a command that failed temporarily.
     ///
     /// # Errors
-    /// When it had none for long, or says no.
+    /// When the mesh has been unavailable for too long, or refuses a command permanently.
     pub fn read_all<T: DeserializeOwned>(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Option<T>>, Failure> {
         let replies = match self.try_all(commands) {
             Ok(replies) => replies,
@@ -88,10 +88,10 @@ impl Door {
         Ok(read)
     }
 
-    /// One command, in a connection that is known to be good.
+    /// Sends one command, without retrying.
     ///
     /// # Errors
-    /// When it is not, or the node says no.
+    /// When the connection fails, or the node replies with an error.
     pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
         let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         match self.try_all(&[words])?.pop() {
@@ -103,10 +103,10 @@ impl Door {
         }
     }
 
-    /// The same, again and again while ranges change hands.
+    /// Like [`Self::call`], but retries transient errors, such as those of a failover.
     ///
     /// # Errors
-    /// When that lasts for long, nobody answers, or the node says no.
+    /// When the errors persist for too long, the connection fails, or the node refuses the command permanently.
     pub fn insist(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
         loop {
             match self.call(words) {
@@ -116,15 +116,15 @@ impl Door {
         }
     }
 
-    /// Something came of it, by whatever way.
+    /// Resets the timeout after progress was made, possibly on another connection.
     pub fn goes_on(&mut self) {
         self.vain = None;
     }
 
-    /// Nothing came of it: gives up, or waits a moment.
+    /// Pauses before a retry.
     ///
     /// # Errors
-    /// The cause, when it is over.
+    /// Returns `cause` if there has been no progress for too long.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
         if self.vain.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
             return Err(cause.into());
@@ -134,7 +134,7 @@ impl Door {
     }
 }
 
-/// Whether the same may be asked again.
+/// Whether an error reply is temporary, so that the command may be retried.
 pub fn is_passing(why: &str) -> bool {
     ["TRYAGAIN ", "CLUSTERDOWN ", "UNCERTAIN ", "LOADING ", "MOVED "].iter().any(|code| why.starts_with(code))
 }

@@ -1,8 +1,8 @@
-//! A backup as it lies in its folder: one file of records, to which is only ever added, and a manifest, written last.
+//! The layout of a backup directory: an append-only data file, and a manifest that is written last.
 //!
-//! Each record is what one range was told (`messages::follow`), with its length and a checksum; the first says of which mesh all of
-//! them are. So a backup that was interrupted goes on behind its last whole record. The manifest says where the cut lies: how
-//! long the file is, and what each range holds. Without it, or where anything differs from it, nothing is restored.
+//! Each record is one reply to `MESH FOLLOW` (`keyval_messages::follow`), with a length and a checksum. The first record identifies
+//! the mesh. So an interrupted backup resumes after its last complete record. The manifest describes the cut, the consistent snapshot:
+//! the file's length and each range's contents. Nothing is restored if the manifest is missing or does not match the data.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read};
@@ -31,30 +31,30 @@ const FORM_WITH_DATABASES: u32 = 3;
 /// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
 /// and their number in `format`.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
-/// The file of records.
+/// The name of the data file.
 pub const DATA: &str = "ranges.data";
-/// What closes a backup.
+/// The name of the manifest, whose presence marks a backup as complete.
 pub const MANIFEST: &str = "manifest.json";
-/// Length and checksum before each record.
+/// The size of the length and checksum before each record.
 const HEAD: usize = 12;
-/// The first record is never longer: what is, and cannot be read, is no backup.
+/// The maximum size of the first record. A longer file without a readable first record is not a backup.
 const ORIGIN: u64 = 128;
 
-/// Why a folder is of no use.
+/// Why a backup directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The disk says no.
+    /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
     Io {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         error: io::Error,
     },
-    /// What was written is not what is read.
+    /// A file is corrupt.
     #[error("BackupDamaged: {}: {what}; nothing was restored past this point", path.display())]
     Damaged {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
         /// What is wrong.
         what: String,
@@ -67,21 +67,21 @@ pub enum FolderError {
         /// Its format.
         form: u64,
     },
-    /// It was interrupted.
+    /// The backup was interrupted, and has no manifest.
     #[error("BackupUnfinished: {} has no manifest; run `keyval ctl backup` with the same target to resume the backup", .0.display())]
     Unfinished(PathBuf),
-    /// It is complete.
+    /// The directory already holds a complete backup.
     #[error("BackupExists: {} already contains a complete backup; choose another target", .0.display())]
     Exists(PathBuf),
-    /// Its data is of another mesh.
+    /// The directory holds an unfinished backup of another mesh.
     #[error("BackupOtherMesh: {} contains an unfinished backup of another mesh; choose another directory", .0.display())]
     OtherMesh(PathBuf),
-    /// Two processes never write to one backup.
+    /// Another process is writing the backup.
     #[error("BackupInUse: another process is writing to {}", .0.display())]
     InUse(PathBuf),
 }
 
-/// Of which mesh a backup is.
+/// The first record of the data file, which identifies the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     form: u32,
@@ -90,16 +90,16 @@ pub struct Origin {
     ranges: u32,
 }
 
-/// What a whole backup holds.
+/// Describes a complete backup.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     #[serde(flatten)]
     origin: Origin,
     /// When writes were paused for the cut, in milliseconds since 1970.
     pub cut_ms: u64,
-    /// How long the file of records is.
+    /// The length of the data file in bytes.
     length: u64,
-    /// What there is in all.
+    /// The totals over all ranges.
     #[serde(flatten)]
     pub sum: Sum,
     /// Each range as of the cut.
@@ -116,7 +116,7 @@ struct Cut {
     contents: Contents,
 }
 
-/// How much there is, and a digest of it that is the same however it is spread over ranges.
+/// The count, size and digest of a set of keys. The digest does not depend on how the keys are spread over ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sum {
     /// Keys.
@@ -156,7 +156,7 @@ impl std::fmt::Display for Sum {
     }
 }
 
-/// The file of records.
+/// The open data file, with an index of each range's records.
 #[derive(Debug)]
 pub struct Data {
     path: PathBuf,
@@ -166,22 +166,22 @@ pub struct Data {
     ranges: Vec<Kept>,
 }
 
-/// What there is of a range.
+/// The index of one range's records.
 #[derive(Clone, Debug, Default)]
 struct Kept {
-    /// How far its copy has come; none before it has begun.
+    /// How far the range has been copied. `None` before its first record.
     place: Option<Place>,
-    /// Where its records begin, from the one on with which the copy began, and how long they are.
+    /// The offset and length of each record since the range's copy last restarted.
     records: Vec<(u64, u32)>,
     /// Whether any record, even a superseded one, changes a collection.
     has_collections: bool,
 }
 
 impl Manifest {
-    /// Reads one that lies there.
+    /// Parses a manifest.
     ///
     /// # Errors
-    /// When it is none.
+    /// When the manifest is invalid, or has a newer format.
     pub fn read(text: &[u8], path: &Path) -> Result<Self, FolderError> {
         let damaged =
             |error: serde_json::Error| FolderError::Damaged { path: path.to_owned(), what: error.to_string() };
@@ -195,7 +195,7 @@ impl Manifest {
         }
     }
 
-    /// As it is written.
+    /// Encodes the manifest as it is stored.
     pub fn written(&self) -> Vec<u8> {
         if self.origin.form == FORM {
             return serde_json::to_vec(self).expect("plain data always has an encoding");
@@ -205,12 +205,12 @@ impl Manifest {
         fields.to_string().into_bytes()
     }
 
-    /// How long the file of records is.
+    /// The length of the data file in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// A name for the file of records that no other backup has.
+    /// A name for the data file that is unique to this backup.
     pub fn name_of_data(&self) -> String {
         format!("{}-{}.data", self.origin.mesh, self.cut_ms)
     }
@@ -223,10 +223,10 @@ enum Break {
 }
 
 impl Data {
-    /// Begins a backup of this mesh in a folder, or goes on with one that was interrupted.
+    /// Starts a backup of this mesh in a directory, or resumes an interrupted one.
     ///
     /// # Errors
-    /// When the folder has a whole backup, one of another mesh, or cannot be written.
+    /// When the directory holds a complete backup or one of another mesh, or cannot be written.
     pub fn begin(folder: &Path, mesh: MeshId, ranges: usize) -> Result<Self, FolderError> {
         let path = folder.join(DATA);
         let failed = |error| FolderError::Io { path: path.clone(), error };
@@ -248,7 +248,7 @@ impl Data {
             Ok(_) | Err(Break::Damage(_)) => {}
             Err(Break::Disk(error)) => return Err(failed(error)),
         }
-        // What is behind the last whole record was being written when somebody ended.
+        // Anything after the last complete record is a write that was interrupted.
         data.file.set_len(data.length).map_err(failed)?;
         if data.length == 0 {
             data.write(&codec::encode(&origin))?;
@@ -256,10 +256,10 @@ impl Data {
         Ok(data)
     }
 
-    /// Opens a whole backup, and sees that all of it is there, undamaged.
+    /// Opens a complete backup and verifies it.
     ///
     /// # Errors
-    /// When it is not.
+    /// When the backup is unfinished or corrupt.
     pub fn open(folder: &Path) -> Result<(Self, Manifest), FolderError> {
         let path = folder.join(MANIFEST);
         let text = fs::read(&path).map_err(|error| match error.kind() {
@@ -272,10 +272,10 @@ impl Data {
         Ok((Self::read_whole(file, path, &manifest)?, manifest))
     }
 
-    /// Sees that a file of records is the one that this manifest is of, all of it, undamaged.
+    /// Verifies that a data file is complete, intact, and matches the manifest.
     ///
     /// # Errors
-    /// When it is not.
+    /// When the file is unreadable, corrupt or does not match.
     pub fn read_whole(file: File, path: PathBuf, manifest: &Manifest) -> Result<Self, FolderError> {
         let ranges = vec![Kept::default(); manifest.ranges_held.len()];
         let mut data = Self { path, file, origin: Origin { form: FORM, ..manifest.origin }, length: 0, ranges };
@@ -293,7 +293,7 @@ impl Data {
         }
     }
 
-    /// Reads every record, as far as they are whole, and notes where they are.
+    /// Indexes the records, up to the first incomplete or corrupt one.
     fn read_through(&mut self) -> Result<Option<Origin>, Break> {
         let mut reader = BufReader::with_capacity(1 << 20, self.file.try_clone().map_err(Break::Disk)?);
         let end = file_length(&self.file).map_err(Break::Disk)?;
@@ -304,7 +304,7 @@ impl Data {
             let unknown = |error: codec::CodecError| Break::Damage(format!("{place}: {error}"));
             if origin.is_none() {
                 origin = Some(codec::decode::<Origin>(&payload).map_err(unknown)?);
-                // Of another mesh nothing more has to be known.
+                // The file belongs to another mesh, so its records are irrelevant.
                 if origin != Some(self.origin) {
                     return Ok(origin);
                 }
@@ -344,17 +344,17 @@ impl Data {
         self.ranges.resize_with(total, Kept::default);
     }
 
-    /// How many bytes there are.
+    /// The length of the file in bytes.
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// How far the copy of a range has come; none before it has begun.
+    /// How far a range has been copied. `None` before its first record.
     pub fn place(&self, range: RangeId) -> Option<&Place> {
         self.ranges[usize::from(range.0)].place.as_ref()
     }
 
-    /// Adds what a range was told.
+    /// Appends a range's reply to `MESH FOLLOW`.
     ///
     /// # Errors
     /// When it cannot be written.
@@ -380,10 +380,10 @@ impl Data {
         Ok(())
     }
 
-    /// What the copy of a range holds, as far as it has come.
+    /// Loads what has been copied of a range so far.
     ///
     /// # Errors
-    /// When it cannot be read, or not as it was written.
+    /// When a record is unreadable or corrupt.
     pub fn read(&self, range: RangeId) -> Result<Keyspace, FolderError> {
         let mut keyspace = Keyspace::new();
         for (at, length) in &self.ranges[usize::from(range.0)].records {
@@ -398,10 +398,10 @@ impl Data {
         Ok(keyspace)
     }
 
-    /// The same of a whole backup, which has to hold what its manifest says.
+    /// Loads a range of a complete backup, and checks it against the manifest.
     ///
     /// # Errors
-    /// When it does not.
+    /// When the range is unreadable or differs from the manifest.
     pub fn read_cut(&self, range: RangeId, manifest: &Manifest) -> Result<Keyspace, FolderError> {
         let keyspace = self.read(range)?;
         let cut = manifest.ranges_held[usize::from(range.0)];
@@ -412,7 +412,7 @@ impl Data {
         Ok(keyspace)
     }
 
-    /// Closes the backup with a manifest, when everything else is stable.
+    /// Completes the backup: syncs the data file, then writes the manifest.
     ///
     /// # Errors
     /// When it cannot be read or written.
@@ -482,12 +482,12 @@ fn check(head: &[u8], payload: &[u8], at: u64) -> Result<(), String> {
     if is_good { Ok(()) } else { Err(format!("at byte {at}: checksum mismatch")) }
 }
 
-/// XXH3 (Collet) of a record, and of where it stands: one that is found elsewhere is as bad as one that was changed.
+/// The XXH3 hash of a record and its offset. Covering the offset detects a misplaced record as well as a modified one.
 fn checksum(payload: &[u8], at: u64) -> u64 {
     XxHash3_64::oneshot_with_seed(at, payload)
 }
 
-/// For a file that others of this machine may not read: it holds what clients wrote.
+/// Options for a file that other users cannot read, because it holds client data.
 pub fn private() -> OpenOptions {
     let mut options = File::options();
     options.read(true).write(true).create(true).mode(files::PRIVATE);

@@ -10,7 +10,7 @@ use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_types::{Database, Slot};
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Debug)]
 pub enum Outcome {
     Done(Reply),
@@ -18,7 +18,7 @@ pub enum Outcome {
     NotApplied(ClientError),
     /// It may have been applied, or may still be.
     Uncertain(ClientError),
-    /// It was refused for good.
+    /// It was refused permanently.
     Refused(ClientError),
 }
 
@@ -32,14 +32,14 @@ pub struct Heads<'a> {
     pinned: BTreeMap<Database, String>,
     /// The connections that have selected `database`, by address.
     clients: BTreeMap<String, Client>,
-    /// Those of the other databases.
+    /// The connections that have selected other databases.
     idle_clients: BTreeMap<Database, BTreeMap<String, Client>>,
     /// When a command last had an unknown outcome.
     pub last_uncertain: Option<Instant>,
 }
 
 impl<'a> Heads<'a> {
-    /// If some node's cluster port cannot be reached from here, all commands go through `door`.
+    /// If some node's cluster port cannot be reached from here, all commands go through `connection`.
     pub fn new(door: &'a mut Door) -> Self {
         let (at, options) = (door.at().to_owned(), door.manners().clone());
         let addresses = cluster_addresses(&at, &options);

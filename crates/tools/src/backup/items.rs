@@ -15,7 +15,7 @@ use super::value::{EncodedValue, Key, Part, Value};
 use keyval_types::Database;
 use keyval_wire::codec;
 
-/// Read at a time, or as much again as there is of an item that is not whole.
+/// The minimum size of a read. For an incomplete item that is larger, each read doubles the buffer.
 const PORTION: usize = 1 << 20;
 
 /// CBOR's major type for arrays, in the top three bits of an item.
@@ -89,7 +89,7 @@ fn parse_item(item: &[u8]) -> Result<Part, String> {
     Ok(Part { key, number, count, database: scalars::database(database)? })
 }
 
-/// The keys of such items.
+/// Iterates over the entries of a CBOR sequence.
 pub struct Items<R> {
     input: R,
     text: Vec<u8>,

@@ -69,31 +69,31 @@ use keyval_os::clock::wall_ms;
 use keyval_os::output::{complain, say_to};
 use keyval_types::{MeshId, RangeId};
 
-/// How old a copy may be that an earlier call did not send: who calls again later wants a new one.
+/// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
 const FRESH: Duration = Duration::from_secs(3600);
 
 /// How long an export waits for the mesh to resolve an intent, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
 const INTENT_POLL: Duration = Duration::from_millis(2);
 
-/// Why it was not done.
+/// Why a backup, restore, export or import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The mesh is of no use.
+    /// The mesh is unreachable or refused a command.
     #[error(transparent)]
     Mesh(#[from] ClientError),
-    /// The folder is.
+    /// The backup directory cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// An answer that none of our nodes gives.
+    /// A node sent a reply that cannot be decoded.
     #[error("a node sent a reply that this version of keyval does not understand: {0}")]
     Odd(String),
-    /// Something always came between.
+    /// Every attempt at a consistent snapshot failed.
     #[error(
         "could not take a consistent snapshot of all ranges; check `keyval ctl status`. Run the command again to resume"
     )]
     NoCut,
-    /// Nobody serves a range, while others are served.
+    /// A range did not reply in time, although the mesh is reachable.
     #[error(
         "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
     )]
@@ -101,7 +101,7 @@ pub enum Failure {
     /// An intent has not been resolved in time.
     #[error("range {0} has waited a minute for the decision on a cross-range transaction; check `keyval ctl status`")]
     Undecided(RangeId),
-    /// More is written than can be copied.
+    /// Clients write faster than the ranges can be copied.
     #[error("copying restarted too often: writes overflow the ranges' backlogs faster than they can be copied")]
     TooBusy,
     /// Every attempt to stage a collection failed.
@@ -112,13 +112,13 @@ pub enum Failure {
         /// What ended the last attempt.
         why: String,
     },
-    /// Where a file or a line is wrong.
+    /// An argument, file or line is invalid.
     #[error("{0}")]
     Input(String),
     /// An import stopped part of the way through its file.
     #[error(transparent)]
     Import(#[from] ImportStopped),
-    /// An import of an RDB file did.
+    /// An import stopped part of the way through an RDB file.
     #[error(transparent)]
     RdbImport(Box<rdb::Stopped>),
 }
@@ -164,22 +164,22 @@ pub struct Arguments {
     json: bool,
 }
 
-/// Reads where a backup lies from a command line.
+/// The command-line parser for a backup's location.
 pub fn target() -> impl TypedValueParser<Value = Target> {
     PathBufValueParser::new().try_map(Target::of)
 }
 
-/// What came of it.
+/// The summary of a finished command.
 #[derive(Debug, Serialize)]
 struct Done {
-    /// When all of this was so, in milliseconds since 1970.
+    /// The time of the data, in Unix milliseconds.
     cut_ms: u64,
     #[serde(flatten)]
     sum: Sum,
     /// For how long clients' writes were paused.
     #[serde(skip_serializing_if = "Option::is_none")]
     paused_ms: Option<u64>,
-    /// How many keys were left out because their time had come.
+    /// How many keys were skipped because they had expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     over: Option<u64>,
 }
@@ -200,7 +200,7 @@ fn time(wall_ms: u64) -> impl std::fmt::Display {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(wall_ms))
 }
 
-/// A line on the standard error, where somebody may see it.
+/// A progress line on standard error, shown only on a terminal.
 struct Line(ProgressBar);
 
 impl Line {
@@ -327,7 +327,7 @@ pub(super) fn back_up(
     Ok(())
 }
 
-/// What a backup holds, and for how long clients' writes were paused for it, if they were.
+/// A backup's manifest, and how long client writes were paused for it, if they were.
 type Made = (Manifest, Option<Duration>);
 
 /// Copies all keys of a mesh into a folder.
@@ -339,13 +339,13 @@ fn copy(door: &mut Door, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Res
     Ok((data.finish(folder, cut.wall_ms, libraries)?, Some(cut.paused)))
 }
 
-/// The same into an object store, by way of a folder.
+/// Like [`copy`], but stages the backup in a local directory and uploads it to an object store.
 fn send(door: &mut Door, known: (MeshId, Ranges), place: &Place) -> Result<Made, Failure> {
     let objects = Objects::new(place)?;
     let mode = objects.check_writable()?;
     let folder = place.folder(known.0)?;
     let made = match copy(door, known, &folder) {
-        // An earlier call made it, and did not come to its end.
+        // An earlier run completed the local copy, but not the upload.
         Err(Failure::Folder(FolderError::Exists(_))) => match Data::open(&folder) {
             Ok((_, manifest)) if wall_ms().saturating_sub(manifest.cut_ms) < FRESH.as_millis() as u64 => {
                 complain(format_args!("uploading the backup taken at {}", time(manifest.cut_ms)));
@@ -370,7 +370,7 @@ fn remove(folder: &Path) -> Result<(), FolderError> {
     std::fs::remove_dir_all(folder).map_err(|error| FolderError::Io { path: folder.to_owned(), error })
 }
 
-/// `keyval ctl export`: every range as of an instant of its own.
+/// `keyval ctl export`. Each range is read at a different point in time.
 pub(super) fn export(
     at: &str,
     password: Option<&str>,
@@ -408,7 +408,7 @@ fn report_export(sum: &Sum, file: &Path, json: bool, output: &mut dyn Write) {
     }
 }
 
-/// Which mesh answers there, and its ranges.
+/// Fetches the id and the ranges of the mesh.
 fn known(door: &mut Door) -> Result<(MeshId, Ranges), Failure> {
     let status: Status = json(door, "STATUS")?;
     let mesh = status.mesh.as_ref().and_then(|mesh| u128::from_str_radix(mesh, 16).ok()).map(MeshId);

@@ -1,7 +1,7 @@
-//! A backup that lies in an object store, S3 or one that speaks like it: what is in a folder otherwise, the manifest sent last again.
+//! Backups in S3 or a compatible object store. They have the same files as in a directory, and the manifest is uploaded last.
 //!
-//! Nothing can be added to an object. So a backup is made in a folder of this machine first, where it goes on when it was interrupted
-//! and is read through before it is sent. One that is to be restored is fetched into a file that has no name, and so leaves nothing.
+//! Objects cannot be appended to. So a backup is first made in a local directory, where it can be resumed and is verified before the
+//! upload. A restore downloads into an unnamed temporary file, which leaves nothing behind.
 
 use std::env;
 use std::fs::{self, DirBuilder, File};
@@ -26,17 +26,17 @@ use keyval_os::output::complain;
 use keyval_types::MeshId;
 
 const SCHEME: &str = "s3://";
-/// Bytes that are sent or fetched at a time. A store takes 10,000 parts of one object, so those of a large one are larger.
+/// The bytes in one part of an upload or download. S3 allows 10,000 parts per object, so a large upload uses larger parts.
 const PART: u64 = 8 << 20;
 const PARTS: u64 = 9_000;
-/// Parts on their way at a time.
+/// The number of parts that are uploaded concurrently.
 const AT_ONCE: usize = 4;
-/// How long a request may take: for a part on a slow line, and for a store that puts thousands of them together.
+/// The request timeout. It must cover one part on a slow link, and the store's assembly of thousands of parts.
 const PATIENCE: &str = "5m";
 /// Retries when fetching credentials and on first contact, where a failure usually means a wrong configuration.
 const QUICK_RETRIES: usize = 3;
 
-/// Where a backup lies.
+/// The location of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
     /// In a folder.
@@ -45,7 +45,7 @@ pub enum Target {
     Objects(Place),
 }
 
-/// Where in a store.
+/// The bucket and name of a backup in an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     bucket: String,
@@ -53,10 +53,10 @@ pub struct Place {
 }
 
 impl Target {
-    /// As somebody writes it: a path, or `s3://BUCKET/NAME`.
+    /// Parses a path or `s3://BUCKET/NAME`.
     ///
     /// # Errors
-    /// When it looks like the address of something else.
+    /// When the text is a URL of another kind, or lacks the bucket or name.
     pub fn of(path: PathBuf) -> Result<Self, String> {
         let Some(text) = path.to_str().filter(|text| text.contains("://")) else { return Ok(Self::Folder(path)) };
         let place = text.strip_prefix(SCHEME).and_then(|place| place.split_once('/'));
@@ -82,11 +82,11 @@ impl Place {
         self.prefixes().swap_remove(0).join(file)
     }
 
-    /// A folder for a backup of this mesh that is on its way there. It is this user's alone: whoever else could write there might lay a link
-    /// to one of his files.
+    /// The local staging directory for a backup of this mesh. It is private, because another user with write access could plant a
+    /// symlink to one of this user's files.
     ///
     /// # Errors
-    /// When there is another one of that name, or none can be made.
+    /// When the directory exists but is not private, or cannot be created.
     pub fn folder(&self, mesh: MeshId) -> Result<PathBuf, FolderError> {
         let name = XxHash3_64::oneshot(format!("{self} {mesh:?}").as_bytes());
         let path = temporary_folder().join(format!("keyval-backup-{name:016x}"));
@@ -111,7 +111,7 @@ impl std::fmt::Display for Place {
     }
 }
 
-/// The store of a place.
+/// A client for the object store that holds a backup.
 pub struct Objects {
     store: AmazonS3,
     place: Place,
@@ -124,7 +124,7 @@ impl Objects {
     /// # Errors
     /// When the AWS configuration is unusable, there are no credentials, or no connection can be made.
     pub fn new(place: &Place) -> Result<Self, Failure> {
-        // The library below encrypts with what the process has chosen; it may have done so before.
+        // The HTTP client uses the process-wide TLS provider, which may already be installed.
         #[expect(deprecated, reason = "the other one takes minutes to build: docs/decisions/0002-dependencies.md")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let variables = Variables::of_process();
@@ -143,7 +143,7 @@ impl Objects {
         Ok(Self { store: store.map_err(|error| failure(place, &error))?, place: place.clone(), runtime })
     }
 
-    /// None: there is no such object.
+    /// Runs a request to completion. Returns `None` if the object does not exist.
     fn ask<T>(&self, question: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Failure> {
         match self.runtime.block_on(question) {
             Ok(answer) => Ok(Some(answer)),
@@ -198,10 +198,10 @@ impl Objects {
         self.store.get(name).await?.bytes().await
     }
 
-    /// Sends the whole backup of a folder, and says how much is on its way.
+    /// Uploads the complete backup in a directory, and reports progress.
     ///
     /// # Errors
-    /// When not all of it has come there. Then the store has no backup.
+    /// When the upload fails. The store then has no backup.
     pub fn send(
         &self,
         folder: &Path,
@@ -229,7 +229,7 @@ impl Objects {
                 let read = (&file).take(part).read_to_end(&mut bytes).map_err(unread);
                 let ready = read.and(upload.wait_for_capacity(AT_ONCE).await.map_err(lost));
                 if let Err(failure) = ready {
-                    // What has come there would be paid for until somebody looked for it.
+                    // Abort the upload, or its parts would be billed until someone deletes them.
                     let _ = upload.abort().await;
                     return Err(failure);
                 }
@@ -247,10 +247,10 @@ impl Objects {
         })
     }
 
-    /// Fetches a whole backup, and says how much is there.
+    /// Downloads a complete backup, and reports progress.
     ///
     /// # Errors
-    /// When there is none, or it is not what was sent.
+    /// When the backup is missing or corrupt.
     pub fn fetch(&self, told: impl Fn(u64, u64)) -> Result<(Data, Manifest), Failure> {
         let (prefix, text) = self.find_manifest()?;
         let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
@@ -268,7 +268,7 @@ impl Objects {
     }
 }
 
-/// A file that is gone when it is closed.
+/// A temporary file that is deleted when it is closed.
 fn nameless() -> Result<File, FolderError> {
     let path = temporary_folder().join(format!("keyval-restore-{}", std::process::id()));
     let made = folder::private().create_new(true).open(&path);

@@ -1,4 +1,4 @@
-//! Keys on their way to a file, for people and for programs: what `ctl export` and `dump --keys` write.
+//! Writes keys as JSON Lines or CBOR, for `keyval ctl export` and `keyval dump --keys`.
 
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -17,12 +17,12 @@ pub struct Outlet<'a> {
     file: &'a Path,
     cbor: bool,
     out: BufWriter<Box<dyn Write + 'a>>,
-    /// What it has by now.
+    /// The totals of the keys written so far.
     pub sum: Sum,
 }
 
 impl<'a> Outlet<'a> {
-    /// To this file, or to `output` where it is called `-`: a line of JSON a key, or an item of CBOR.
+    /// Writes to the file, or to `output` if its name is `-`. The format is JSON Lines or a CBOR sequence.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -63,7 +63,7 @@ impl<'a> Outlet<'a> {
         written.map_err(|error| unwritten(self.file, &error))
     }
 
-    /// Nothing more comes. Gives what was written.
+    /// Finishes the file, and returns the totals of what was written.
     ///
     /// # Errors
     /// When the file cannot be written.

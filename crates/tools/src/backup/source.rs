@@ -37,7 +37,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// `mesh` selects a mesh in a database. `door` leads to the mesh that is restored into.
+    /// `mesh` selects a mesh in a database. `connection` leads to the mesh that is restored into.
     pub fn open(location: &Location, mesh: Option<&str>, door: &mut Door) -> Result<Self, Failure> {
         let (data, manifest) = match location {
             Location::Database(url) => return LostMesh::open(&url.0, mesh, known(door)?.0).map(Self::Database),

@@ -29,7 +29,7 @@ pub struct Writer<'a> {
     queued_bytes: usize,
     /// Keys that were written.
     pub written: u64,
-    /// The same by the name of their type.
+    /// The written keys, counted by type name.
     pub written_by_type: BTreeMap<&'static str, u64>,
     /// Keys that were skipped because they, or all their fields, had expired.
     pub expired: u64,

@@ -1,4 +1,4 @@
-//! `keyval ctl verify --archive`: each node reads its own archive through, all at the same time, and says what it found.
+//! `keyval ctl verify --archive`: has all nodes read their whole archives in parallel, and reports any corruption.
 
 use std::thread;
 
@@ -9,19 +9,19 @@ use keyval_client::{Client, ClientError};
 use keyval_messages::status::{ArchiveChecked, Nodes};
 use keyval_os::output::table;
 
-/// What one node said.
+/// One node's result.
 #[derive(Debug, Serialize)]
 pub(super) struct Checked {
     name: String,
     #[serde(flatten)]
     found: Option<ArchiveChecked>,
-    /// Why nothing is known of it.
+    /// Why the node gave no result.
     #[serde(skip_serializing_if = "Option::is_none")]
     silent: Option<String>,
 }
 
 impl Checked {
-    /// Whether nothing is wrong with it.
+    /// Whether the node replied and found no corruption.
     pub(super) fn is_well(&self) -> bool {
         self.found.as_ref().is_some_and(|found| found.damaged.is_empty())
     }
@@ -30,7 +30,7 @@ impl Checked {
 /// Asks all nodes that hold data.
 ///
 /// # Errors
-/// When the node that is asked for the roster does not tell it.
+/// When the roster cannot be fetched.
 pub(super) fn check(client: &mut Client, password: Option<&str>) -> Result<Vec<Checked>, ClientError> {
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
     let drones = roster.nodes.iter().filter(|node| node.role == "drone");
@@ -46,7 +46,7 @@ pub(super) fn check(client: &mut Client, password: Option<&str>) -> Result<Vec<C
     }))
 }
 
-/// For people.
+/// Formats the results for a terminal.
 pub(super) fn render(nodes: &[Checked]) -> String {
     let mut rows = vec![["node", "ranges", "bytes", "archive"].map(str::to_owned).to_vec()];
     for node in nodes {

@@ -1,7 +1,7 @@
-//! `keyval ctl`: asks a running mesh, or orders it to do something.
+//! `keyval ctl`: inspects and administers a running mesh.
 //!
-//! A thin client of the `MESH ...` commands at any node's plain door: what it prints, any Redis client can ask for. Here is how
-//! people read the answers (`render`), and the code with which it ends: 1 where something is wrong.
+//! This is a thin client of the `MESH ...` commands on any node's client port, so any Redis client can get the same information.
+//! `render` formats the replies. The exit code is 1 if something is wrong.
 
 mod archives;
 mod confirm;
@@ -27,13 +27,13 @@ use keyval_client::{Client, ClientError, TlsArguments};
 use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
 use keyval_os::output::{complain, say, say_to};
 
-/// Longer than any order takes to reach the commander and to be agreed.
+/// The reply timeout: longer than any order takes to reach the commander and be committed.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Longer than it takes to read a mesh of any size through; a node that cannot compare says so long before.
+/// The timeout for verification: enough to read a mesh of any size. A node that cannot verify reports that much sooner.
 const COMPARING: Duration = Duration::from_secs(3600);
 
-/// Between two looks of a watcher.
+/// The pause between two polls.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// Arguments of `keyval ctl`.
@@ -259,7 +259,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Whether nothing is wrong.
+/// Runs the subcommand, and returns whether nothing is wrong.
 fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
@@ -344,7 +344,7 @@ struct Asked<'a> {
 }
 
 impl Asked<'_> {
-    /// Asks, prints the answer as wished, and says whether it is a good one.
+    /// Sends a command, prints the reply as text or JSON, and returns whether the reply is healthy.
     fn tell<T: DeserializeOwned + Serialize>(
         &mut self,
         words: &[&str],
@@ -356,13 +356,13 @@ impl Asked<'_> {
         Ok(is_well(&answer))
     }
 
-    /// Gives an order, or asks what would come of it.
+    /// Sends an administrative `MESH` command, optionally as a dry run.
     fn order(&mut self, words: &[&str], dry_run: bool) -> Result<bool, ClientError> {
         let words: Vec<&str> = ["MESH"].iter().chain(words).copied().chain(dry_run.then_some("DRYRUN")).collect();
         self.tell(&words, render::done, |_: &OrderDone| true)
     }
 
-    /// Asks again and again. The node holds the answer until something happens.
+    /// Prints events by long polling: the node delays its reply until there is a new event.
     fn watch(&mut self, mut after: u64, once: bool) -> Result<bool, ClientError> {
         loop {
             let asked = Instant::now();
@@ -377,7 +377,7 @@ impl Asked<'_> {
             if once {
                 return Ok(true);
             }
-            // One that does not hold it is not to be asked as fast as it can answer.
+            // Avoid a busy loop if the node replies immediately without events.
             if watched.events.is_empty() && asked.elapsed() < LOOK {
                 thread::sleep(LOOK); // between looks
             }
@@ -397,7 +397,7 @@ mod tests {
     use super::*;
     use keyval_messages::status::{NodeCounts, NodeName, RangeCounts};
 
-    /// A door that gives one answer to whatever is said, for one connection; what was said comes back.
+    /// A fake node that accepts one connection and gives every command the same reply. Returns what it received.
     fn door(answer: &'static str) -> (String, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap().to_string();
@@ -452,7 +452,7 @@ mod tests {
     fn the_code_says_whether_something_is_wrong() {
         assert!(order(Verb::Status, status(true, false)).0.unwrap());
         assert!(!order(Verb::Status, status(false, true)).0.unwrap());
-        // Health is about the node alone.
+        // `health` checks only the node, not the mesh.
         assert!(order(Verb::Health, status(false, true)).0.unwrap());
         assert!(!order(Verb::Health, status(true, false)).0.unwrap());
     }

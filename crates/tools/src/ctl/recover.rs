@@ -1,5 +1,5 @@
-//! `keyval ctl recover`: the way out when most voters are lost for good, with their data directories: what those who are left know of the
-//! mesh, and one of them that goes on with it.
+//! `keyval ctl recover`: restores a commander after most voters and their data directories are permanently lost. It lists the
+//! survivors' dictionary versions, and has one survivor take over with its version.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,13 +11,13 @@ use keyval_client::{Client, ClientError};
 use keyval_messages::status::{NodeStatus, Nodes, OrderDone, Status};
 use keyval_os::output::table;
 
-/// How long a node may take to say how it is.
+/// How long a node may take to report its status.
 const ANSWER: Duration = Duration::from_secs(3);
 
-/// Between two orders to take over.
+/// The pause before the order to take over is repeated.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// A node of the roster, and what it knows.
+/// A node of the roster, and the state that it reports.
 #[derive(Debug, Serialize)]
 pub(super) struct Survivor {
     name: String,
@@ -26,9 +26,9 @@ pub(super) struct Survivor {
     /// Its dictionary's version, and the newest term it knows.
     version: Option<u64>,
     term: Option<u64>,
-    /// Whom it takes for the commander.
+    /// The node that it believes to be the commander.
     commander: Option<String>,
-    /// Why nothing is known of it: it is taken for lost.
+    /// Why the node did not reply. Such a node is considered lost.
     silent: Option<String>,
 }
 
@@ -51,10 +51,10 @@ impl Survivor {
     }
 }
 
-/// Asks all whom a node knows, at the same time.
+/// Queries all nodes in one node's roster, in parallel.
 ///
 /// # Errors
-/// When that node does not tell its roster.
+/// When the roster cannot be fetched.
 pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Survivor>, ClientError> {
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
     let ask = |door: &str| Client::connect(door, password, ANSWER)?.json::<Status>(&["MESH", "STATUS"]);
@@ -65,10 +65,10 @@ pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Su
     }))
 }
 
-/// Has a node that knows this version go on with it, and takes all who are silent off the roster.
+/// Has a node with this dictionary version take over, and drops the nodes that do not reply from the roster.
 ///
 /// # Errors
-/// When nobody knows that version, or somebody a newer one, when somebody commands, or when the node does not take over.
+/// When no node has that version, a node has a newer one, a commander exists, or the node does not take over.
 pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&str>) -> Result<OrderDone, ClientError> {
     let survivors = list(client, password)?;
     let refused = |why: String| Err(ClientError::Refused(why));
@@ -96,10 +96,10 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
                 chosen.name
             ));
         }
-        // Said again: it does so only once nobody has commanded for a while.
+        // The order is repeated, because the node obeys only after there has been no commander for a while.
         match door.json(&["MESH", "TAKEOVER", &version.to_string()]) {
             Ok(said) => done = said,
-            // Its version is another once it has taken over, a moment before it commands.
+            // Taking over changes the node's version shortly before it becomes the commander.
             Err(ClientError::Refused(_)) if !done.lines.is_empty() => {}
             Err(error) => return Err(error),
         }
@@ -111,7 +111,7 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
     Ok(done)
 }
 
-/// The new commander first has to miss a node itself.
+/// Drops a lost node, retrying until the new commander has itself noticed that the node is down.
 fn drop_lost(commander: &mut Client, lost: &Survivor) -> Result<Vec<String>, ClientError> {
     let begun = Instant::now();
     loop {
@@ -123,7 +123,7 @@ fn drop_lost(commander: &mut Client, lost: &Survivor) -> Result<Vec<String>, Cli
     }
 }
 
-/// For people.
+/// Formats the survivors for a terminal.
 pub(super) fn render(survivors: &[Survivor]) -> String {
     let mut rows = vec![["node", "version", "term", ""].map(str::to_owned).to_vec()];
     let number = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());

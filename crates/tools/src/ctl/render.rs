@@ -1,4 +1,4 @@
-//! Answers of the mesh as people read them.
+//! Formats the mesh's replies for a terminal.
 
 use std::time::{Duration, SystemTime};
 
@@ -73,7 +73,7 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
     }
 }
 
-/// What speaks against starting another node anew: all that is wrong, and all that is under way. What will always be so is not.
+/// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.
 pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
         let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
@@ -181,7 +181,7 @@ pub(super) fn location(location: &Location) -> String {
     )
 }
 
-/// `keyval ctl verify`: all copies of a range that was asked for; of all ranges, those that are not in order.
+/// `keyval ctl verify`. Lists every replica if one range was requested, and otherwise only the ranges with a problem.
 pub(super) fn verification(verification: &Verification, all: bool) -> String {
     let told: Vec<&RangeCompared> = verification.ranges.iter().filter(|range| !all || !range.well).collect();
     let mut lines = Vec::new();
@@ -241,7 +241,7 @@ pub(super) fn event(event: &EventStatus) -> String {
     format!("{when}  term {}  version {}  {}: {}{local}", event.term, event.version, event.kind, event.text)
 }
 
-/// What an order came to.
+/// The result of an administrative command.
 pub(super) fn done(done: &OrderDone) -> String {
     if done.lines.is_empty() { "done".to_owned() } else { done.lines.join("\n") }
 }

@@ -1,10 +1,10 @@
-//! Where the changes of large appends lie: in a file beside the store, each append's in one stretch.
+//! The annex: a value log outside redb, which holds the changes of each large append in one contiguous extent.
 //!
-//! Most of them are never read: they are overtaken before anybody folds them. In the store each would be copied from page to page, and
-//! read once more to be deleted. Here it costs one write. (Values apart from their index, as in WiscKey: Lu et al., FAST 2016.)
+//! Most of these changes are superseded before compaction and never read. In redb they would be copied between pages, and read again
+//! to be deleted. Here they cost one write. (Values are separated from their index, as in WiscKey: Lu et al., FAST 2016.)
 //!
-//! The store alone says what counts. A stretch is stable before the transaction whose news name it, and is free after the one that deletes
-//! these. So the file needs no order, no end and no repair: what no news name is free, whatever stands there.
+//! redb alone decides which extents are live. An extent is synced before the transaction that refers to it, and is free after the
+//! transaction that deletes the reference. So the file needs no ordering, end marker or recovery: whatever is unreferenced is free.
 
 use std::io;
 use std::ops::Range;
@@ -15,37 +15,37 @@ use redb::StorageBackend;
 use super::super::piece::Place;
 use super::held::{SHEET_BITS, append_of, first_sheet};
 
-/// Stretches begin here or there, so that writing one touches no page of the disk that has another.
+/// Extents are aligned to this many bytes, so that writing one never touches a disk page of another.
 pub const BLOCK: u64 = 16 << 10;
 
-/// Set in the number of a sheet that lies here. The bits below it say at which block: so the file has 128 GiB at most.
+/// This bit in a segment number marks a segment in the annex. The lower bits are its block index, which limits the file to 128 GiB.
 const HERE: u64 = 1 << (SHEET_BITS - 1);
 
-/// The file, and what of it is in use.
+/// The annex file and its allocation map.
 #[derive(Debug)]
 pub struct Annex {
     file: Arc<dyn StorageBackend>,
-    /// Which bytes belong to which append, in the order of the file.
+    /// The byte ranges in use, each with the number of its append, sorted by offset.
     stretches: Vec<(Range<u64>, u64)>,
 }
 
-/// At which byte of the file a sheet begins; none for one that the store has.
+/// The byte offset of a segment in the annex, or `None` if the segment is stored in redb.
 pub fn start_of(sheet: u64) -> Option<u64> {
     (sheet & HERE != 0).then_some(sheet % HERE * BLOCK)
 }
 
 impl Annex {
-    /// One of which nothing is in use until it is told so.
+    /// Starts with the whole file free. [`Self::mark_used`] registers the live extents.
     pub fn new(file: Arc<dyn StorageBackend>) -> Self {
         Self { file, stretches: Vec::new() }
     }
 
-    /// For who reads.
+    /// A handle to the file, for readers.
     pub fn file(&self) -> Arc<dyn StorageBackend> {
         self.file.clone()
     }
 
-    /// The number for a sheet of this append: by the first place where so many bytes are free. None: it cannot lie here.
+    /// Finds the first gap of `bytes` bytes, and returns the segment number that addresses it. `None` if the annex cannot hold them.
     pub fn find_room(&self, append: u64, bytes: usize) -> Option<u64> {
         let (bytes, mut start) = (u64::from(u32::try_from(bytes).ok()?), 0);
         for (stretch, _) in &self.stretches {
@@ -57,8 +57,8 @@ impl Annex {
         (start / BLOCK < HERE).then_some(first_sheet(append) + HERE + start / BLOCK)
     }
 
-    /// Writes a sheet for which room was found, and pads it: of half a page the system would read the other half first. It is stable when
-    /// this returns.
+    /// Writes and syncs a segment at the place that [`Self::find_room`] chose. Pads it to whole blocks, because the kernel would
+    /// otherwise read a partly written page first.
     pub fn write(&self, sheet: u64, text: &mut Vec<u8>) -> io::Result<()> {
         let start = start_of(sheet).expect("room was found for it");
         text.resize(text.len().next_multiple_of(BLOCK as usize), 0);
@@ -70,7 +70,7 @@ impl Annex {
         self.file.sync_data()
     }
 
-    /// The store has the news of an append whose last piece is this.
+    /// Marks the extent of a committed append as used, given the append's last piece.
     pub fn hold(&mut self, last: Place) {
         let Some(start) = start_of(last.sheet) else { return };
         let place = self.stretches.partition_point(|(stretch, _)| stretch.start < start);
@@ -78,17 +78,17 @@ impl Annex {
         self.stretches.insert(place, (start..end, append_of(last.sheet)));
     }
 
-    /// The store has the news of this append no more.
+    /// Frees the extent of an append that was deleted from redb.
     pub fn free(&mut self, append: u64) {
         self.stretches.retain(|(_, of)| *of != append);
     }
 
-    /// Whether the file reaches as far as it is in use.
+    /// Whether the file is long enough to contain all extents in use.
     pub fn is_whole(&self) -> io::Result<bool> {
         Ok(self.end() <= self.file.len()?)
     }
 
-    /// Gives back to the system what is free at its end.
+    /// Truncates the free space at the end of the file.
     pub fn shorten(&self) -> io::Result<()> {
         let end = self.end().next_multiple_of(BLOCK);
         if end < self.file.len()? { self.file.set_len(end) } else { Ok(()) }

@@ -1,4 +1,4 @@
-//! The files beside the store, on a real disk. They have no lock of their own: who has opened the store has them to itself.
+//! File access for the write-ahead log and the annex. These files need no lock, because the lock on the redb file covers them.
 
 use std::fs::File;
 use std::io;
@@ -8,19 +8,19 @@ use std::path::Path;
 use redb::StorageBackend;
 use rustix::fs::OFlags;
 
-/// What goes past the system's cache begins at a multiple of this in memory.
+/// The memory alignment that direct I/O requires.
 const ALIGNMENT: usize = 4 << 10;
 
-/// One of them.
+/// A file next to the redb file.
 #[derive(Debug)]
 pub struct Beside {
     file: File,
-    /// The same, past the system's cache.
+    /// The same file opened with `O_DIRECT`, for writes.
     direct: Option<File>,
 }
 
 impl Beside {
-    /// Opens it, or makes it.
+    /// Opens or creates the file.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
         Ok(Self { file, direct: None })
@@ -31,8 +31,8 @@ impl Beside {
         Ok(Self { file: File::open(path)?, direct: None })
     }
 
-    /// Like [`Beside::open`], for a file that is synced after each few blocks, and hardly ever read: the system's cache would be a detour. Where the file
-    /// system knows no other way, that is taken all the same.
+    /// Like [`Beside::open`], but writes bypass the page cache, which only slows a file that is synced every few blocks and rarely
+    /// read. Falls back to buffered writes if the file system lacks direct I/O.
     pub fn open_direct(path: &Path) -> io::Result<Self> {
         let cached = Self::open(path)?;
         let direct = File::options().write(true).custom_flags(OFlags::DIRECT.bits() as i32).open(path).ok();
@@ -64,7 +64,7 @@ impl StorageBackend for Beside {
             aligned.resize(start, 0);
             aligned.extend_from_slice(data);
             match direct.write_all_at(&aligned[start..], offset) {
-                // The blocks of this disk are larger.
+                // This disk needs a larger alignment, so fall back to a buffered write.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
                 written => return written,
             }

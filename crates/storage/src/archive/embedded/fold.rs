@@ -1,8 +1,8 @@
-//! Folding: what was appended of a range goes into its base, and takes no room of its own any more.
+//! Compaction of one range: merges its logged changes (the tail) into its sorted run (the base), so that the log can be freed.
 //!
-//! The tail is read first, and the newest that it says of each key is sorted as the base is. Then the old base is read in its order and
-//! written again with that in its place, as one merges sorted lists. So memory is bounded by what is folded of the tail, and any step can be
-//! the last for now. Nothing that is held changes until the whole new base is on disk.
+//! The tail is read first and sorted in the order of the base. The old base is then streamed and merged with the newest change of each
+//! key. So memory is bounded by the part of the tail being compacted, and the work can pause after any step. The range's stored state
+//! does not change until the whole new base is on disk.
 
 use bytes::Bytes;
 
@@ -16,29 +16,31 @@ use keyval_messages::chain::{Change, Value};
 use keyval_messages::changes::Reader;
 use keyval_types::RangeId;
 
-/// A fold under way.
+/// A compaction in progress.
 #[derive(Debug)]
 pub struct Fold {
     pub range: RangeId,
-    /// What it began with.
+    /// The range's base when the compaction started.
     old: Base,
+    /// The pieces of the tail that are being compacted.
     tail: Vec<Place>,
-    /// How much of the tail is read.
+    /// How many pieces of `tail` have been read.
     read: usize,
+    /// The changes read from the tail.
     heard: Heard,
     /// The next piece of the old base.
     next: u64,
-    /// The hash that the old base has come to.
+    /// The key hash that the merge has reached in the old base.
     hash: u64,
-    /// What the tail says of keys with this hash, in their order.
+    /// The tail's net effect on the keys with that hash, sorted by key.
     at_hand: Vec<(RecordKey, Newest)>,
-    /// The new base up to here.
+    /// The part of the new base that is written so far.
     pub new: Base,
     sheets: Sheets,
 }
 
 impl Fold {
-    /// Begins with the range as it is.
+    /// Starts a compaction of the range's current state.
     pub fn new(range: RangeId, held: &Held, sizes: &Sizes) -> Self {
         let (old, new) = (held.base, Base::before(held.base.end));
         let mut sheets = Sheets::new(old.end, sizes.piece);
@@ -53,16 +55,16 @@ impl Fold {
         self.tail.len()
     }
 
-    /// Whether this is still what the range is made of. Not so once it has begun anew.
+    /// Whether the compaction's inputs are still current. They are not once the range has been reset.
     pub fn is_of(&self, held: &Held) -> bool {
         self.old == held.base && held.tail.starts_with(&self.tail)
     }
 
-    /// Goes on until the budget of bytes is used up. Says whether the new base is complete.
+    /// Continues until `budget` bytes are processed. Returns whether the new base is complete.
     pub fn step(&mut self, reading: &Reading, budget: &mut usize) -> Result<bool, Fault> {
         while *budget > 0 {
             if self.old.is_old && self.next < self.old.end {
-                // It has another order: so it is heard as if it had been appended first.
+                // A base of the legacy format is not sorted by hash, so it is treated as the start of the tail.
                 spend(budget, self.hear(reading.base(self.range, self.next)?)?);
                 self.next += 1;
             } else if let Some(place) = self.tail.get(self.read).copied() {
@@ -90,21 +92,21 @@ impl Fold {
         Ok(false)
     }
 
-    /// What is written since the last time, to be put into the store.
+    /// Takes the pieces produced since the last call, for the caller to store.
     pub fn take(&mut self) -> Vec<(u64, Vec<u8>)> {
         let pieces = self.sheets.take_full();
         self.new.bytes += pieces.iter().map(|(_, piece)| piece.len() as u64).sum::<u64>();
         pieces
     }
 
-    /// Gives how much it was.
+    /// Adds encoded changes to those to be merged, and returns their size in bytes.
     fn hear(&mut self, text: Bytes) -> Result<usize, Fault> {
         let length = text.len();
         self.heard.hear(text).ok_or_else(|| self.strange())?;
         Ok(length)
     }
 
-    /// A piece of the old base, with what the tail says of its keys, and of those that belong between them.
+    /// Merges one piece of the old base with the tail's changes to its keys and to new keys between them.
     fn merge(&mut self, text: &Bytes) -> Result<(), Fault> {
         let mut reader = Reader::new(&text[..]);
         while !reader.is_at_end() {
@@ -127,7 +129,7 @@ impl Fold {
         Ok(())
     }
 
-    /// Writes what is said of keys before this hash, and takes what is said of those that have it.
+    /// Writes the tail's keys that sort before `hash`, and makes those with exactly this hash pending.
     fn go_to(&mut self, hash: u64) {
         while self.hash < hash {
             self.write_at_hand();
@@ -141,7 +143,7 @@ impl Fold {
         }
     }
 
-    /// What the tail says of this key, which is not written once more then.
+    /// Takes the pending change of this key, so that it is not written a second time.
     fn take_at_hand(&mut self, key: &[u8], is_element: bool) -> Option<(Bytes, Newest)> {
         let place = self
             .at_hand
@@ -151,7 +153,7 @@ impl Fold {
         Some((key.bytes.clone(), std::mem::replace(newest, Newest::Gone)))
     }
 
-    /// Keys that the old base does not have. Gives how much that is.
+    /// Writes the pending keys, which the old base does not have. Returns their size in bytes.
     fn write_at_hand(&mut self) -> usize {
         let mut bytes = 0;
         for (key, newest) in self.at_hand.drain(..) {
@@ -170,6 +172,6 @@ impl Fold {
 }
 
 fn spend(budget: &mut usize, bytes: usize) {
-    // What is read costs something even where it holds nothing.
+    // The fixed overhead makes empty pieces count against the budget too.
     *budget = budget.saturating_sub(bytes + 64);
 }

@@ -1,7 +1,7 @@
-//! What is known of the copies in the store: read once at the start, kept in memory from then on, and small.
+//! The catalog: a small in-memory index of where each range's data is stored, rebuilt when the archive is opened.
 //!
-//! Each append has *news* beside its sheets: for every record what its copy is from then on, and where its changes are. What a
-//! copy was when it was last folded stands in an entry of its own; the news since then, heard again in order, give what it is now.
+//! Every append stores a header with one [`RangeUpdate`] per range: the copy's new metadata and the location of its changes. Each
+//! compaction stores the range's state in the `entries` table. Replaying the later headers on top of that gives the current state.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, RangeInclusive};
@@ -14,45 +14,45 @@ use keyval_messages::archive::Archived;
 use keyval_messages::changes::{Reader, put_number};
 use keyval_types::{Epoch, Generation, RangeId, Sequence, Stamp};
 
-/// How long the log becomes, in times of all copies.
+/// The log may grow to this multiple of the total size of all copies.
 const LOG_TO_COPIES: u64 = 4;
 
-/// How many times as long tails become while clients are busy, and a log that is not worth folding: who folds reads once more what was just
-/// written, most of it for nothing where the same keys are written again and again.
+/// Multiplies the compaction thresholds while clients are busy. Compaction rereads what was just written, which is mostly wasted
+/// when the same keys are overwritten repeatedly.
 const WHILE_BUSY: u64 = 4;
 
-/// How many bits of a sheet's number say which it is in its append.
+/// The number of low bits in a segment number that index the segment within its append.
 pub const SHEET_BITS: u32 = 24;
 
-/// The number of an append's first sheet.
+/// The number of an append's first segment.
 pub fn first_sheet(append: u64) -> u64 {
     append << SHEET_BITS
 }
 
-/// The numbers that sheets of an append may have.
+/// The segment numbers reserved for an append.
 pub fn sheets(append: u64) -> RangeInclusive<u64> {
     first_sheet(append)..=first_sheet(append + 1) - 1
 }
 
-/// To which append a sheet belongs.
+/// The append that a segment belongs to.
 pub fn append_of(sheet: u64) -> u64 {
     sheet >> SHEET_BITS
 }
 
-/// All that the numbers of pieces of one range's bases differ in.
+/// The mask of the bits that number a base's pieces. The higher bits hold the range.
 pub const BASE_NUMBERS: u64 = (1 << 48) - 1;
 
-/// The numbers that the pieces of a range's bases may have.
+/// The piece numbers reserved for a range's bases.
 pub fn bases(range: RangeId) -> RangeInclusive<u64> {
     let first = u64::from(range.0) << 48;
     first..=first | BASE_NUMBERS
 }
 
-/// What an append says of one range.
+/// The part of an append's header that describes one range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct News {
     pub range: RangeId,
-    /// Whether nothing of what was before counts any more.
+    /// Whether the append discards all earlier data of the range.
     pub anew: bool,
     pub fence: Epoch,
     pub copy: Option<Archived>,
@@ -60,62 +60,63 @@ pub struct News {
     pub pieces: Places,
 }
 
-/// What is held of a range.
+/// The stored state of one range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
-    /// Nothing is taken from an epoch below.
+    /// Records with a lower epoch are refused.
     pub fence: Epoch,
+    /// The copy's metadata, or `None` if the range was dropped.
     pub copy: Option<Archived>,
-    /// Everything up to some append, in the order of the keys.
+    /// The compacted data, up to and including the append `compacted_through`.
     pub base: Base,
-    /// The last append that base and entry contain.
+    /// The last append that the base and the range's row in the `entries` table reflect.
     pub folded: u64,
-    /// What was appended since.
+    /// The locations of the changes appended since, oldest first.
     pub tail: Vec<Place>,
     pub tail_bytes: u64,
-    /// How much of that was told when it began anew.
+    /// The part of `tail_bytes` that was written by the append that reset the range.
     pub begun_bytes: u64,
-    /// What is wrong with it, if that is known.
+    /// The description of the corruption, if the copy is known to be damaged.
     pub damage: Option<String>,
 }
 
-/// Pieces that have each key once, in the order of their hashes, with numbers without gaps.
+/// A range's sorted run: consecutively numbered pieces that hold each key once, ordered by key hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Base {
     pub first: u64,
-    /// Behind the last.
+    /// One past the number of the last piece.
     pub end: u64,
     pub bytes: u64,
-    /// Whether it was written before they were in that order.
+    /// Whether the base is of the legacy format, which is sorted by key instead of by hash.
     pub is_old: bool,
 }
 
 impl Base {
-    /// One without a piece, whose first will have this number.
+    /// An empty base whose first piece will have this number.
     pub fn before(first: u64) -> Self {
         Self { first, end: first, bytes: 0, is_old: false }
     }
 }
 
-/// An append whose sheets are still there.
+/// An append that is still in the log.
 #[derive(Clone, Copy, Debug, Default)]
 struct Append {
-    /// How many pieces somebody may still ask for.
+    /// The number of its pieces that some range's tail still refers to.
     needed: usize,
-    /// How much was appended before it.
+    /// The total bytes appended before it.
     before: u64,
 }
 
-/// Numbers of what can be deleted, if it is there.
+/// A span of obsolete redb keys to delete. Some of them may not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waste {
-    /// An append that is folded for all its ranges.
+    /// An append that no range needs any more.
     Log(RangeInclusive<u64>),
     /// Pieces of bases.
     Bases(RangeInclusive<u64>),
 }
 
-/// What is held of each range that was ever heard of. By their numbers, for each record looks for its own.
+/// The state of every range seen so far. Indexed by range id, because every appended record needs a lookup.
 #[derive(Debug, Default)]
 pub struct Ranges(Vec<Option<Held>>);
 
@@ -124,7 +125,7 @@ impl Ranges {
         self.0.get(usize::from(range.0))?.as_ref()
     }
 
-    /// The same, to be changed; it has been heard of then.
+    /// The mutable state of a range, which is created if the range is new.
     pub fn entry(&mut self, range: RangeId) -> &mut Held {
         let place = usize::from(range.0);
         if self.0.len() <= place {
@@ -150,21 +151,24 @@ impl Index<RangeId> for Ranges {
     }
 }
 
-/// All copies.
+/// The index of all ranges and of the log.
 #[derive(Debug, Default)]
 pub struct Copies {
     pub ranges: Ranges,
+    /// Obsolete data that compaction has yet to delete.
     pub waste: VecDeque<Waste>,
+    /// The appends that are still needed, by number.
     appends: BTreeMap<u64, Append>,
+    /// The total bytes appended, counting those replayed on opening.
     appended: u64,
-    /// Whether something was lost that may have been the first that was heard of a range.
+    /// Whether an append was unreadable. It may have been the first append of a range that is now unknown.
     lacks: bool,
 }
 
 impl Copies {
-    /// Hears what an append says, now or again.
+    /// Applies the header of an append, either a new one or one replayed on opening.
     pub fn hear(&mut self, append: u64, bytes: u64, news: Vec<News>) {
-        // Needed by us until all of it is heard.
+        // Hold one reference, so that the append is not freed before all its updates are applied.
         self.appends.insert(append, Append { needed: 1, before: self.appended });
         self.appended += bytes;
         for News { range, anew, fence, copy, pieces } in news {
@@ -179,7 +183,7 @@ impl Copies {
             let bytes = pieces.iter().map(|piece| u64::from(piece.length)).sum::<u64>();
             held.tail_bytes += bytes;
             held.begun_bytes += if anew { bytes } else { 0 };
-            // What says no more than what the copy is must be kept as well, until the copy is folded.
+            // An update without changes gets an empty piece, which keeps its metadata in the log until the range is compacted.
             let word = Place { sheet: first_sheet(append), from: 0, length: 0 };
             let pieces = if pieces.is_empty() { [word].into() } else { pieces };
             self.appends.entry(append).or_default().needed += pieces.len();
@@ -189,7 +193,7 @@ impl Copies {
         release(&[us], &mut self.appends, &mut self.waste);
     }
 
-    /// What is lost of a range, if anything is: changes of it mean nothing until it begins anew.
+    /// Describes the damage to a range, if any. A damaged range accepts no changes until it is reset.
     pub fn damage(&self, range: RangeId) -> Option<String> {
         match self.ranges.get(range) {
             Some(held) => held.damage.clone(),
@@ -197,7 +201,7 @@ impl Copies {
         }
     }
 
-    /// What an append that cannot be read may have changed is as good as lost, until it begins anew.
+    /// Marks every range that an unreadable append may have changed as damaged, until that range is reset.
     pub fn miss(&mut self, append: u64) {
         let mut needed = false;
         self.lacks = true;
@@ -210,12 +214,12 @@ impl Copies {
         }
     }
 
-    /// Which ranges to fold, one after the other: those whose tail has outgrown what they hold, so that what is read at the start is never
-    /// much more than the copy is, after a crash under load some times as much; then those that hold up the oldest appends, as long as the
-    /// log is some times as long as all copies. (Small copies are told anew before that, by those who have them: `machines::chain::keep`.)
+    /// The ranges to compact, in order. First come those whose tail has outgrown their base, which bounds what a restart reads to
+    /// little more than the copy (a few times more after a crash under load). Then come those that pin the oldest appends, while the
+    /// log is several times the size of all copies. Replicas rewrite small copies from memory before that (`keyval_machines::chain`).
     pub fn ripe(&self, sizes: &Sizes, busy: bool) -> Vec<RangeId> {
         let times = if busy { WHILE_BUSY } else { 1 };
-        // This is asked after each append. No tail is longer than the log, so mostly no range has to be looked at.
+        // Fast path, as this runs after every append: no tail is longer than the log.
         if self.log_bytes() <= sizes.tail.min(sizes.log) * times {
             return Vec::new();
         }
@@ -245,7 +249,7 @@ impl Copies {
         self.ranges.iter().filter(|(_, held)| held.damage.is_none() && is_older(held)).map(|(range, _)| range).collect()
     }
 
-    /// Takes for what it is a base that is on disk now, and contains as many pieces of the tail.
+    /// Switches a range to a new durable base, which includes the first `pieces` pieces of its tail.
     pub fn settle(&mut self, range: RangeId, base: Base, pieces: usize) {
         let held = self.ranges.entry(range);
         held.folded = held.folded_with(pieces);
@@ -255,26 +259,26 @@ impl Copies {
         let gone: Vec<Place> = held.tail.drain(..pieces).collect();
         held.tail_bytes -= gone.iter().map(|piece| u64::from(piece.length)).sum::<u64>();
         held.base = base;
-        // What it began with was the first piece of the tail, if there was any.
+        // The append that reset the range, if any, was at the start of the tail and is now in the base.
         held.begun_bytes = 0;
         release(&gone, &mut self.appends, &mut self.waste);
     }
 }
 
 impl Held {
-    /// Of a range that is heard of for the first time: that it begins should be the next that is said of it.
+    /// The state of a range seen for the first time. It counts as damaged until an update resets it, as its first update should.
     fn without_beginning(range: RangeId) -> Self {
         let first = *bases(range).start();
         let damage = Some("its beginning is missing".into());
         Self { base: Base::before(first), damage, ..Self::default() }
     }
 
-    /// How much it held when it was last folded, or began anew.
+    /// The size of the range when it was last compacted or reset.
     pub fn bytes(&self) -> u64 {
         self.base.bytes + self.begun_bytes
     }
 
-    /// About so many bytes of the tail, from its beginning. All that an append said or nothing of it: it counts as folded, or is heard again.
+    /// A prefix of the tail of about `most` bytes. It never splits an append, because replay skips or applies an append as a whole.
     pub fn first_of_tail(&self, most: u64) -> &[Place] {
         let mut bytes = 0;
         let appends = self.tail.chunk_by(|one, next| append_of(one.sheet) == append_of(next.sheet));
@@ -286,7 +290,7 @@ impl Held {
         &self.tail[..pieces.map(<[Place]>::len).sum()]
     }
 
-    /// Whether there is no copy, not even one that cannot be read.
+    /// Whether the range has no copy, not even a damaged one.
     pub fn is_nothing(&self) -> bool {
         self.copy.is_none() && self.damage.is_none()
     }
@@ -302,12 +306,12 @@ impl Held {
         self.damage = None;
     }
 
-    /// The last append that is contained once as many pieces of the tail are.
+    /// The last append that is compacted once the first `pieces` pieces of the tail are.
     fn folded_with(&self, pieces: usize) -> u64 {
         self.tail[..pieces].last().map_or(self.folded, |last| append_of(last.sheet))
     }
 
-    /// As it stands in the store once it has this base, with as many pieces of the tail in it.
+    /// Encodes the range's row for the `entries` table, given a base that includes the first `pieces` pieces of the tail.
     pub fn write(&self, text: &mut Vec<u8>, base: Base, pieces: usize) {
         put_number(text, self.fence.0);
         put_copy(text, self.copy);
@@ -316,13 +320,13 @@ impl Held {
         }
     }
 
-    /// None when these are no such bytes.
+    /// Decodes a row of the `entries` table. `None` if it is malformed.
     pub fn read(text: Bytes) -> Option<Self> {
         let mut reader = Reader::new(text);
         let (fence, copy) = (Epoch(reader.number()?), copy(&mut reader)?);
         let (first, end, bytes) = (reader.number()?, reader.number()?, reader.number()?);
         let folded = reader.number()?;
-        // The form before this one ends here.
+        // Rows of the legacy format end here.
         let is_old = reader.is_at_end() || reader.number()? == 1;
         let base = Base { first, end, bytes, is_old };
         reader.is_at_end().then_some(Self { fence, copy, base, folded, ..Self::default() })
@@ -342,7 +346,7 @@ fn release(pieces: &[Place], appends: &mut BTreeMap<u64, Append>, waste: &mut Ve
 }
 
 impl News {
-    /// Appends what is said of one range.
+    /// Encodes this update at the end of an append's header.
     pub fn write(&self, text: &mut Vec<u8>, append: u64) {
         put_number(text, u64::from(self.range.0) << 1 | u64::from(self.anew));
         put_number(text, self.fence.0);
@@ -355,7 +359,7 @@ impl News {
         }
     }
 
-    /// All that an append says. None when these are no such bytes.
+    /// Decodes an append's header. `None` if it is malformed.
     pub fn read_all(text: Bytes, append: u64) -> Option<Vec<Self>> {
         let (mut reader, mut all) = (Reader::new(text), Vec::new());
         while !reader.is_at_end() {
@@ -378,7 +382,7 @@ impl News {
     }
 }
 
-/// Appends what is known of a copy.
+/// Encodes a copy's metadata.
 pub fn put_copy(text: &mut Vec<u8>, copy: Option<Archived>) {
     let Some(Archived { epoch, generation, applied, whole }) = copy else { return put_number(text, 0) };
     put_number(text, if whole { 2 } else { 1 });
@@ -387,7 +391,7 @@ pub fn put_copy(text: &mut Vec<u8>, copy: Option<Archived>) {
     }
 }
 
-/// What was appended so. None when it is something else.
+/// Decodes what [`put_copy`] wrote. The outer `None` means that it is malformed.
 pub fn copy(reader: &mut Reader) -> Option<Option<Archived>> {
     let kind = reader.number()?;
     if kind == 0 {

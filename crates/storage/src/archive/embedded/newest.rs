@@ -1,7 +1,7 @@
-//! What is left of a tail: the newest that was said of each key, in the order of the keys' hashes.
+//! Sorts logged changes by key hash for compaction, and yields the net effect on each key.
 //!
-//! Where the same keys are written again and again most of a tail says nothing any more. So it stays as the bytes that it is, and what is
-//! sorted is where in them which key is spoken of: that reads memory in its order, as looking each key up would not.
+//! When keys are overwritten repeatedly, most changes are obsolete. So they stay encoded, and only an index of hashes and offsets is
+//! sorted. That accesses memory sequentially, unlike a hash table lookup for each change.
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
@@ -10,23 +10,23 @@ use super::super::latest::{Latest, Newest, RecordKey, effect};
 use keyval_messages::chain::Change;
 use keyval_messages::changes::Reader;
 
-/// The order of keys in a base, never 0. Whoever changes it gives the archive another form.
+/// The sort key of a base, never 0. Changing this function changes the on-disk format.
 pub fn hash(key: &[u8]) -> u64 {
     XxHash3_64::oneshot(key) | 1
 }
 
-/// Changes of which only the newest of each key counts.
+/// Encoded changes with an index that is sorted by key hash.
 #[derive(Debug, Default)]
 pub struct Heard {
     texts: Vec<Bytes>,
     marks: Vec<Mark>,
-    /// How many of them are sorted among themselves.
+    /// The length of the prefix of `marks` that consists of sorted runs.
     sorted: usize,
-    /// The first that was not taken.
+    /// The index of the first mark that has not been taken.
     next: usize,
 }
 
-/// Where a change is. Those of one key come in the order in which they were made.
+/// The position of a change. The derived order keeps the changes of one key chronological.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Mark {
     hash: u64,
@@ -35,7 +35,7 @@ struct Mark {
 }
 
 impl Heard {
-    /// Hears what was said next. None when these are no changes of keys.
+    /// Adds the next batch of encoded changes. `None` if one is malformed or has no key.
     pub fn hear(&mut self, text: Bytes) -> Option<()> {
         let (number, mut reader) = (self.texts.len() as u32, Reader::new(text.clone()));
         while !reader.is_at_end() {
@@ -47,16 +47,16 @@ impl Heard {
         Some(())
     }
 
-    /// Sorts what was heard since the last time: so that to sort it all will take little.
+    /// Sorts the changes added since the last call into a run, so that the final sort is cheap.
     pub fn sort_some(&mut self) {
         self.marks[self.sorted..].sort_unstable();
         self.sorted = self.marks.len();
     }
 
-    /// Everything was heard.
+    /// Sorts all changes. Call it after the last batch.
     pub fn sort(&mut self) {
         self.sort_some();
-        // Not the unstable one, which does not see that parts of it are sorted.
+        // The stable sort merges the existing runs; the unstable one would not exploit them.
         self.marks.sort();
     }
 
@@ -65,8 +65,8 @@ impl Heard {
         self.marks.get(self.next).map(|mark| mark.hash)
     }
 
-    /// Puts there, in their order, the keys with the next hash and the newest that was said of each. Most often it is one; but who wants
-    /// to can find many.
+    /// Replaces `into` with the keys that have the next hash, in order, each with its net effect. That is usually one key, but a
+    /// client can craft many that collide.
     pub fn take(&mut self, into: &mut Vec<(RecordKey, Newest)>) {
         into.clear();
         let Some(hash) = self.peek() else { return };
@@ -109,7 +109,7 @@ mod tests {
     use keyval_messages::changes::put_change;
 
     proptest! {
-        /// Also where all keys have one hash, which somebody may bring about who wants to.
+        /// Also covers keys that all have the same hash, which a client can craft.
         #[test]
         fn it_says_what_all_changes_together_say(texts in vec(vec(any_change(), 1..9), 0..9), collide: bool) {
             let (mut heard, mut latest) = (Heard::default(), Latest::default());

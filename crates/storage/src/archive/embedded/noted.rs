@@ -1,6 +1,6 @@
-//! What stands in the pad and not yet in the store, kept in mind as it came.
+//! An in-memory copy of the records that are in the write-ahead log but not yet in redb.
 //!
-//! Somebody waits for each note, so nothing is sorted or looked up for it. That is done once, when the store takes them all.
+//! Clients wait for each write to the log, so records are only appended here. They are sorted once, at the checkpoint.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,27 +9,27 @@ use keyval_messages::archive::{Archived, Record};
 use keyval_messages::changes::Text;
 use keyval_types::{Epoch, RangeId};
 
-/// What a record says of its copy, beside its changes.
+/// A record without its changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Word {
     pub range: RangeId,
     pub copy: Option<Archived>,
-    /// Whether nothing counts that was before it.
+    /// Whether the record discards all earlier data of the range.
     pub begins: bool,
 }
 
-/// A word, with some whole changes.
+/// A record's header with some of its encoded changes.
 pub type Line<'a> = (Word, Text<'a>);
 
-/// The fences of ranges that have begun anew or come to another epoch. None of these is lost.
+/// The fences of ranges that were reset or moved to a later epoch. None of these ranges is damaged.
 pub type Fences = BTreeMap<RangeId, Epoch>;
 
-/// All that stands in the pad.
+/// The contents of the write-ahead log.
 #[derive(Debug, Default)]
 pub struct Noted {
     words: Vec<(Word, Range<usize>)>,
     text: Vec<u8>,
-    /// Of other ranges holds what the store says.
+    /// Overrides the catalog's fences for these ranges.
     pub fences: Fences,
 }
 
@@ -39,16 +39,16 @@ impl Word {
     }
 }
 
-/// A record in one line or more.
+/// Splits a record into one or more fragments.
 pub fn lines(record: &Record) -> impl Iterator<Item = Line<'_>> {
-    // Nothing matters of a copy that is gone.
+    // The changes of a dropped copy are irrelevant.
     let (word, mut texts) = (Word::of(record), record.changes.texts().filter(|_| record.copy.is_some()));
     let first = (word, texts.next().unwrap_or(Text::Small(&[])));
     std::iter::once(first).chain(texts.map(move |text| (Word { begins: false, ..word }, text)))
 }
 
 impl Noted {
-    /// Adds these behind the others.
+    /// Appends records.
     pub fn add(&mut self, records: &[Record]) {
         records.iter().flat_map(lines).for_each(|(word, text)| {
             let text = text.written();
@@ -57,7 +57,7 @@ impl Noted {
         });
     }
 
-    /// All of it, in its order.
+    /// All fragments, oldest first.
     pub fn lines(&self) -> impl Iterator<Item = Line<'_>> {
         self.words.iter().map(|(word, text)| (*word, Text::Small(&self.text[text.clone()])))
     }
@@ -66,12 +66,12 @@ impl Noted {
         self.words.is_empty()
     }
 
-    /// How many bytes its changes are.
+    /// The size of the encoded changes.
     pub fn bytes(&self) -> usize {
         self.text.len()
     }
 
-    /// The store has it. Its memory is for the next.
+    /// Empties the buffer after a checkpoint, keeping its allocations.
     pub fn clear(&mut self) {
         self.words.clear();
         self.text.clear();

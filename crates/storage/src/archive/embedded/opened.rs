@@ -1,7 +1,7 @@
-//! The open store with what is known of it: what one thread at a time does.
+//! An open embedded archive: appends, recovery and compaction steps. One thread uses it at a time.
 //!
-//! What is known of copies is changed once it is on disk, and not before. So after a failure nothing has to be taken back: the store is opened
-//! again, and its news are heard anew, with what stands in the pad.
+//! The in-memory catalog changes only after the disk has. So a failure needs no rollback: the archive is reopened, and replays the
+//! append headers and the write-ahead log.
 
 use bytes::Bytes;
 use rand::RngCore;
@@ -23,19 +23,19 @@ use keyval_messages::chain::ChangeRef;
 use keyval_messages::changes::{Reader, Text};
 use keyval_types::{Epoch, RangeId};
 
-/// News belong to no range.
+/// The pseudo range id in the checksum of an append's header.
 const NEWS: RangeId = RangeId(u16::MAX);
 
-/// The memory of a sheet is kept for the next, up to so much.
+/// The largest segment buffer that is kept for reuse.
 const SPARE: usize = 4 << 20;
 
-/// While clients are busy, fewer appends than these are not worth a transaction that deletes them.
+/// While clients are busy, obsolete appends are deleted only once there are this many, to save transactions.
 const FEW: usize = 8;
 
 /// A compaction step reads the largest value and writes it again.
 const MAX_STEP_BYTES: u64 = 1 << 30;
 
-/// The store, and what it holds.
+/// The archive's open files and the in-memory state that describes them.
 #[derive(Debug)]
 pub struct Opened {
     store: Database,
@@ -43,21 +43,22 @@ pub struct Opened {
     copies: Copies,
     /// The number of the next append.
     next: u64,
-    /// The fold that was not finished in the last step.
+    /// The compaction that the last step left unfinished.
     fold: Option<Fold>,
-    /// Where the part of it begins that is on disk.
+    /// The number of the first piece that the unfinished compaction has stored.
     unfinished: Option<u64>,
-    /// The sum of what is there, as META has it.
+    /// The checksum over the keys that redb must contain, as stored in [`META`]. See [`store::entry_key_sum`].
     there: u64,
     pad: Option<Pad>,
+    /// The records in the write-ahead log that redb does not have yet.
     noted: Noted,
     annex: Annex,
     readers: Readers,
-    /// Memory for the next sheet of the annex.
+    /// A reusable buffer for the next segment of the annex.
     spare: Vec<u8>,
-    /// Whether nothing was stored since there was last nothing to fold that could not wait.
+    /// Whether no urgent compaction work remained after the last step, and nothing has been stored since.
     is_tidy: bool,
-    /// Whether the disk may be full: it was just opened, as after each failure, or the annex has refused something.
+    /// Whether the disk may be full: the archive was just opened, as it is after each failure, or a write to the annex failed.
     is_pressed: bool,
     /// Whether the store is marked with [`DATA_TYPES_FORMAT`].
     has_data_types: bool,
@@ -65,7 +66,7 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Reads what is known of the copies, but not the copies.
+    /// Rebuilds the catalog and replays the write-ahead log, without reading the ranges' data.
     pub fn new(Files { store, pad, annex }: Files, readers: Readers, sizes: Sizes) -> Result<Self, Fault> {
         let format = store.begin_read()?.open_table(META)?.get("format")?.map(|format| format.value());
         let mut opened = Self {
@@ -96,7 +97,7 @@ impl Opened {
             return Err(ruined("its archive.annex file is missing or truncated"));
         }
         for (range, what) in damaged {
-            // What came later cannot heal it: that may be older than the entry was.
+            // Set after the replay: a replayed reset may predate the corrupt row, so it must not clear the damage.
             opened.copies.ranges.entry(range).damage = Some(what);
         }
         if let Some(pad) = pad {
@@ -105,7 +106,7 @@ impl Opened {
         Ok(opened)
     }
 
-    /// Each range, but for what stands in the pad.
+    /// The state of each range, excluding records that are only in the write-ahead log.
     pub fn ranges(&self) -> &Ranges {
         &self.copies.ranges
     }
@@ -115,12 +116,13 @@ impl Opened {
         self.copies.ranges.values().map(|held| held.tail_bytes).sum::<u64>() + self.noted.bytes() as u64
     }
 
-    /// The store as it is now.
+    /// A snapshot of the store, for reading.
     pub fn reading(&self) -> Result<Reading, Fault> {
         Reading::new(&self.store, self.annex.file(), &self.readers)
     }
 
-    /// The store takes all that stands in the pad and these behind it, which were let in. If that fails it is opened again, and reads the pad.
+    /// Commits the contents of the write-ahead log to redb, followed by `records`, which must have been validated. After a failure
+    /// the archive is reopened, which reads the log again.
     fn put(&mut self, records: &[Record]) -> Result<(), Fault> {
         let mut noted = std::mem::take(&mut self.noted);
         let mut lines: Vec<Line<'_>> = noted.lines().chain(records.iter().flat_map(noted::lines)).collect();
@@ -135,7 +137,7 @@ impl Opened {
         Ok(())
     }
 
-    /// Makes their changes stable in the annex. None: they are for the store, which may have room where the disk has none.
+    /// Writes the changes durably to the annex. `None` if they should go to redb instead, which may have free pages on a full disk.
     fn put_apart(&mut self, lines: &[Line<'_>]) -> Option<Vec<News>> {
         let most = lines.iter().map(|(_, text)| piece::CHECKSUM + text.most_bytes()).sum();
         if most <= self.sizes.annex || self.readers.are_there() {
@@ -149,7 +151,7 @@ impl Opened {
         let (_, mut text) = sheets.take_full().pop()?;
         if self.annex.write(number, &mut text).is_err() {
             self.is_pressed = true;
-            // What is wrong with the disk is said when the store fails as well.
+            // A disk error is reported only if the write to redb fails too.
             let _ = self.annex.shorten();
             return None;
         }
@@ -159,7 +161,7 @@ impl Opened {
         Some(news)
     }
 
-    /// Takes nothing of a range from below this epoch.
+    /// Refuses further records of the range with a lower epoch.
     pub fn fence(&mut self, range: RangeId, epoch: Epoch) -> Result<(), Fault> {
         self.settle()?;
         let held = self.copies.ranges.get(range);
@@ -170,7 +172,7 @@ impl Opened {
         self.log(vec![News { range, anew, fence: epoch, copy, pieces: piece::Places::new() }], Vec::new())
     }
 
-    /// What lines come to that are in the order of their ranges, with the changes that still count in the sheets.
+    /// Packs the changes that no reset supersedes into segments, and returns the append's header. The input must be sorted by range.
     fn write_all(&self, lines: &[Line<'_>], sheets: &mut Sheets) -> Vec<News> {
         let ranges = lines.chunk_by(|(one, _), (next, _)| one.range == next.range);
         let mut news = Vec::with_capacity(ranges.clone().count());
@@ -179,7 +181,7 @@ impl Opened {
         news
     }
 
-    /// The same for one range.
+    /// Like [`Self::write_all`], for the fragments of one range.
     fn write(&self, lines: &[Line<'_>], sheets: &mut Sheets) -> News {
         let Word { range, copy, .. } = lines[lines.len() - 1].0;
         let held = self.copies.ranges.get(range);
@@ -195,7 +197,7 @@ impl Opened {
         News { range, anew, fence, copy, pieces: sheets.turn_to(range) }
     }
 
-    /// The store has these news, which take so many bytes.
+    /// Updates the annex and the catalog for a committed append, whose encoded header has `bytes` bytes.
     fn hear(&mut self, append: u64, bytes: usize, news: Vec<News>) {
         let mut pieces = news.iter().flat_map(|news| &news.pieces);
         let changes: u64 = pieces.clone().map(|piece| u64::from(piece.length)).sum();
@@ -214,7 +216,7 @@ impl Opened {
         let mut there = self.there.wrapping_add(first);
         store::change(&self.store, |transaction| {
             let mut log = transaction.open_table(LOG)?;
-            // All ranges depend on them, so they are there twice.
+            // The header is stored twice, because all ranges depend on it.
             for number in [first, first + 1] {
                 piece::seal(&mut text, NEWS, number);
                 log.insert(number, text.as_slice())?;
@@ -246,16 +248,16 @@ impl Opened {
     }
 }
 
-/// What is small is noted, until there is enough of it.
+/// Appending. Small appends collect in the write-ahead log until it is full.
 impl Opened {
-    /// Makes all of these stable, or none.
+    /// Applies the records atomically and durably.
     pub fn append(&mut self, records: &[Record]) -> Result<(), Fault> {
         let fences = self.let_in(records)?;
         self.raise_format(records)?;
         let bytes = records.iter().map(|record| record.changes.bytes()).sum::<usize>();
         if let Some(pad) = self.pad.as_mut().filter(|_| bytes <= self.sizes.note) {
             let note = Note::of(records);
-            // Where it cannot be noted, a transaction takes its number: half of it may stand there.
+            // A failed write may leave a partial entry. The transaction below takes its sequence number, so replay ignores it.
             if pad.has_room(note.said()) && pad.write(note).is_ok() {
                 self.noted.add(records);
                 self.noted.fences.extend(fences);
@@ -278,12 +280,12 @@ impl Opened {
         Ok(())
     }
 
-    /// The store takes all that stands in the pad.
+    /// Moves the contents of the write-ahead log into redb.
     pub fn settle(&mut self) -> Result<(), Fault> {
         if self.noted.is_empty() { Ok(()) } else { self.put(&[]) }
     }
 
-    /// Whether these are as new as the fences say, and change no copy that is lost. Gives what they change of that.
+    /// Refuses records that are fenced or that change a damaged copy. Returns the fences that the records set.
     fn let_in(&self, records: &[Record]) -> Result<Fences, Fault> {
         let mut fences = Fences::new();
         for Word { range, copy, begins } in records.iter().map(Word::of) {
@@ -303,7 +305,7 @@ impl Opened {
         Ok(fences)
     }
 
-    /// Takes what was noted when the store was last open.
+    /// Replays the write-ahead log, or initializes it if the archive has none yet.
     fn read_pad(&mut self, file: PadFile) -> Result<(), Fault> {
         let length = self.sizes.pad;
         let (salt, noted, again) = {
@@ -333,7 +335,7 @@ impl Opened {
         })
     }
 
-    /// Something was noted that cannot be read. So stands in the log, where it says at each start that it says nothing.
+    /// Handles an unreadable entry of the write-ahead log. Stores an append with an invalid header, so that later starts also see the loss.
     fn miss(&mut self) -> Result<(), Fault> {
         tracing::error!(target: "keyval::archive", "the archive's latest writes cannot be read; rewriting all its ranges");
         let (append, first) = (self.next, first_sheet(self.next));
@@ -356,7 +358,7 @@ impl Opened {
     }
 }
 
-/// At the start.
+/// Recovery, when the archive is opened.
 impl Opened {
     fn read_entries(&mut self) -> Result<Vec<(RangeId, String)>, Fault> {
         let reading = self.store.begin_read()?;
@@ -398,7 +400,7 @@ impl Opened {
             from = behind;
             self.next = self.next.max(append + 1);
             if number.value() != first {
-                // The rest of one that was being deleted.
+                // This is the remainder of a partly deleted append.
                 self.copies.waste.push_back(Waste::Log(sheets(append)));
                 continue;
             }
@@ -418,7 +420,7 @@ impl Opened {
     }
 }
 
-/// Now and then.
+/// Compaction and space reclamation.
 impl Opened {
     /// Runs one compaction step, and returns whether more remain. `live` is the size of the data in memory, if known.
     pub fn compact(&mut self, busy: bool, live: Option<u64>) -> Result<bool, Fault> {
@@ -496,10 +498,10 @@ impl Opened {
         abandoned |= self.unfinished.is_some() && damage.is_some() && done.is_empty();
         self.keep(abandoned, done)?;
         if let Some((range, error)) = damage {
-            // Said once; it is left alone until it begins anew.
+            // The damage is reported once. Compaction then skips the range until it is reset.
             let what = if let ArchiveError::Damaged { what, .. } = &error { what.clone() } else { error.to_string() };
             self.copies.ranges.entry(range).damage = Some(what);
-            // What is noted says that it is not lost: the store knows better, once it has heard that.
+            // Pending fences would let further changes bypass the damage check, so clear them with a checkpoint.
             self.settle()?;
             return Err(Fault::Refused(error));
         }
@@ -563,7 +565,7 @@ impl Opened {
     }
 }
 
-/// The store has all up to the note with this number. The library checks no value, so it stands twice.
+/// Records the sequence number up to which the write-ahead log is checkpointed. Stored twice, as redb does not verify values on reading.
 fn put_noted(meta: &mut Table<'_, &'static str, u64>, number: u64) -> Result<(), Fault> {
     meta.insert("noted", number)?;
     meta.insert("noted, again", number)?;
@@ -585,7 +587,7 @@ fn ruined(what: &str) -> Fault {
     Fault::Store(redb::Error::Corrupted(what.into()))
 }
 
-/// Gives what it adds to what is there.
+/// Writes a range's row of the `entries` table. Returns what that adds to the key sum.
 fn put_entry(
     transaction: &WriteTransaction,
     range: RangeId,

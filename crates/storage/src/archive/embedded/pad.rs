@@ -1,12 +1,12 @@
-//! Where little appends stand first: a file of one length that is written from its beginning to its end, and then again.
+//! The write-ahead log for small appends: a file of fixed size that is written sequentially and then reused.
 //!
-//! A transaction of the store takes several syncs, however little it says; a note takes one, of bytes that the file has already. So whoever
-//! waits for each write waits no longer than the disk takes. Once the pad is full, one transaction takes all that stands there into the store, with
-//! the number after theirs: what has a lower one is old.
+//! A redb transaction takes several syncs, however small it is. A log entry takes one, of blocks that are already allocated, which
+//! minimizes the latency of synchronous writes. When the log is full, a *checkpoint* moves its contents into redb in one transaction.
+//! The checkpoint takes the next sequence number, and entries with lower numbers are obsolete.
 //!
-//! A note has a checksum over its number and what it says, and stands twice: a changed byte costs nothing. Where a later one can be read and
-//! one before it cannot, nobody knows what that changed: all copies are lost then, and each says so. Transactions of the store take numbers as well, so
-//! one that is missing there is noticed, too. The first note says no more than that this is the pad of that store.
+//! Each entry has a checksum over its number and payload, and is written twice, so one corrupt byte loses nothing. If an entry is
+//! unreadable but a later one is readable, its changes are unknown, so all ranges are marked as damaged. Since redb transactions take
+//! sequence numbers too, a lost transaction is detected the same way. Entry 0 is empty, and only ties the file to its redb database.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,41 +21,43 @@ use keyval_messages::chain::Change;
 use keyval_messages::changes::{Changes, Reader, put_number};
 use keyval_types::RangeId;
 
-/// Notes begin here or there, so that writing one touches no page of the disk that has another.
+/// Entries are aligned to this many bytes, so that writing one never touches a disk page of another.
 const BLOCK: usize = 4 << 10;
 
-/// The length of what it says, with its checksum, and its number.
+/// The size of an entry's header: the length of its checksum and payload, then its sequence number.
 const HEAD: usize = 4 + 8;
 
-/// About what a record takes beside its changes.
+/// The approximate encoded size of a record without its changes.
 const WORD: usize = 32;
 
-/// Notes belong to no range.
+/// The pseudo range id in the checksum of an entry.
 const NOTES: RangeId = RangeId(u16::MAX - 1);
 
-/// The file, and where the next note will stand.
+/// The log file and its write position.
 #[derive(Debug)]
 pub struct Pad {
     file: Box<dyn StorageBackend>,
     length: usize,
-    /// Part of each checksum: whoever knows what clients write does not know how to write a note.
+    /// A random part of every checksum, so that a client cannot store a value that looks like a valid entry.
     salt: u64,
+    /// The byte offset of the next entry.
     place: usize,
+    /// The sequence number of the last entry or checkpoint.
     last: u64,
 }
 
-/// What stands in a pad.
+/// The entries found when the log is opened.
 #[derive(Debug, PartialEq)]
 pub struct Notes {
-    /// What they say, in their order. None: one of them cannot be read, and those behind it say little without it.
+    /// Their records, in order. `None` if an entry is unreadable, which makes the later ones useless.
     pub records: Option<Vec<Record>>,
-    /// The number of the last.
+    /// The last sequence number in use.
     pub last: u64,
 }
 
 impl Pad {
-    /// Begins one of this length, with nothing in it. What is written later changes neither the length of the file nor where it is on the
-    /// disk: so a sync has no more to do than that.
+    /// Creates an empty log of `length` bytes. The file is filled with zeros, so that later syncs need not update its size or its
+    /// block allocation.
     pub fn begin(file: Box<dyn StorageBackend>, length: usize, salt: u64) -> io::Result<Self> {
         file.set_len(length as u64)?;
         file.write(0, &vec![0; length])?;
@@ -64,8 +66,8 @@ impl Pad {
         Ok(pad)
     }
 
-    /// Opens one that was begun with the same, and reads what was noted since the store took what has this number. None: it is another one, or not
-    /// whole.
+    /// Opens a log that was created with this length and salt, and reads the entries after the checkpoint numbered `taken`. `None` if
+    /// the file is truncated or belongs to another archive.
     pub fn open(
         file: Box<dyn StorageBackend>,
         length: usize,
@@ -77,7 +79,7 @@ impl Pad {
             return Ok(None);
         }
         if let Err(error) = file.read(0, &mut text) {
-            // Each note has another place that may be read.
+            // Read block by block: an entry in a bad block may still be readable from its second copy.
             let readable = text.chunks_mut(BLOCK).zip(0..).filter_map(|(block, number)| {
                 let read = file.read(number * BLOCK as u64, block);
                 if read.is_err() {
@@ -116,7 +118,7 @@ impl Pad {
         Notes { records: each.collect::<Option<Vec<_>>>().map(|records| records.concat()), last }
     }
 
-    /// The note that begins here.
+    /// Parses the entry at the start of the bytes into its sequence number and payload.
     fn note<'a>(&self, text: &'a [u8]) -> Option<(u64, &'a [u8])> {
         let (length, rest) = text.split_first_chunk::<4>()?;
         let (number, rest) = rest.split_first_chunk::<8>()?;
@@ -125,17 +127,17 @@ impl Pad {
         Some((number, said))
     }
 
-    /// The number that the next note will have, or the transaction that takes all before it.
+    /// The sequence number of the next entry or checkpoint.
     pub fn next(&self) -> u64 {
         self.last + 1
     }
 
-    /// Whether so much has room before the store has to take what stands here.
+    /// Whether an entry with this payload size fits without a checkpoint.
     pub fn has_room(&self, said: usize) -> bool {
         self.place + room(said) <= self.length
     }
 
-    /// Notes this. It is stable when this returns.
+    /// Appends an entry, which is durable when this returns.
     pub fn write(&mut self, note: Note) -> io::Result<()> {
         self.put(note, self.next())
     }
@@ -155,7 +157,7 @@ impl Pad {
         Ok(())
     }
 
-    /// The store has all of it, by a transaction with the next number.
+    /// Records a checkpoint, which takes the next sequence number, and rewinds the log.
     pub fn take(&mut self) {
         self.last += 1;
         self.begin_anew();
@@ -166,17 +168,17 @@ impl Pad {
     }
 }
 
-/// How much a note takes that says so much, both times.
+/// The file space that both copies of an entry with this payload size take.
 fn room(said: usize) -> usize {
     2 * (HEAD + piece::begin().len() + said).next_multiple_of(BLOCK)
 }
 
-/// Records as they are noted.
+/// An encoded log entry, with room for its header and checksum.
 #[derive(Debug)]
 pub struct Note(Vec<u8>);
 
 impl Note {
-    /// Of these.
+    /// Encodes the records.
     pub fn of(records: &[Record]) -> Self {
         let said = records.iter().map(|record| WORD + record.changes.bytes()).sum();
         let mut text = Vec::with_capacity(room(said));
@@ -191,7 +193,7 @@ impl Note {
         Self(text)
     }
 
-    /// How much it says.
+    /// The size of the payload in bytes.
     pub fn said(&self) -> usize {
         self.0.len() - HEAD - piece::begin().len()
     }

@@ -1,8 +1,8 @@
-//! The store below: redb, one file, and what its tables hold.
+//! The redb database of the embedded archive: its tables, transactions and errors.
 //!
-//! Each transaction is stable when it returns. It commits in two phases and with the map of free pages (`quick_repair`): without these,
-//! a store that was not closed is walked from end to end before it opens, and one flipped byte anywhere is the end of all of it. With
-//! them nothing is read at the start, and a byte is found where it is.
+//! Each transaction is durable when it returns. It commits in two phases and saves the map of free pages (`quick_repair`). Otherwise
+//! redb would scan the whole file after a crash, and one corrupt byte would make all of it unusable. This way opening needs no scan,
+//! and corruption affects only the value that contains it.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -27,47 +27,50 @@ const STRINGS_FORMAT: u64 = 5;
 /// The format from the first change of a collection on.
 pub const DATA_TYPES_FORMAT: u64 = 6;
 
-/// The first form: without a sum of what must be there.
+/// The first format, which had no usable key sum.
 const WITHOUT_SUM: u64 = 1;
 
-/// `format`; `salt`: of the pad; `noted`, twice: the number up to which the store
-/// has all that was noted there; `folding`: the first piece of a base that is being written over several transactions; `there`: the sum of [`there`] over
-/// all entries and appends.
+/// Named numbers:
+/// - `format`: the on-disk format.
+/// - `salt`: the salt of the write-ahead log.
+/// - `noted` and `noted, again`: the sequence number of the last checkpoint.
+/// - `folding`: the first piece of a base that an unfinished compaction is writing.
+/// - `there`: the key sum, see [`entry_key_sum`].
 pub const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
-/// What each range was when it was last folded.
+/// The state of each range as of its last compaction.
 pub const ENTRIES: TableDefinition<u16, &[u8]> = TableDefinition::new("entries");
 /// Pieces of bases.
 pub const BASES: TableDefinition<u64, &[u8]> = TableDefinition::new("bases");
-/// What was appended since, in the order in which it came: for each append its news, twice, and its sheets, unless the annex has them.
+/// The appends since, in order. Each has two copies of its header, then its segments unless they are in the annex.
 pub const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 
-/// The file of the pad, as it is written and read.
+/// The file of the write-ahead log.
 pub type PadFile = Box<dyn StorageBackend>;
 
-/// The files of an archive, open.
+/// The open files of an archive.
 pub struct Files {
     pub store: Database,
-    /// Without it each append is a transaction.
+    /// Without a write-ahead log, every append is a redb transaction.
     pub pad: Option<PadFile>,
     pub annex: Arc<dyn StorageBackend>,
 }
 
-/// Opens them.
+/// Opens an archive's files.
 pub type Opener = Box<dyn Fn() -> Result<Files, DatabaseError> + Send + Sync>;
 
-/// What an entry adds to the sum of what is there. The library finds a value by keys that it does not check: where one of them is
-/// damaged, others are not found either, and a copy would be taken for whole without its newest writes. (An append adds the number of
-/// its first sheet, which is larger than all of these.)
+/// What a range's row in [`ENTRIES`] adds to the *key sum*, a checksum over the keys that redb must contain. redb does not verify
+/// keys on lookup, so one corrupt key can hide others, and a copy would seem complete without its newest writes. Each append adds
+/// the number of its first segment, which is larger than any of these values.
 pub fn there(range: RangeId) -> u64 {
     u64::from(range.0) + 1
 }
 
-/// Why something was not done.
+/// Why an operation on the store failed.
 #[derive(Debug)]
 pub enum Fault {
-    /// The store fails, and must be opened again.
+    /// The store has failed, and must be reopened.
     Store(redb::Error),
-    /// The store is well.
+    /// The request was refused, but the store is still usable.
     Refused(ArchiveError),
 }
 
@@ -77,26 +80,26 @@ impl<E: Into<redb::Error>> From<E> for Fault {
     }
 }
 
-/// The store as it was at one instant, whatever is written meanwhile.
+/// A read snapshot of the store, unaffected by later writes.
 pub struct Reading {
     bases: ReadOnlyTable<u64, &'static [u8]>,
     log: ReadOnlyTable<u64, &'static [u8]>,
     annex: Arc<dyn StorageBackend>,
-    /// Counts this one among them.
+    /// Registers this snapshot with [`Readers`] until it is dropped.
     _reader: Weak<()>,
 }
 
-/// Those who read. The annex keeps no older states, so it is left as it is while there are any, even where the store was opened again meanwhile.
+/// Counts the open snapshots, even across a reopening of the store. The annex is not versioned, so it must not change while any exist.
 #[derive(Clone, Debug, Default)]
 pub struct Readers(Arc<()>);
 
 impl Readers {
-    /// One more, for as long as this is kept.
+    /// Counts one more reader until the result is dropped.
     fn enter(&self) -> Weak<()> {
         Arc::downgrade(&self.0)
     }
 
-    /// Whether anybody reads.
+    /// Whether any snapshot is open.
     pub fn are_there(&self) -> bool {
         Arc::weak_count(&self.0) > 0
     }
@@ -113,7 +116,7 @@ impl Reading {
         })
     }
 
-    /// What was appended at a place: changes as they are written.
+    /// Reads and verifies a piece of the log, and returns its encoded changes.
     pub fn piece(&self, range: RangeId, place: Place) -> Result<Bytes, Fault> {
         let Place { sheet: number, from, length } = place;
         if length == 0 {
@@ -135,7 +138,7 @@ impl Reading {
         piece::unseal(piece, range, number).map(Bytes::copy_from_slice).map_err(|what| damaged(&what))
     }
 
-    /// A piece of a base.
+    /// Reads and verifies a piece of a base, and returns its encoded changes.
     pub fn base(&self, range: RangeId, number: u64) -> Result<Bytes, Fault> {
         let damaged = |what: &str| damaged(range, format!("piece {number:x} of its base {what}"));
         let piece = self.bases.get(number)?.ok_or_else(|| damaged("is missing"))?;
@@ -143,12 +146,12 @@ impl Reading {
     }
 }
 
-/// What is wrong with a range's copy.
+/// The error for a corrupt copy of a range.
 pub fn damaged(range: RangeId, what: String) -> Fault {
     Fault::Refused(ArchiveError::Damaged { range, what })
 }
 
-/// One transaction, stable when this returns.
+/// Runs `work` in a transaction, which is durable when this returns.
 pub fn change<T>(store: &Database, work: impl FnOnce(&WriteTransaction) -> Result<T, Fault>) -> Result<T, Fault> {
     let mut transaction = store.begin_write()?;
     transaction.set_two_phase_commit(true);
@@ -158,13 +161,13 @@ pub fn change<T>(store: &Database, work: impl FnOnce(&WriteTransaction) -> Resul
     Ok(done)
 }
 
-/// Deletes the first so many of what has these numbers. Says how many there were.
+/// Deletes up to `most` values from the start of `numbers`, and returns how many it deleted.
 pub fn sweep(
     table: &mut Table<'_, u64, &'static [u8]>,
     numbers: &RangeInclusive<u64>,
     most: u64,
 ) -> Result<u64, Fault> {
-    // What is long gone has numbers as well: begin where there is something.
+    // The span may start with keys that were deleted long ago, so skip to the first that exists.
     let Some(first) = table.range(numbers.clone())?.next().transpose()?.map(|(number, _)| number.value()) else {
         return Ok(0);
     };
@@ -176,10 +179,10 @@ pub fn sweep(
     Ok(found)
 }
 
-/// Opens a store, or makes one.
+/// Opens or creates a store, and checks its format.
 ///
 /// # Errors
-/// When it cannot be used. Each says what to do.
+/// When the store cannot be used. The message says what to do.
 pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
     let files = open().map_err(|error| open_error(place, error))?;
     let found = change(&files.store, |transaction| {
@@ -193,7 +196,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
             transaction.open_table(ENTRIES)?;
             transaction.open_table(LOG)?;
             let mut bases = transaction.open_table(BASES)?;
-            // A base that was being written when the process ended is no use to anybody.
+            // Delete the partial output of a compaction that a crash or restart interrupted.
             if let Some(first) = meta.remove("folding")?.map(|first| first.value()) {
                 bases.retain_in(first..=first | BASE_NUMBERS, |_, _| false)?;
             }
@@ -229,7 +232,7 @@ fn open_error(place: &str, error: DatabaseError) -> ArchiveError {
     }
 }
 
-/// What an operator is told of a store that does not work.
+/// Converts a redb error into one for the operator.
 pub fn store_error(place: &str, error: &redb::Error) -> ArchiveError {
     let cause = match error {
         redb::Error::Corrupted(what) => return ArchiveError::Ruined { place: place.into(), what: what.clone() },
@@ -245,7 +248,7 @@ pub fn store_error(place: &str, error: &redb::Error) -> ArchiveError {
     ArchiveError::Unavailable { place: place.into(), cause }
 }
 
-/// What to do about an error of the system.
+/// Describes an I/O error, with advice for the operator.
 pub fn io_cause(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

@@ -1,4 +1,4 @@
-//! What only an archive on a disk can do: outlive its process, fail, and be damaged.
+//! Tests specific to the embedded archive: restarts, disk failures and corruption.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -18,7 +18,7 @@ mod format;
 mod full_disk;
 mod reclaim;
 
-/// So little at a time that a few keys show what millions do. The pad has room for five notes.
+/// Tiny limits, so that a few keys exercise the same paths as millions. The write-ahead log has room for five entries.
 const SMALL: Sizes = Sizes {
     sheet: 150,
     piece: 200,
@@ -33,7 +33,7 @@ const SMALL: Sizes = Sizes {
 };
 
 impl Disk {
-    /// The store alone has all.
+    /// Opens an archive that uses only redb, without a write-ahead log or annex.
     fn open(&self) -> Result<Embedded, ArchiveError> {
         let disk = self.clone();
         let open = move || {
@@ -68,7 +68,7 @@ impl Files {
         Self { store, pad, annex }
     }
 
-    /// Others, that have the same.
+    /// Independent copies of the files.
     fn copied(&self) -> Self {
         let [store, pad, annex] = [&self.store, &self.pad, &self.annex].map(|file| Disk::with(file.bytes()));
         Self { store, pad, annex }
@@ -105,7 +105,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Whatever is folded when, and however often it is opened again.
+    /// Holds for any interleaving of compactions and reopenings.
     #[test]
     fn it_holds_what_a_map_holds(steps in vec(any_step(), 0..40)) {
         let (mut files, model) = (Files::default(), Memory::default());
@@ -124,7 +124,7 @@ proptest! {
                     model.fence(RangeId(range), Epoch(epoch)).expect("works");
                 }
                 Step::Compact(busy) => drop(archive.compact(busy).expect("works")),
-                // What was noted is read with the rest, and comes to the store by it.
+                // Reading checkpoints the write-ahead log, so its records are included.
                 Step::Look => {
                     prop_assert_eq!(archive.ranges(), model.ranges());
                     for range in (0..4).map(RangeId) {
@@ -148,8 +148,7 @@ proptest! {
     }
 }
 
-/// An archive is kept on one disk until the power goes off, again and again. What was answered is there afterwards, and what was being
-/// appended is there whole or not at all.
+/// Cuts the power repeatedly. Every acknowledged append survives, and the append in progress is applied fully or not at all.
 #[test]
 fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
     let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
@@ -174,9 +173,9 @@ fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
                     }
                     under_way = live(&archive, &mut known, random);
                 }
-                // The power went off while it started.
+                // The power failed during startup.
                 Err(ArchiveError::Unavailable { .. }) => {}
-                // ... while it started for the first time, and before: a file in which nothing was ever written is no obstacle.
+                // It was the first startup, so the file never held data and can be replaced.
                 Err(ArchiveError::Ruined { .. }) if known.is_empty() => {
                     let directory = tempfile::tempdir().expect("a directory");
                     fs::write(directory.path().join(Embedded::FILE), files.store.bytes()).expect("works");
@@ -194,7 +193,7 @@ fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
     );
 }
 
-/// What a map holds after these records and those.
+/// The expected contents after both lists of records.
 fn model(known: &[Record], more: &[Record]) -> Memory {
     let model = Memory::default();
     model.append(known).and_then(|()| model.append(more)).expect("works");
@@ -205,7 +204,7 @@ fn contents(archive: &dyn Archive) -> Result<BTreeMap<RangeId, (Archived, Conten
     archive.ranges()?.into_keys().map(|range| Ok((range, read(archive, range)?))).collect()
 }
 
-/// Appends and folds for as long as the disk takes it. Gives what was not answered.
+/// Appends and compacts until the disk fails, and returns the unacknowledged records.
 fn live(archive: &Embedded, known: &mut Vec<Record>, random: &mut ChaCha8Rng) -> Vec<Record> {
     loop {
         let number = known.len() as u64 + 1;
@@ -225,7 +224,7 @@ fn live(archive: &Embedded, known: &mut Vec<Record>, random: &mut ChaCha8Rng) ->
     }
 }
 
-/// Two ranges that are folded and have a tail behind it, and a third without a base.
+/// An archive with two ranges that were compacted and then changed again, and a third that was never compacted.
 fn filled(disk: &Disk) -> Vec<(RangeId, Content)> {
     let archive = disk.open().expect("opens");
     let keys = |from: u32, to| (from..to).map(|n| put(&format!("{n:03}"), "of ten bytes")).collect::<Vec<Change>>();
@@ -249,7 +248,7 @@ fn a_changed_byte_costs_one_range_and_is_named() {
             let Some(()) = flip(&disk, table, victim) else { break };
             let archive = disk.open().expect("opens");
             let damaged = archive.check().expect("can be read");
-            // News are there twice. An entry or a piece is of one range; a small sheet is of one or two.
+            // Append headers are stored twice. A row or a piece belongs to one range, and a small segment to one or two.
             assert!(damaged.len() <= 2, "{table} {victim}: {damaged:?}");
             kinds[kind] += damaged.len();
             for (range, content) in &whole {
@@ -265,8 +264,8 @@ fn a_changed_byte_costs_one_range_and_is_named() {
     assert!(kinds.iter().all(|damaged| *damaged > 0), "{kinds:?}");
 }
 
-/// Whichever bit is flipped of a page with changes, or of its keys: a copy is as it was written, or is said to be damaged. (Other
-/// pages the library believes so firmly that it may end the process.)
+/// After any bit flip in a page of changes or of their keys, each copy is either intact or reported as damaged. Other pages are
+/// left alone, because corrupting them can make redb abort the process.
 #[test]
 fn a_flipped_bit_of_the_file_gives_no_other_copy() {
     let disk = Disk::default();
@@ -289,21 +288,21 @@ fn a_flipped_bit_of_the_file_gives_no_other_copy() {
         for (range, content) in &whole {
             match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| read(&archive, *range))) {
                 Ok(Ok((_, read))) => assert_eq!(read, *content, "byte {place}"),
-                // An assertion of the library ends who reads, seldom: then nothing is read either.
+                // Occasionally redb panics in the reader, which returns no wrong data either.
                 Err(_) | Ok(Err(ArchiveError::Damaged { .. } | ArchiveError::Ruined { .. })) => found += 1,
                 Ok(Err(error)) => panic!("byte {place}: {error}"),
             }
         }
-        // What the library asserts of such a file when it closes it comes too late to harm anybody.
+        // A panic of redb while it closes the corrupt file is harmless.
         let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(archive)));
     }
     assert!(found > 10, "{found}");
 }
 
-/// What is damaged is whole again once it began anew, and what is not goes on.
+/// Checks that a reset repairs each damaged range, and that the other ranges still accept changes.
 fn goes_on(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
     for range in [A, B, RangeId(7)] {
-        // What is known to be lost is not added to; some is found only when it is read.
+        // A copy that is known to be damaged refuses changes, but some damage is only found on reading.
         match archive.append(&[record(range, copy(2, 1), &[put("more", "1")])]) {
             Err(ArchiveError::Damaged { range: lost, .. }) => assert!(damaged.iter().any(|(range, _)| *range == lost)),
             appended => appended.expect("works"),
@@ -326,7 +325,7 @@ fn goes_on(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
     }
 }
 
-/// Changes a byte in the middle of one value of a table, if there are so many.
+/// Corrupts a byte in the middle of the given value of a table, if the table has that many values.
 fn flip(disk: &Disk, table: &str, victim: usize) -> Option<()> {
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
     let numbers = |table| TableDefinition::<u64, &[u8]>::new(table);
@@ -387,7 +386,7 @@ fn it_is_on_disk_and_nobody_elses() {
     assert!(matches!(Embedded::open(&place.join(Embedded::FILE)), Err(ArchiveError::Unavailable { .. })));
 }
 
-/// Such keys can be made: their first bytes take away what the hash makes of the next ones.
+/// A client can craft colliding keys, by choosing first bytes that cancel the hash of the following ones.
 #[test]
 fn keys_with_one_hash_are_folded_like_others() {
     let key =
@@ -412,7 +411,7 @@ fn keys_with_one_hash_are_folded_like_others() {
     assert_eq!(read(&archive, A), read(&model, A));
 }
 
-/// As an archive was written before its keys were in the order of their hashes.
+/// Writes an archive in the legacy format, whose bases are not sorted by hash.
 fn write_as_before(disk: &Disk) {
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
     let reading = Reading::new(&store, Arc::new(Disk::default()), &Readers::default()).expect("works");
@@ -481,7 +480,7 @@ fn another_form_is_left_alone() {
     assert_eq!(error, ArchiveError::OtherFormat { place: "made up".into(), found: 99, known: 6 });
 }
 
-/// An archive whose last appends stand in the pad, and what it holds.
+/// An archive whose last appends are only in the write-ahead log, and its expected contents.
 fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
     let archive = files.open().expect("opens");
     archive.append(&[A, B].map(|range| record(range, copy(1, 1), &[put("a", "old")]))).expect("works");
@@ -514,7 +513,7 @@ fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
         }
         let archive = open(flipped).expect("opens");
         if place >= 8 << 12 {
-            // Nobody can know of the last one whether it was ever whole.
+            // A corrupt last entry cannot be told from a torn write that was never acknowledged.
             last += usize::from(archive.ranges().expect("works")[&A] == copy(1, 4));
         } else {
             lost += archive.check().expect("works").len();
@@ -540,7 +539,7 @@ fn what_is_lost_is_not_added_to_until_it_begins_anew() {
     let files = Files::default();
     noted(&files);
     let mut pad = files.pad.bytes();
-    // Both places of the first note.
+    // Corrupt both copies of the first entry.
     for place in [2 << 12, 3 << 12] {
         pad[place + 30] ^= 1;
     }
@@ -554,7 +553,7 @@ fn what_is_lost_is_not_added_to_until_it_begins_anew() {
     }
 }
 
-/// Fails, and works again, while one process goes on.
+/// The write-ahead log fails and recovers while the archive stays open.
 #[test]
 fn where_nothing_can_be_noted_it_is_appended() {
     let files = Files::default();

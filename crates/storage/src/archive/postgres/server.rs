@@ -1,4 +1,4 @@
-//! A PostgreSQL server for tests, of the machine's own packages, in a directory of its own.
+//! Runs the locally installed PostgreSQL in a temporary directory, for tests.
 
 #![allow(dead_code, reason = "the unit tests and the process tests each use a part")]
 
@@ -21,10 +21,10 @@ const NEEDED: &str = "KEYVAL_POSTGRES";
 
 const HOST: &str = "127.0.0.1";
 
-/// How long it may take to start.
+/// How long the server may take to start.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A server that ends with its owner.
+/// A server that is stopped on drop.
 pub struct Server {
     directory: TempDir,
     programs: PathBuf,
@@ -35,7 +35,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// None where PostgreSQL is not installed.
+    /// Starts a server. `None` if PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let Some(programs) = programs() else {
             skip("postgresql");
@@ -66,17 +66,17 @@ impl Server {
         format!("{HOST}:{}/postgres", self.port)
     }
 
-    /// Where it is.
+    /// The connection URL.
     pub fn url(&self) -> String {
         format!("postgres://keyval@{}", self.place())
     }
 
-    /// The same, for who wants to be sure of it.
+    /// A connection URL that requires TLS and verifies the server.
     pub fn encrypted_url(&self) -> String {
         format!("{}?sslmode=require", self.url())
     }
 
-    /// What says that it is itself: nobody trusts it who is not told to.
+    /// The server's self-signed certificate, which clients must be told to trust.
     pub fn certificate(&self) -> PathBuf {
         self.directory.path().join("data/server.crt")
     }
@@ -173,15 +173,15 @@ impl Server {
         self.go_on();
     }
 
-    /// Ends it at once, as a power cut would.
+    /// Stops the server immediately, as a power loss would.
     pub fn stop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
-        // It ends its own processes when it is told to, and not when it is killed.
+        // Use a signal that PostgreSQL handles: SIGKILL would leave its child processes running.
         let _ = kill_process(Pid::from_child(&process), Signal::QUIT);
         process.wait().expect("it is ours");
     }
 
-    /// Starts it again, with what it has.
+    /// Starts the stopped server on its existing data.
     pub fn go_on(&mut self) {
         let log = fs::File::create(self.directory.path().with_extension("log")).expect("room for a log");
         let port = self.port.to_string();
@@ -217,7 +217,7 @@ impl Drop for Server {
     }
 }
 
-/// A PgBouncer that ends with its owner.
+/// A PgBouncer that is stopped on drop.
 pub struct Bouncer {
     process: Child,
     pub url: String,
@@ -256,7 +256,7 @@ fn skip(package: &str) {
     let _ = writeln!(io::stderr(), "skipped: needs {package} (apt-get install {package})");
 }
 
-/// Where Debian's packages put what a server needs, the newest version first; or where the path has it.
+/// The directory of the server's programs: that of the newest Debian package, or else one on `PATH`.
 fn programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut places: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
@@ -266,7 +266,7 @@ fn programs() -> Option<PathBuf> {
     places.into_iter().find(is_whole)
 }
 
-/// The number of a user, or of whoever runs this.
+/// Looks up a numeric id of the given user, or of the current one.
 fn number(user: &str, which: &str) -> Option<u32> {
     let arguments = [which, user];
     let told = Command::new("id").args(arguments.iter().filter(|it| !it.is_empty())).output().ok()?;

@@ -44,9 +44,9 @@ pub struct LoadOptions<'a> {
     pub skip_unsupported: bool,
 }
 
-/// Receives the news of a load.
+/// Receives progress reports and notices during a load.
 pub trait Observer {
-    /// So many bytes are read, and so many keys written.
+    /// Reports the bytes read and the keys written so far.
     fn progress(&mut self, offset: u64, keys: u64);
     /// Something that the user should know, such as a key that is left out.
     fn notice(&mut self, message: &str);
@@ -61,7 +61,7 @@ pub trait Observer {
 pub struct Counts {
     /// Keys that were written.
     pub keys: u64,
-    /// The same by the name of their type.
+    /// The written keys, counted by type name.
     pub types: BTreeMap<&'static str, u64>,
     pub libraries: u64,
     pub expired: u64,

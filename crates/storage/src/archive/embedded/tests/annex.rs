@@ -1,8 +1,8 @@
-//! What large appends change lies in a file of its own, whose room is used again and again.
+//! Tests of the annex, which holds the changes of large appends and reuses its space.
 
 use super::*;
 
-/// Too much for the pad, and for the store; too little to be folded. `anew`: nothing counts that was before.
+/// Appends enough to go to the annex, but too little to trigger compaction. `anew` resets the range first.
 fn append(archive: &Embedded, round: u64, anew: bool) -> Result<(), ArchiveError> {
     let keys = (0..8).map(|key| put(&key.to_string(), &format!("{round:020}")));
     let changes: Vec<Change> = anew.then_some(Change::Clear).into_iter().chain(keys).collect();
@@ -77,7 +77,7 @@ fn who_reads_finds_what_was_there_whatever_is_written_meanwhile() {
 fn what_it_has_no_room_for_goes_to_the_store() {
     let files = Files::default();
     let archive = files.open().expect("opens");
-    // More is noted than the store would take by itself.
+    // The write-ahead log now holds more than the threshold for the annex.
     for key in ["a", "b", "c"] {
         archive.append(&[record(A, copy(1, 1), &[put(key, &"v".repeat(200))])]).expect("works");
     }

@@ -26,7 +26,7 @@ pub fn server() -> Option<Arc<Server>> {
 
 pub fn new_node() -> NodeId {
     static COUNT: AtomicU64 = AtomicU64::new(1);
-    // Numbers above 2^63 are as good as others.
+    // Ids above 2^63 must work too, although PostgreSQL's integers are signed.
     NodeId(COUNT.fetch_add(1, Ordering::Relaxed) << 62 | COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
@@ -71,7 +71,7 @@ fn newer(archive: &Postgres, range: RangeId, after: Option<Stamp>) -> Result<(Ar
 fn any_node_reads_the_newest_copy_that_is_whole() {
     let Some(server) = server() else { return };
     let [one, other, new] = [(), (), ()].map(|()| archive(&server, new_node()));
-    // A range of its own, for tests share the mesh.
+    // Use a separate range, because the tests share one mesh.
     let range = RangeId(77);
     assert_eq!(newest(&new, range), Err(ArchiveError::Missing(range)));
     one.append(&[record(range, copy(1, 4), &[put("a", "old")])]).unwrap();
@@ -83,7 +83,7 @@ fn any_node_reads_the_newest_copy_that_is_whole() {
     assert_eq!(newer(&new, range, Some(copy(1, 4).applied)).expect("one has it").0, copy(1, 5));
     assert_eq!(newer(&new, range, Some(copy(1, 5).applied)), Err(ArchiveError::Missing(range)));
 
-    // A copy that is damaged is passed over.
+    // A damaged copy is skipped.
     let mut client = server.client();
     let flip = "UPDATE keyval_keys SET value = 'mew' WHERE value = 'new' AND copy IN (SELECT copy FROM keyval_copies WHERE range = 77)";
     assert_eq!(client.execute(flip, &[]).expect("works"), 1);
