@@ -44,7 +44,7 @@ pub(super) fn is_out_of_reach(listen: SocketAddr, announce: &str, announced: &st
 }
 
 /// Whether host:port is a loopback address.
-pub(super) fn is_this_host(address: &str) -> bool {
+pub(super) fn is_loopback_address(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_announced_is_complete() {
+    fn an_announced_address_has_a_host_and_a_port() {
         assert_eq!(announce("10.0.0.7:6234", ""), "10.0.0.7:6234");
         assert_eq!(announce("0.0.0.0:6234", "a.example"), "a.example:6234");
         assert_eq!(announce("0.0.0.0:6234", "a.example:7"), "a.example:7");
@@ -161,17 +161,17 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_a_network_is_known() {
+    fn a_host_without_a_network_is_detected() {
         let any: SocketAddr = "0.0.0.0:16234".parse().unwrap();
         assert!(is_out_of_reach(any, "", "127.0.0.1:16234"));
         assert!(!is_out_of_reach(any, "", "10.0.0.7:16234") && !is_out_of_reach(any, "localhost", "localhost:16234"));
         assert!(!is_out_of_reach("127.0.0.1:16234".parse().unwrap(), "", "127.0.0.1:16234"));
-        assert!(["localhost:1", "127.0.0.1:1", "[::1]:1"].into_iter().all(is_this_host));
-        assert!(!["drone:1", "10.0.0.7:1"].into_iter().any(is_this_host));
+        assert!(["localhost:1", "127.0.0.1:1", "[::1]:1"].into_iter().all(is_loopback_address));
+        assert!(!["drone:1", "10.0.0.7:1"].into_iter().any(is_loopback_address));
     }
 
     #[test]
-    fn every_interface_is_no_address_to_dial() {
+    fn a_wildcard_address_is_not_concrete() {
         let found: SocketAddr = announce("0.0.0.0:6234", "").parse().unwrap();
         assert!(!found.ip().is_unspecified() && found.port() == 6234);
         for wrong in ["0.0.0.0", "0.0.0.0:6234", "[::]:6234", "a b", "a:0", "a:99999", ":6234", "http://a/"] {

@@ -4,38 +4,39 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::text::Text;
-use super::{Settings, SettingsError, address, keys};
 use keyval_messages::ownership::{GiveUp, Role};
 use keyval_types::SLOTS;
 
+use super::text::Text;
+use super::{Settings, SettingsError, address, keys};
+
 /// More workers than this in one process bring no benefit.
-pub(super) const MOST_WORKERS: usize = 256;
+pub(super) const MAX_WORKERS: usize = 256;
 
 /// The heartbeat interval is a fifth of `failure_timeout`, and machines tick every 10 ms. A shorter timeout would suspect healthy nodes.
-const SHORTEST_TIMEOUT: Duration = Duration::from_millis(100);
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
-const LONGEST_PARK: Duration = Duration::from_secs(60);
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_PARK: Duration = Duration::from_secs(60);
 
 /// Even healthy clocks of the same kind drift apart by some parts per million.
-const LEAST_DRIFT_PPM: u32 = 1_000;
+const MIN_DRIFT_PPM: u32 = 1_000;
 
-const LONGEST_NAME: usize = 64;
+const MAX_NAME_LENGTH: usize = 64;
 
 /// The smallest memory limit in bytes. A smaller one would be used up by the pages of nearly empty ranges.
-pub const LEAST_MEMORY: usize = 4 << 20;
+pub const MIN_MEMORY: usize = 4 << 20;
 
 type Verdict = Result<(), SettingsError>;
 
 /// Checks every rule. `explicit` lists the keys that some source has set.
-pub(super) fn check(settings: &Settings, said: &[&str]) -> Verdict {
+pub(super) fn check(settings: &Settings, explicit: &[&str]) -> Verdict {
     check_times(settings)?;
-    check_node(settings, said)?;
+    check_node(settings, explicit)?;
     check_mesh(settings)?;
     check_memory(settings)?;
     check_clients(settings)?;
     check_tls(settings)?;
-    check_doors(settings)
+    check_ports(settings)
 }
 
 fn check_tls(settings: &Settings) -> Verdict {
@@ -50,14 +51,14 @@ fn check_tls(settings: &Settings) -> Verdict {
 
 fn check_times(settings: &Settings) -> Verdict {
     let timeout = settings.times.failure_timeout;
-    require(settings, (SHORTEST_TIMEOUT..=LONGEST_TIMEOUT).contains(&timeout), &["failure_timeout"], || {
+    require(settings, (MIN_TIMEOUT..=MAX_TIMEOUT).contains(&timeout), &["failure_timeout"], || {
         "must be from 100ms to 60s: heartbeats are sent at a fifth of this interval, and three must fit into it even if one \
          is late"
             .into()
     })?;
     let timing = settings.timing();
     let drift = ["failure_timeout", "clock_drift"];
-    require(settings, timing.drift_ppm >= LEAST_DRIFT_PPM, &["clock_drift"], || {
+    require(settings, timing.drift_ppm >= MIN_DRIFT_PPM, &["clock_drift"], || {
         "must be at least 0.1%: no two clocks run at the same rate".into()
     })?;
     // A replica that misses two heartbeats must still have its lease when the third arrives.
@@ -87,12 +88,12 @@ fn check_times(settings: &Settings) -> Verdict {
     })
 }
 
-fn check_node(settings: &Settings, said: &[&str]) -> Verdict {
+fn check_node(settings: &Settings, explicit: &[&str]) -> Verdict {
     let node = &settings.node;
     let witness = node.role == Role::Witness;
     require(
         settings,
-        !(witness && said.contains(&"node.weight") && node.weight > 0),
+        !(witness && explicit.contains(&"node.weight") && node.weight > 0),
         &["node.role", "node.weight"],
         || "a witness holds no data, so it has no weight; remove node.weight".into(),
     )?;
@@ -101,13 +102,13 @@ fn check_node(settings: &Settings, said: &[&str]) -> Verdict {
     })?;
     require(
         settings,
-        node.workers.is_none_or(|workers| (1..=MOST_WORKERS).contains(&workers)),
+        node.workers.is_none_or(|workers| (1..=MAX_WORKERS).contains(&workers)),
         &["node.workers"],
-        || format!("must be from 1 to {MOST_WORKERS}, or \"auto\""),
+        || format!("must be from 1 to {MAX_WORKERS}, or \"auto\""),
     )?;
     for (key, name) in [("node.name", &node.name), ("node.zone", &node.zone)] {
         require(settings, name.is_empty() || is_name(name), &[key], || {
-            format!("must be at most {LONGEST_NAME} letters and digits, with any of . _ - between them")
+            format!("must be at most {MAX_NAME_LENGTH} letters and digits, with any of . _ - between them")
         })?;
     }
     require(settings, node.grace <= Duration::from_secs(3600), &["node.grace"], || "must be at most 1h".into())
@@ -140,21 +141,21 @@ fn check_mesh(settings: &Settings) -> Verdict {
 
 fn check_memory(settings: &Settings) -> Verdict {
     let max = settings.memory.max;
-    require(settings, max == 0 || max >= LEAST_MEMORY, &["memory.max"], || {
+    require(settings, max == 0 || max >= MIN_MEMORY, &["memory.max"], || {
         "must be at least 4MiB, or 0 for no limit".into()
     })
 }
 
 fn check_clients(settings: &Settings) -> Verdict {
     let client = &settings.client;
-    require(settings, client.park <= LONGEST_PARK, &["client.park"], || "must be at most 60s".into())?;
+    require(settings, client.park <= MAX_PARK, &["client.park"], || "must be at most 60s".into())?;
     require(settings, client.max_clients > 0, &["client.max_clients"], || "must be at least 1".into())?;
     require(settings, client.query_limit >= 64 << 10, &["client.query_limit"], || "must be at least 64KiB".into())?;
     require(settings, client.memory_limit >= 1 << 20, &["client.memory_limit"], || "must be at least 1MiB".into())?;
     require(settings, client.output_limit >= 1 << 20, &["client.output_limit"], || "must be at least 1MiB".into())
 }
 
-fn check_doors(settings: &Settings) -> Verdict {
+fn check_ports(settings: &Settings) -> Verdict {
     let doors: [(&str, &str, SocketAddr, &str); 4] = [
         ("client.listen", "client.announce", settings.client.listen, &settings.client.announce),
         ("cluster.listen", "cluster.announce", settings.cluster.listen, &settings.cluster.announce),
@@ -184,7 +185,7 @@ fn check_doors(settings: &Settings) -> Verdict {
 /// Whether the text is a valid node name. Names are printed in tables, events and `CLIENT` lists.
 pub(super) fn is_name(name: &str) -> bool {
     let fits = |letter: char| letter.is_alphanumeric() || matches!(letter, '.' | '_' | '-');
-    !name.is_empty() && name.chars().count() <= LONGEST_NAME && name.chars().all(fits)
+    !name.is_empty() && name.chars().count() <= MAX_NAME_LENGTH && name.chars().all(fits)
 }
 
 fn require(settings: &Settings, holds: bool, names: &[&str], why: impl FnOnce() -> String) -> Verdict {

@@ -158,7 +158,7 @@ pub(super) fn near(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
     let last = name.rsplit('.').next()?;
     let similar = || {
-        let (distance, key) = KEYS.iter().map(|key| (edits(&name, key.name), key.name)).min()?;
+        let (distance, key) = KEYS.iter().map(|key| (edit_distance(&name, key.name), key.name)).min()?;
         (distance <= 1 + key.len() / 5).then_some(key)
     };
     let elsewhere = || {
@@ -172,7 +172,7 @@ pub(super) fn near(name: &str) -> Option<&'static str> {
 }
 
 /// The Levenshtein distance between two names.
-fn edits(one: &str, other: &str) -> usize {
+fn edit_distance(one: &str, other: &str) -> usize {
     let other: Vec<char> = other.chars().collect();
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (i, letter) in one.chars().enumerate() {

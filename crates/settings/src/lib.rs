@@ -29,12 +29,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
-
 use keyval_messages::ownership::{Addresses, Candidate, GiveUp, MeshSettings, OnTotalLoss, ReplicationMode, Role};
 use keyval_messages::statistics::Config as Statistics;
 use keyval_types::{Eviction, Incarnation, NodeId, Timing, Version};
 
-pub use check::LEAST_MEMORY;
+pub use check::MIN_MEMORY;
 pub use keys::{Key, Scope, keys};
 pub use keys::{check_value, normalize};
 pub use sentinel::SentinelSettings;
@@ -212,7 +211,7 @@ pub struct ElectionSettings {
 /// `[chaos]`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChaosSettings {
-    /// How often the commander steps down to exercise failover. 0: never.
+    /// The commander steps down after this many heartbeats, to exercise failover. 0: never.
     pub commander_max_beacons: u32,
 }
 
@@ -433,7 +432,7 @@ impl Settings {
 
     /// Whether `mesh.join` or the given known peers include an address on another host.
     pub fn has_others(&self, known: &[String]) -> bool {
-        self.mesh.join.iter().chain(known).any(|address| !address::is_this_host(address))
+        self.mesh.join.iter().chain(known).any(|address| !address::is_loopback_address(address))
     }
 
     /// The timeouts derived from `failure_timeout`. Once a node has joined a mesh, it uses the mesh's instead.
@@ -481,7 +480,7 @@ impl Settings {
     /// crosses workers costs twice as much as one that does not (measured on two processors), so a small machine has a single worker.
     pub fn workers(&self) -> usize {
         let others = || std::thread::available_parallelism().map_or(1, |all| usize::from(all).saturating_sub(1).max(1));
-        self.node.workers.unwrap_or_else(others).min(check::MOST_WORKERS)
+        self.node.workers.unwrap_or_else(others).min(check::MAX_WORKERS)
     }
 
     /// Every key with its value, as it could be written in a file; secrets are hidden.

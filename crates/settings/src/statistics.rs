@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::text::{Text, clean};
 use keyval_messages::statistics::{Config, LogLimits, Percentiles};
+
+use super::text::{Text, clean};
 
 /// `[commandlog]`. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq)]

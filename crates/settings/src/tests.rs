@@ -32,7 +32,7 @@ fn with(flags: &[(&str, &str)]) -> Result<Settings, SettingsError> {
 }
 
 /// The error message for these settings, which must be one line that names the keys.
-fn complaint(flags: &[(&str, &str)]) -> String {
+fn error_message(flags: &[(&str, &str)]) -> String {
     let line = with(flags).expect_err("refused").to_string();
     for (key, _) in flags {
         assert!(line.contains(key), "{line:?} does not name {key}");
@@ -42,13 +42,13 @@ fn complaint(flags: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn the_file_of_defaults_is_the_defaults() {
+fn default_toml_matches_the_built_in_defaults() {
     assert_eq!(load(DEFAULTS, &[], &[]), Ok(Settings::default()));
     assert_eq!(load("", &[], &[]), Ok(Settings::default()));
 }
 
 #[test]
-fn the_file_of_defaults_mentions_every_key_and_explains_it() {
+fn default_toml_explains_every_key() {
     let found = file::read(file(DEFAULTS).path()).unwrap();
     for key in keys() {
         assert!(found.contains_key(key.name), "{} is not in config/default.toml", key.name);
@@ -66,7 +66,7 @@ fn the_file_of_defaults_mentions_every_key_and_explains_it() {
 }
 
 #[test]
-fn what_is_shown_can_be_read_again() {
+fn shown_values_can_be_parsed_again() {
     let settings = Settings::default();
     for key in keys() {
         let mut again = Settings::default();
@@ -76,7 +76,7 @@ fn what_is_shown_can_be_read_again() {
 }
 
 #[test]
-fn later_sources_overrule_earlier_ones() {
+fn later_sources_override_earlier_ones() {
     let text = "[node]\nname = 'file'\nzone = 'file'\nweight = 7\n";
     let environment = [("KEYVAL__NODE__ZONE", "env"), ("KEYVAL__NODE__NAME", "env"), ("OTHER__NODE__NAME", "x")];
     let settings = load(text, &environment, &[("node.name", "flag")]).unwrap();
@@ -85,7 +85,7 @@ fn later_sources_overrule_earlier_ones() {
 }
 
 #[test]
-fn keys_before_all_sections_have_names_in_the_environment_too() {
+fn top_level_keys_can_be_set_in_the_environment() {
     let settings = load("", &[("KEYVAL__FAILURE_TIMEOUT", "1s"), ("KEYVAL__CLOCK_DRIFT", "0.01")], &[]).unwrap();
     assert_eq!(settings.timing(), Timing { failure_timeout: Duration::from_secs(1), drift_ppm: 10_000 });
 }
@@ -102,7 +102,7 @@ fn lists_are_lists_in_files_and_separated_by_commas_elsewhere() {
 }
 
 #[test]
-fn values_are_written_as_people_write_them() {
+fn values_accept_human_friendly_notation() {
     let settings = with(&[
         ("client.park", "1.5 s"),
         ("client.idle_timeout", "5min"),
@@ -131,12 +131,12 @@ fn an_unknown_key_is_named_with_its_origin() {
     );
     let line = load("", &[("KEYVAL__PEER__LISTEN__PORT", "1")], &[]).unwrap_err().to_string();
     assert!(line.starts_with("peer.listen.port (the environment): "), "{line}");
-    assert!(complaint(&[("nonsense", "1")]).contains("(flags)"));
-    assert!(complaint(&[("node", "1")]).contains("unknown setting"));
+    assert!(error_message(&[("nonsense", "1")]).contains("(flags)"));
+    assert!(error_message(&[("node", "1")]).contains("unknown setting"));
 }
 
 #[test]
-fn a_bad_value_is_named_with_what_is_wanted() {
+fn the_error_for_a_bad_value_says_what_is_expected() {
     for (key, value, wanted) in [
         ("failure_timeout", "500", "with a unit"),
         ("client.listen", "here", "expected an address"),
@@ -149,7 +149,7 @@ fn a_bad_value_is_named_with_what_is_wanted() {
         ("client.query_limit", "1 heap", "size in bytes"),
         ("log.format", "rhyme", "text, plain"),
     ] {
-        let line = complaint(&[(key, value)]);
+        let line = error_message(&[(key, value)]);
         assert!(line.contains(wanted), "{line}");
     }
     let line = load("[node]\nname = ['a', 'b']", &[], &[]).unwrap_err().to_string();
@@ -179,7 +179,7 @@ fn inconsistent_sets_are_refused_by_name() {
         (&[("election.voters", "0")], "1 to 15"),
         (&[("node.workers", "0")], "auto"),
     ] {
-        let line = complaint(flags);
+        let line = error_message(flags);
         assert!(line.contains(why), "{line}");
     }
     // Listeners on different addresses of a host may share a port number.
@@ -187,7 +187,7 @@ fn inconsistent_sets_are_refused_by_name() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named_and_gives_away_nothing() {
+fn the_error_for_a_bad_file_names_it_without_quoting_it() {
     let missing = Sources { file: Some("/nowhere/keyval.toml".into()), ..Sources::default() };
     assert!(Settings::load(&missing).unwrap_err().to_string().starts_with("/nowhere/keyval.toml: "));
     let line = load("[client]\npassword = \"hunter2", &[], &[]).unwrap_err().to_string();
@@ -203,14 +203,14 @@ fn secrets_are_never_printed() {
 }
 
 #[test]
-fn a_witness_weighs_nothing() {
+fn a_witness_has_weight_zero() {
     let settings = with(&[("node.role", "witness"), ("node.name", "w")]).unwrap();
     let candidate = settings.candidate(NodeId(1), Incarnation(2));
     assert_eq!((candidate.weight, candidate.role, candidate.name.as_str()), (0, Role::Witness, "w"));
 }
 
 #[test]
-fn silence_ends_the_wait_for_a_sole_holder_only() {
+fn an_unresponsive_replica_is_given_up_only_at_replication_factor_1() {
     let settings = Settings::default().mesh_settings();
     assert_eq!((settings.factor, settings.give_up_after()), (2, None));
     let alone = with(&[("replication.factor", "1")]).unwrap();
@@ -218,7 +218,7 @@ fn silence_ends_the_wait_for_a_sole_holder_only() {
 }
 
 #[test]
-fn what_holds_in_a_mesh_is_told_as_it_was_set() {
+fn mesh_settings_are_reported_as_they_were_set() {
     let founder = with(&[("replication.factor", "3"), ("failure_timeout", "800ms"), ("mesh.ranges", "64")]).unwrap();
     let told = Settings::of_mesh(&founder.mesh_settings());
     let own = founder.entries();

@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{ArchiveMode, LogFormat, OnTerm, Secret, TlsMode, units};
 use keyval_messages::ownership::{GiveUp, OnTotalLoss, ReplicationMode, Role};
 use keyval_types::Eviction;
+
+use super::{ArchiveMode, LogFormat, OnTerm, Secret, TlsMode, units};
 
 /// The default port for addresses in `mesh.join`.
 const PEER_PORT: u16 = 16234;

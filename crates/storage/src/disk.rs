@@ -22,9 +22,9 @@ pub struct Disk {
 
 #[derive(Clone, Debug, Default)]
 struct File {
-    now: Vec<u8>,
+    current: Vec<u8>,
     /// The content as of the last sync.
-    stable: Vec<u8>,
+    synced: Vec<u8>,
     /// The changes since the last sync, in order.
     unsynced: Vec<Change>,
     full: bool,
@@ -38,19 +38,19 @@ enum Change {
 
 impl Disk {
     /// Creates a file with this content, already synced.
-    pub fn with(now: Vec<u8>) -> Self {
-        let file = Arc::new(Mutex::new(File { stable: now.clone(), now, ..File::default() }));
+    pub fn with(current: Vec<u8>) -> Self {
+        let file = Arc::new(Mutex::new(File { synced: current.clone(), current, ..File::default() }));
         Self { file, power: Arc::default() }
     }
 
     /// Puts this file on the same disk as `other`, so that both lose power together.
-    pub fn beside(self, other: &Self) -> Self {
+    pub fn on_same_disk_as(self, other: &Self) -> Self {
         Self { power: other.power.clone(), ..self }
     }
 
     /// The current content, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
-        self.lock().now.clone()
+        self.lock().current.clone()
     }
 
     /// Makes writes and syncs fail as on a full disk, or succeed again.
@@ -60,25 +60,25 @@ impl Disk {
 
     /// Makes the disk fail after this many further writes and syncs.
     pub fn lose_power_after(&self, changes: u32) {
-        *self.power.lock().expect("nobody panics while holding it") = Some(changes);
+        *self.power.lock().expect("the lock is not poisoned") = Some(changes);
     }
 
     /// Picks at random one of the states that the file could have after a power loss.
     pub fn after_power_loss(&self, random: &mut impl Rng) -> Self {
         let file = self.lock();
-        let (mut now, kept) = (file.stable.clone(), random.gen_range(0.0..=1.0));
-        let mut there: Vec<&Change> = file.unsynced.iter().filter(|_| random.gen_bool(kept)).collect();
-        let torn = there.pop();
-        there.into_iter().for_each(|change| change.apply(&mut now));
+        let (mut current, kept) = (file.synced.clone(), random.gen_range(0.0..=1.0));
+        let mut surviving: Vec<&Change> = file.unsynced.iter().filter(|_| random.gen_bool(kept)).collect();
+        let torn = surviving.pop();
+        surviving.into_iter().for_each(|change| change.apply(&mut current));
         if let Some(Change::Bytes(at, data)) = torn {
             let sectors = random.gen_range(0..=data.len().div_ceil(SECTOR));
-            write(&mut now, *at, &data[..data.len().min(sectors * SECTOR)]);
+            write(&mut current, *at, &data[..data.len().min(sectors * SECTOR)]);
         }
-        Self::with(now)
+        Self::with(current)
     }
 
     fn lock(&self) -> MutexGuard<'_, File> {
-        self.file.lock().expect("nobody panics while holding it")
+        self.file.lock().expect("the lock is not poisoned")
     }
 
     fn take(&self) -> io::Result<MutexGuard<'_, File>> {
@@ -86,7 +86,7 @@ impl Disk {
         if file.full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        match &mut *self.power.lock().expect("nobody panics while holding it") {
+        match &mut *self.power.lock().expect("the lock is not poisoned") {
             Some(0) => return Err(io::Error::other("the power is off")),
             Some(left) => *left -= 1,
             None => {}
@@ -96,7 +96,7 @@ impl Disk {
 
     fn change(&self, change: Change) -> io::Result<()> {
         let mut file = self.take()?;
-        change.apply(&mut file.now);
+        change.apply(&mut file.current);
         file.unsynced.push(change);
         Ok(())
     }
@@ -121,12 +121,12 @@ fn write(bytes: &mut [u8], at: usize, data: &[u8]) {
 
 impl StorageBackend for Disk {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock().now.len() as u64)
+        Ok(self.lock().current.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let file = self.lock();
-        let here = file.now.get(offset as usize..).and_then(|bytes| bytes.get(..out.len()));
+        let here = file.current.get(offset as usize..).and_then(|bytes| bytes.get(..out.len()));
         out.copy_from_slice(here.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -138,8 +138,8 @@ impl StorageBackend for Disk {
     fn sync_data(&self) -> io::Result<()> {
         let mut file = self.take()?;
         // Replaying the few unsynced pages is faster than copying the whole file.
-        let File { stable, unsynced, .. } = &mut *file;
-        unsynced.drain(..).for_each(|change| change.apply(stable));
+        let File { synced, unsynced, .. } = &mut *file;
+        unsynced.drain(..).for_each(|change| change.apply(synced));
         Ok(())
     }
 

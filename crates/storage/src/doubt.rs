@@ -8,11 +8,12 @@ use std::path::Path;
 /// Whether a crash or power loss interrupted the creation of this redb file. redb writes the magic number last, once the empty
 /// database is on disk, so such a file holds no data and is safe to delete.
 pub fn is_unfinished(path: &Path) -> bool {
-    const MARK: usize = 9;
-    const HEADER: usize = 512;
-    let is_nothing =
-        |(place, byte): (usize, io::Result<u8>)| byte.is_ok_and(|byte| byte == 0 || (MARK..HEADER).contains(&place));
-    File::open(path).is_ok_and(|file| BufReader::new(file).bytes().enumerate().all(is_nothing))
+    const MAGIC_BYTES: usize = 9;
+    const HEADER_BYTES: usize = 512;
+    let is_unwritten = |(offset, byte): (usize, io::Result<u8>)| {
+        byte.is_ok_and(|byte| byte == 0 || (MAGIC_BYTES..HEADER_BYTES).contains(&offset))
+    };
+    File::open(path).is_ok_and(|file| BufReader::new(file).bytes().enumerate().all(is_unwritten))
 }
 
 /// Runs `open` on a redb file that may be corrupt, and returns `None` if it panics. redb asserts its assumptions about a file, so a

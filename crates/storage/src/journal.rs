@@ -14,6 +14,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
+use keyval_messages::election::{Entry, Recovered, Save};
+use keyval_os::clock;
+use keyval_types::{Incarnation, MeshId, NodeId};
+use keyval_wire::codec;
 use rand::RngCore;
 use redb::backends::InMemoryBackend;
 use redb::{
@@ -25,10 +29,6 @@ use serde::de::DeserializeOwned;
 
 use super::doubt;
 use super::preallocated::Preallocated;
-use keyval_messages::election::{Entry, Recovered, Save};
-use keyval_os::clock;
-use keyval_types::{Incarnation, MeshId, NodeId};
-use keyval_wire::codec;
 
 /// The file in the data directory.
 pub const FILE: &str = "node.redb";
@@ -54,7 +54,7 @@ pub struct Identity {
 
 /// What is wrong with a data directory. Each message names the path and what to try.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
+#[expect(missing_docs, reason = "the error messages document each variant")]
 pub enum JournalError {
     #[error("DataDirInUse: the data directory {path} is in use by another keyval process; give each node its own node.data_dir", path = path.display())]
     InUse { path: PathBuf },
@@ -133,9 +133,9 @@ pub fn look(directory: &Path) -> Outcome<Kept> {
     copied.map_err(|error| io_error(&path, &error))?;
     let open = || Database::builder().create_with_backend(copy).map_err(|error| open_error(&path, error));
     let store = doubting(&path, open)?;
-    let nobody = Identity { node: NodeId(0), incarnation: Incarnation(0) };
-    let journal = Journal { path: path.clone(), store, identity: nobody, mesh: None };
-    journal.know_form()?;
+    let placeholder = Identity { node: NodeId(0), incarnation: Incarnation(0) };
+    let journal = Journal { path: path.clone(), store, identity: placeholder, mesh: None };
+    journal.check_format()?;
     let missing = || journal.damaged("the node's id is missing");
     let identity = Identity {
         node: journal.meta("node")?.ok_or_else(missing)?,
@@ -162,16 +162,16 @@ impl Journal {
     pub fn open(directory: &Path) -> Outcome<Self> {
         let path = directory.join(FILE);
         make_directory(directory)?;
-        let known = path.metadata().is_ok_and(|file| file.len() > 0);
-        let store = match doubting(&path, || open_store(&path, known)) {
+        let exists = path.metadata().is_ok_and(|file| file.len() > 0);
+        let store = match doubting(&path, || open_store(&path, exists)) {
             // A node that crashed while creating its journal has not announced its id yet, so it can safely start over.
-            Err(JournalError::Damaged { .. }) if known && doubt::is_unfinished(&path) => {
+            Err(JournalError::Damaged { .. }) if exists && doubt::is_unfinished(&path) => {
                 fs::remove_file(&path).map_err(|error| io_error(&path, &error))?;
                 return Self::open(directory);
             }
             store => store?,
         };
-        if !known {
+        if !exists {
             // Sync the directory, so that the new file's name is as durable as its content.
             File::open(directory)
                 .and_then(|directory| directory.sync_all())
@@ -192,9 +192,9 @@ impl Journal {
     }
 
     fn begin(path: PathBuf, store: Database, new: NodeId, wall_ms: u64) -> Outcome<Self> {
-        let nobody = Identity { node: NodeId(0), incarnation: Incarnation(0) };
-        let mut journal = Self { path, store, identity: nobody, mesh: None };
-        journal.begin_life(new, wall_ms)?;
+        let placeholder = Identity { node: NodeId(0), incarnation: Incarnation(0) };
+        let mut journal = Self { path, store, identity: placeholder, mesh: None };
+        journal.start_incarnation(new, wall_ms)?;
         Ok(journal)
     }
 
@@ -248,15 +248,15 @@ impl Journal {
         if !self.path.exists() {
             return Err(self.damaged("it no longer exists"));
         }
-        let nothing = Database::builder().create_with_backend(InMemoryBackend::new());
+        let placeholder = Database::builder().create_with_backend(InMemoryBackend::new());
         // Drop the old database first, to release its lock on the file.
-        drop(std::mem::replace(&mut self.store, nothing.map_err(|error| open_error(&self.path, error))?));
+        drop(std::mem::replace(&mut self.store, placeholder.map_err(|error| open_error(&self.path, error))?));
         self.store = doubting(&self.path, || open_store(&self.path, true))?;
         Ok(())
     }
 
-    fn begin_life(&mut self, new: NodeId, wall_ms: u64) -> Outcome<()> {
-        let found = self.know_form()?;
+    fn start_incarnation(&mut self, new: NodeId, wall_ms: u64) -> Outcome<()> {
+        let found = self.check_format()?;
         let node = match self.meta("node")? {
             Some(node) => node,
             None if found.is_none() => new,
@@ -276,7 +276,7 @@ impl Journal {
     }
 
     /// Returns the stored format, or `None` for a new journal. Fails if this version cannot read the format.
-    fn know_form(&self) -> Outcome<Option<u32>> {
+    fn check_format(&self) -> Outcome<Option<u32>> {
         let path = self.path.clone();
         match self.meta::<u32>("format")? {
             Some(found) if found > FORMAT => Err(JournalError::Newer { path, found }),
@@ -324,12 +324,12 @@ impl Journal {
     }
 
     /// Verifies the checksum of a record stored under `name`, and decodes it.
-    fn unseal<T: DeserializeOwned>(&self, name: &[u8], in_words: &str, sealed: &[u8]) -> Outcome<T> {
+    fn unseal<T: DeserializeOwned>(&self, name: &[u8], description: &str, sealed: &[u8]) -> Outcome<T> {
         let bytes = sealed.split_first_chunk::<4>().filter(|(sum, bytes)| **sum == checksum(name, bytes));
         let Some((_, bytes)) = bytes else {
-            return Err(self.damaged(&format!("{in_words} does not match its checksum")));
+            return Err(self.damaged(&format!("{description} does not match its checksum")));
         };
-        codec::decode(bytes).map_err(|error| self.damaged(&format!("{in_words} is {error}")))
+        codec::decode(bytes).map_err(|error| self.damaged(&format!("{description} is {error}")))
     }
 
     fn damaged(&self, what: &str) -> JournalError {
@@ -413,11 +413,11 @@ fn make_directory(directory: &Path) -> Outcome<()> {
     }
 }
 
-fn open_store(path: &Path, known: bool) -> Outcome<Database> {
+fn open_store(path: &Path, exists: bool) -> Outcome<Database> {
     let error = |error| open_error(path, error);
     let file = Preallocated::open(path).map_err(error)?;
     let mut store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file).map_err(error)?;
-    if known {
+    if exists {
         // Reads every page, so that corruption is found at startup and not when a vote depends on it.
         store.check_integrity().map_err(|error| open_error(path, error))?;
     }
@@ -439,7 +439,7 @@ fn open_error(path: &Path, error: DatabaseError) -> JournalError {
             _ => io_error(path, &error),
         },
         DatabaseError::Storage(StorageError::Corrupted(what)) => damaged(what),
-        DatabaseError::UpgradeRequired(form) => damaged(format!("the store has the unknown format {form}")),
+        DatabaseError::UpgradeRequired(format) => damaged(format!("the store has the unknown format {format}")),
         DatabaseError::RepairAborted => damaged("it was not closed cleanly and cannot be read".into()),
         other => JournalError::Io { path: path.into(), cause: other.to_string() },
     }

@@ -15,7 +15,7 @@ fn load_bytes(bytes: &[u8]) -> Result<Settings, SettingsError> {
 
 fn from_environment(variables: &[(&str, &str)]) -> (Settings, Vec<String>) {
     let (sources, mut warnings) = (Sources { environment: Some(pairs(variables)), ..Sources::default() }, Vec::new());
-    (crate::load_with_warnings(&sources, &mut warnings).unwrap(), warnings)
+    (load_with_warnings(&sources, &mut warnings).unwrap(), warnings)
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn sizes_are_read_as_redis_and_kubernetes_write_them() {
         assert_eq!(with(&[("placement.budget", text)]).unwrap().placement.budget, bytes, "{text}");
     }
     for text in ["1.5", "-1gb", "1,5gb", "0.0001k", "16Ei", "1e30", "gb", "inf", "1gbit", "1é"] {
-        assert!(complaint(&[("placement.budget", text)]).contains("expected a size"), "{text}");
+        assert!(error_message(&[("placement.budget", text)]).contains("expected a size"), "{text}");
     }
 }
 
@@ -110,10 +110,10 @@ fn names_and_units_ignore_case() {
 #[test]
 fn a_capital_m_is_ambiguous() {
     for key in ["archive.window", "client.idle_timeout", "replication.give_up"] {
-        let line = complaint(&[(key, "2M")]);
+        let line = error_message(&[(key, "2M")]);
         assert!(line.contains("\"2m\"") && line.contains("\"2month\""), "{line}");
     }
-    assert!(complaint(&[("node_expiry", "1h 30 M")]).contains("ambiguous"));
+    assert!(error_message(&[("node_expiry", "1h 30 M")]).contains("ambiguous"));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn log_levels_are_checked_and_include_those_of_redis() {
         assert_eq!(shown("log.level", text), expected);
     }
     for text in ["loud", "info,dbug", "keyval=loud"] {
-        assert!(complaint(&[("log.level", text)]).contains("unknown level"));
+        assert!(error_message(&[("log.level", text)]).contains("unknown level"));
     }
 }
 
@@ -155,7 +155,7 @@ fn a_tilde_is_the_home_directory() {
     for text in ["~/keyval/data", "$HOME/keyval/data", "${HOME}/keyval/data"] {
         assert_eq!(with(&[("node.data_dir", text)]).unwrap().node.data_dir, expected);
     }
-    assert!(complaint(&[("node.data_dir", "~bob/data")]).contains("full path"));
+    assert!(error_message(&[("node.data_dir", "~bob/data")]).contains("full path"));
 }
 
 #[test]
@@ -211,5 +211,5 @@ fn a_redis_conf_is_recognized_and_translated() {
     ] {
         assert!(line.contains(part) && !line.contains("hunter2"), "{line}");
     }
-    assert!(complaint(&[("maxmemory-policy", "allkeys-lru")]).contains("did you mean memory.policy?"));
+    assert!(error_message(&[("maxmemory-policy", "allkeys-lru")]).contains("did you mean memory.policy?"));
 }

@@ -22,34 +22,34 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::{Database, DatabaseError};
-
-use super::{Archive, ArchiveError, Volume};
-use crate::doubt;
 use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::{Epoch, RangeId};
+use redb::{Database, DatabaseError};
+
+use super::{Archive, ArchiveError, Volume};
+use crate::doubt;
 
 mod annex;
-mod beside;
-mod fold;
-mod held;
-mod newest;
-mod noted;
-mod opened;
+mod catalog;
+mod compaction;
+mod open_archive;
 mod overlay;
-mod pad;
 mod reclaim;
+mod side_file;
+mod sorted_changes;
 mod store;
 #[cfg(test)]
 mod tests;
+mod wal;
+mod wal_buffer;
 
-use beside::Beside;
-use held::Held;
-use opened::Opened;
+use catalog::RangeState;
+use open_archive::OpenArchive;
 use overlay::Overlay;
-use store::{Fault, Files, Opener, Readers, Reading};
+use side_file::SideFile;
+use store::{Fault, Files, Opener, Readers, Snapshot};
 
 /// The size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache holds the rest.
 const CACHE_BYTES: usize = 8 << 20;
@@ -58,13 +58,13 @@ const CACHE_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
     /// The size of a log segment. Smaller ones cost more to write, larger ones more to read for a single range.
-    sheet: usize,
+    segment: usize,
     /// The size of a piece of a base.
     piece: usize,
     /// A range's tail must exceed this size before its length triggers a compaction.
     tail: u64,
     /// How much of a tail one compaction takes, or the size of the range if that is larger. Bounds the memory used.
-    fold: u64,
+    compaction: u64,
     /// The log must exceed this size before ranges are compacted to free its oldest appends.
     log: u64,
     /// How much one compaction step reads.
@@ -72,24 +72,24 @@ struct Sizes {
     /// The number of obsolete redb values that one step deletes, if there are that many.
     sweep: u64,
     /// The size of the write-ahead log. Writers wait while a full one is checkpointed, a few milliseconds at the default size.
-    pad: usize,
+    wal: usize,
     /// A larger append bypasses the write-ahead log.
-    note: usize,
+    wal_entry: usize,
     /// A larger append goes to the annex, which at that size is worth the extra sync.
     annex: usize,
 }
 
 /// Segments and pieces are sized to fill a redb page together with redb's own overhead.
-const USUAL: Sizes = Sizes {
-    sheet: (16 << 10) - 64,
+const DEFAULT_SIZES: Sizes = Sizes {
+    segment: (16 << 10) - 64,
     piece: (64 << 10) - 64,
     tail: 16 << 20,
-    fold: 64 << 20,
+    compaction: 64 << 20,
     log: 64 << 20,
     step: 4 << 20,
     sweep: 1024,
-    pad: 1 << 20,
-    note: 32 << 10,
+    wal: 1 << 20,
+    wal_entry: 32 << 10,
     annex: 64 << 10,
 };
 
@@ -109,8 +109,8 @@ pub struct Embedded {
 /// At most one of the two stores is open.
 #[derive(Default)]
 struct State {
-    opened: Option<Opened>,
-    overlay: Option<Opened>,
+    opened: Option<OpenArchive>,
+    overlay: Option<OpenArchive>,
     /// The last failure of the disk, until an append succeeds.
     failure: Option<ArchiveError>,
     /// The size of the data in memory, if it was reported.
@@ -174,7 +174,8 @@ impl Embedded {
 
     fn in_directory(directory: &Path) -> Self {
         let (writable, read_only) = (directory.to_owned(), directory.to_owned());
-        let archive = Self::new(directory.display().to_string(), USUAL, Box::new(move || open_files(&writable)));
+        let archive =
+            Self::new(directory.display().to_string(), DEFAULT_SIZES, Box::new(move || open_files(&writable)));
         Self { open_overlay: Some(Box::new(move || open_overlays(&read_only))), ..archive }
     }
 
@@ -189,8 +190,8 @@ impl Embedded {
 
     /// Makes the first access, during which a panic of redb means that the file is damaged.
     fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
-        let ruined = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
-        doubt::doubting(&ruined, || access(&self)).unwrap_or(Err(ruined.clone()))?;
+        let corrupt = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
+        doubt::doubting(&corrupt, || access(&self)).unwrap_or(Err(corrupt.clone()))?;
         Ok(self)
     }
 
@@ -200,17 +201,17 @@ impl Embedded {
     }
 
     /// Runs `work` on the writable store, which is opened again after a failure.
-    fn with<T>(&self, work: impl FnOnce(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+    fn with<T>(&self, work: impl FnOnce(&mut OpenArchive) -> Result<T, Fault>) -> Result<T, ArchiveError> {
         self.with_locked(&mut self.state(), work)
     }
 
     fn with_locked<T>(
         &self,
         state: &mut State,
-        work: impl FnOnce(&mut Opened) -> Result<T, Fault>,
+        work: impl FnOnce(&mut OpenArchive) -> Result<T, Fault>,
     ) -> Result<T, ArchiveError> {
         // The files must not change under the readers of an overlay.
-        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.are_there()) {
+        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.any()) {
             return Err(failure.clone());
         }
         state.overlay = None;
@@ -219,9 +220,9 @@ impl Embedded {
     }
 
     /// Runs `work`, which only reads, on a store that includes the write-ahead log. While writes fail, that is an overlay.
-    fn readable<T>(&self, work: impl Fn(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+    fn readable<T>(&self, work: impl Fn(&mut OpenArchive) -> Result<T, Fault>) -> Result<T, ArchiveError> {
         let state = &mut *self.state();
-        let settled = |opened: &mut Opened| opened.settle().and_then(|()| work(opened));
+        let settled = |opened: &mut OpenArchive| opened.checkpoint().and_then(|()| work(opened));
         let Some(open_overlay) = &self.open_overlay else { return self.with_locked(state, settled) };
         if state.failure.is_none() {
             match self.with_locked(state, settled) {
@@ -234,12 +235,12 @@ impl Embedded {
         result.map_err(|fault| self.record_fault(state, fault))
     }
 
-    fn open_in<'a>(&self, slot: &'a mut Option<Opened>, open: &Opener) -> Result<&'a mut Opened, Fault> {
+    fn open_in<'a>(&self, slot: &'a mut Option<OpenArchive>, open: &Opener) -> Result<&'a mut OpenArchive, Fault> {
         match slot {
             Some(opened) => Ok(opened),
             None => {
                 let files = store::open(&self.place, open).map_err(Fault::Refused)?;
-                Ok(slot.insert(Opened::new(files, self.readers.clone(), self.sizes)?))
+                Ok(slot.insert(OpenArchive::new(files, self.readers.clone(), self.sizes)?))
             }
         }
     }
@@ -250,7 +251,7 @@ impl Embedded {
             Fault::Store(error) => {
                 state.opened = None;
                 // redb refuses further reads after an I/O error.
-                state.overlay.take_if(|_| !self.readers.are_there());
+                state.overlay.take_if(|_| !self.readers.any());
                 store::store_error(&self.place, &error)
             }
         };
@@ -264,21 +265,23 @@ impl Embedded {
         Path::new(&self.place).join(file).metadata()
     }
 
-    fn read_held(
+    fn read_range(
         &self,
         range: RangeId,
-        held: &Held,
-        reading: &Reading,
+        stored: &RangeState,
+        snapshot: &Snapshot,
         each: &mut dyn FnMut(Vec<Change>),
     ) -> Result<Archived, ArchiveError> {
-        if let Some(what) = &held.damage {
+        if let Some(what) = &stored.damage {
             return Err(ArchiveError::Damaged { range, what: what.clone() });
         }
-        let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
-        let base = (held.base.first..held.base.end).map(|number| reading.base(range, number));
-        let tail = held.tail.iter().filter(|place| place.length > 0).map(|place| reading.piece(range, *place));
+        let copy = stored.copy.ok_or(ArchiveError::Missing(range))?;
+        let base = (stored.base.first..stored.base.end).map(|number| snapshot.base(range, number));
+        let tail = stored.tail.iter().filter(|place| place.length > 0).map(|place| snapshot.piece(range, *place));
         base.chain(tail)
-            .try_for_each(|text| changes::read_all(text?).map(&mut *each).map_err(|what| store::damaged(range, what)))
+            .try_for_each(|encoded| {
+                changes::read_all(encoded?).map(&mut *each).map_err(|what| store::damaged(range, what))
+            })
             // A reader's failure also makes the next request reopen the store.
             .map_err(|fault| self.record_fault(&mut self.state(), fault))?;
         Ok(copy)
@@ -289,22 +292,22 @@ impl Embedded {
 fn create_files(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
-        Beside::open(&directory.join(file))?;
+        SideFile::open(&directory.join(file))?;
     }
     File::open(directory)?.sync_all()
 }
 
 fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
     let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
-    let pad = Beside::open_direct(&directory.join(Embedded::PAD))?;
-    let annex = Beside::open(&directory.join(Embedded::ANNEX))?;
-    Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+    let wal = SideFile::open_direct(&directory.join(Embedded::PAD))?;
+    let annex = SideFile::open(&directory.join(Embedded::ANNEX))?;
+    Ok(Files { store, wal: Some(Box::new(wal)), annex: Arc::new(annex) })
 }
 
 fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
-    let overlay = |file| Beside::open_read_only(&directory.join(file)).and_then(Overlay::new);
+    let overlay = |file| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
     let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
-    Ok(Files { store, pad: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
+    Ok(Files { store, wal: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
 }
 
 impl Archive for Embedded {
@@ -320,16 +323,16 @@ impl Archive for Embedded {
 
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
         self.readable(|opened| {
-            Ok(opened.ranges().iter().filter_map(|(range, held)| Some((range, held.copy?))).collect())
+            Ok(opened.ranges().iter().filter_map(|(range, stored)| Some((range, stored.copy?))).collect())
         })
     }
 
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
-        let (held, reading) = self.readable(|opened| {
-            let held = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
-            Ok((held.clone(), opened.reading()?))
+        let (stored, snapshot) = self.readable(|opened| {
+            let stored = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
+            Ok((stored.clone(), opened.snapshot()?))
         })?;
-        self.read_held(range, &held, &reading, each)
+        self.read_range(range, &stored, &snapshot, each)
     }
 
     fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError> {
@@ -373,7 +376,7 @@ impl Archive for Embedded {
 
     fn volume(&self) -> Volume {
         let length = |file| self.metadata(file).map_or(0, |file| file.len());
-        let unfolded = self.with(|opened| Ok(opened.unfolded()));
+        let unfolded = self.with(|opened| Ok(opened.uncompacted_bytes()));
         Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
     }
 }

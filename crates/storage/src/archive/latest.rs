@@ -3,16 +3,15 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-
 use keyval_messages::chain::{Change, RecordKind, Value};
 
 /// The net effect of a sequence of changes.
 #[derive(Debug, Default)]
 pub struct Latest {
     /// Whether the sequence cleared the range first.
-    pub anew: bool,
+    pub reset: bool,
     /// The net effect on each record.
-    pub keys: HashMap<RecordKey, Newest>,
+    pub keys: HashMap<RecordKey, NetEffect>,
 }
 
 /// Names a record. Keys and element keys are separate namespaces.
@@ -26,24 +25,24 @@ pub struct RecordKey {
 
 /// The net effect on one record.
 #[derive(Debug)]
-pub enum Newest {
+pub enum NetEffect {
     /// It is deleted.
-    Gone,
+    Deleted,
     /// It is set.
     Value(RecordKind, Value),
     /// Only its expiry changed.
-    End(Option<u64>),
+    Expiry(Option<u64>),
 }
 
 /// The record that a change concerns, and its effect. None for [`Change::Clear`].
-pub fn effect(change: Change) -> Option<(RecordKey, Newest)> {
+pub fn effect(change: Change) -> Option<(RecordKey, NetEffect)> {
     let (bytes, is_element, effect) = match change {
-        Change::Put(key, value) => (key, false, Newest::Value(RecordKind::String, value)),
-        Change::PutCollection(key, value) => (key, false, Newest::Value(RecordKind::Collection, value)),
-        Change::PutElement(key, value) => (key, true, Newest::Value(RecordKind::Element, value)),
-        Change::Delete(key) => (key, false, Newest::Gone),
-        Change::DeleteElement(key) => (key, true, Newest::Gone),
-        Change::Expire(key, expiry) => (key, false, Newest::End(expiry)),
+        Change::Put(key, value) => (key, false, NetEffect::Value(RecordKind::String, value)),
+        Change::PutCollection(key, value) => (key, false, NetEffect::Value(RecordKind::Collection, value)),
+        Change::PutElement(key, value) => (key, true, NetEffect::Value(RecordKind::Element, value)),
+        Change::Delete(key) => (key, false, NetEffect::Deleted),
+        Change::DeleteElement(key) => (key, true, NetEffect::Deleted),
+        Change::Expire(key, expiry) => (key, false, NetEffect::Expiry(expiry)),
         Change::Clear => return None,
     };
     Some((RecordKey { bytes, is_element }, effect))
@@ -51,17 +50,17 @@ pub fn effect(change: Change) -> Option<(RecordKey, Newest)> {
 
 impl Latest {
     /// Adds the next change.
-    pub fn hear(&mut self, change: Change) {
+    pub fn push(&mut self, change: Change) {
         match effect(change) {
-            Some((key, Newest::End(expiry))) => match self.keys.entry(key).or_insert(Newest::End(expiry)) {
-                Newest::Gone => {}
-                Newest::Value(_, value) => value.expires_ms = expiry,
-                Newest::End(newest) => *newest = expiry,
+            Some((key, NetEffect::Expiry(expiry))) => match self.keys.entry(key).or_insert(NetEffect::Expiry(expiry)) {
+                NetEffect::Deleted => {}
+                NetEffect::Value(_, value) => value.expires_ms = expiry,
+                NetEffect::Expiry(newest) => *newest = expiry,
             },
             Some((key, newest)) => drop(self.keys.insert(key, newest)),
             None => {
                 self.keys.clear();
-                self.anew = true;
+                self.reset = true;
             }
         }
     }

@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::latest::{Newest, RecordKey, effect};
-use super::{Archive, ArchiveError};
 use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::{Change, RecordKind, Value};
 use keyval_types::{Epoch, RangeId};
 
+use super::latest::{NetEffect, RecordKey, effect};
+use super::{Archive, ArchiveError};
+
 /// The number of keys in each batch of a read.
-const PIECE: usize = 256;
+const BATCH_KEYS: usize = 256;
 
 /// An archive that keeps its copies in a map, and loses them with the process.
 #[derive(Debug, Default)]
 pub struct Memory {
-    held: Mutex<BTreeMap<RangeId, Held>>,
+    held: Mutex<BTreeMap<RangeId, StoredRange>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Held {
+struct StoredRange {
     fence: Epoch,
     copy: Option<Archived>,
     keys: Records,
@@ -29,7 +30,7 @@ struct Held {
 pub(super) type Records = BTreeMap<RecordKey, (RecordKind, Value)>;
 
 impl Memory {
-    fn held(&self) -> MutexGuard<'_, BTreeMap<RangeId, Held>> {
+    fn held(&self) -> MutexGuard<'_, BTreeMap<RangeId, StoredRange>> {
         // No update can panic halfway, so the map behind a poisoned lock is still consistent.
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -68,7 +69,7 @@ impl Archive for Memory {
         let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
         let mut puts = held.keys.into_iter().map(|(key, (kind, value))| Change::put(kind, key.bytes, value)).peekable();
         while puts.peek().is_some() {
-            each(puts.by_ref().take(PIECE).collect());
+            each(puts.by_ref().take(BATCH_KEYS).collect());
         }
         Ok(copy)
     }
@@ -92,9 +93,9 @@ impl Archive for Memory {
 /// Applies a change.
 pub(super) fn apply(records: &mut Records, change: &Change) {
     match effect(change.clone()) {
-        Some((key, Newest::Value(kind, value))) => drop(records.insert(key, (kind, value))),
-        Some((key, Newest::Gone)) => drop(records.remove(&key)),
-        Some((key, Newest::End(expiry))) => {
+        Some((key, NetEffect::Value(kind, value))) => drop(records.insert(key, (kind, value))),
+        Some((key, NetEffect::Deleted)) => drop(records.remove(&key)),
+        Some((key, NetEffect::Expiry(expiry))) => {
             if let Some((_, value)) = records.get_mut(&key) {
                 value.expires_ms = expiry;
             }

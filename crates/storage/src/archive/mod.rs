@@ -17,14 +17,14 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::SystemTime;
 
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::Change;
+use keyval_types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
+
 pub use embedded::Embedded;
 pub use memory::Memory;
 #[cfg(not(fuzzing))]
 pub use postgres::{Database, Postgres, StoredMesh, with_synchronous_commit};
-
-use keyval_messages::archive::{Archived, Record};
-use keyval_messages::chain::Change;
-use keyval_types::{Epoch, FeatureLevel, MeshId, RangeId, Stamp};
 
 /// Durable storage for copies of ranges. Several threads may read concurrently, but only one writes.
 pub trait Archive: Debug + Send + Sync {

@@ -5,21 +5,20 @@
 //! corruption in one range does not affect its neighbours. The checksum also covers the range and the segment number, which detects a
 //! misplaced piece. `keyval_messages::changes` defines the encoding of a change.
 
-use smallvec::SmallVec;
-use twox_hash::XxHash3_64;
-
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::RangeId;
+use smallvec::SmallVec;
+use twox_hash::XxHash3_64;
 
 /// The size in bytes of the checksum at the start of each piece.
 pub const CHECKSUM: usize = 8;
 
 /// The location of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// The number of the segment that contains the piece.
-    pub sheet: u64,
+    pub segment: u64,
     /// The byte offset within the segment.
     pub from: u32,
     /// The length in bytes. 0 for a record that only updates a copy's metadata and changes no key.
@@ -27,11 +26,11 @@ pub struct Place {
 }
 
 /// The locations of one record's pieces. Usually there is just one.
-pub type Places = SmallVec<[Place; 1]>;
+pub type Locations = SmallVec<[Location; 1]>;
 
 /// Packs changes into consecutively numbered segments.
 #[derive(Debug)]
-pub struct Sheets {
+pub struct SegmentWriter {
     /// The maximum segment size in bytes. A single larger change gets a segment of its own.
     limit: usize,
     /// A piece is closed once it has reached this many bytes.
@@ -47,10 +46,10 @@ pub struct Sheets {
     /// The offset of the current piece in the open segment.
     piece: usize,
     /// The finished pieces of the current range.
-    pieces: Places,
+    pieces: Locations,
 }
 
-impl Sheets {
+impl SegmentWriter {
     /// Starts at segment number `first`.
     pub fn new(first: u64, limit: usize) -> Self {
         Self { limit, ..Self::one(first, usize::MAX, Vec::new()) }
@@ -59,11 +58,11 @@ impl Sheets {
     /// Writes one segment of unlimited size into the empty buffer `open`, in pieces of about `longest` bytes.
     pub fn one(number: u64, longest: usize, open: Vec<u8>) -> Self {
         let (limit, range) = (usize::MAX, RangeId(0));
-        Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Places::new() }
+        Self { limit, longest, next: number, full: Vec::new(), open, range, piece: 0, pieces: Locations::new() }
     }
 
     /// Directs subsequent changes to `range`. Returns the pieces written for the previous range.
-    pub fn turn_to(&mut self, range: RangeId) -> Places {
+    pub fn switch_range(&mut self, range: RangeId) -> Locations {
         self.close_piece();
         self.range = range;
         std::mem::take(&mut self.pieces)
@@ -76,7 +75,7 @@ impl Sheets {
     }
 
     /// Appends changes that are already encoded.
-    pub fn push_written(&mut self, mut some: &[u8]) {
+    pub fn push_encoded(&mut self, mut some: &[u8]) {
         while !some.is_empty() {
             let room = self.limit.saturating_sub(self.open.len() + CHECKSUM);
             let (fit, rest) = some.split_at(changes::whole_within(some, room));
@@ -120,7 +119,7 @@ impl Sheets {
         if self.open.len() > self.piece {
             seal(&mut self.open[self.piece..], self.range, self.next);
             let length = (self.open.len() - self.piece) as u32;
-            self.pieces.push(Place { sheet: self.next, from: self.piece as u32, length });
+            self.pieces.push(Location { segment: self.next, from: self.piece as u32, length });
         }
         self.piece = self.open.len();
     }
@@ -132,77 +131,77 @@ pub fn begin() -> Vec<u8> {
 }
 
 /// Writes the checksum of a piece, binding it to its range and segment.
-pub fn seal(piece: &mut [u8], range: RangeId, sheet: u64) {
-    let (sum, text) = piece.split_at_mut(CHECKSUM);
-    sum.copy_from_slice(&checksum(text, range, sheet));
+pub fn seal(piece: &mut [u8], range: RangeId, segment: u64) {
+    let (sum, encoded) = piece.split_at_mut(CHECKSUM);
+    sum.copy_from_slice(&checksum(encoded, range, segment));
 }
 
 /// Verifies a piece's checksum for this range and segment, and returns its payload.
 ///
 /// # Errors
 /// A phrase for an error message, if the piece is truncated or corrupt.
-pub fn unseal(piece: &[u8], range: RangeId, sheet: u64) -> Result<&[u8], String> {
+pub fn unseal(piece: &[u8], range: RangeId, segment: u64) -> Result<&[u8], String> {
     match piece.split_first_chunk() {
-        Some((sum, text)) if checksum(text, range, sheet) == *sum => Ok(text),
+        Some((sum, encoded)) if checksum(encoded, range, segment) == *sum => Ok(encoded),
         Some(_) => Err("does not match its checksum".into()),
         None => Err("is truncated".into()),
     }
 }
 
-fn checksum(text: &[u8], range: RangeId, sheet: u64) -> [u8; CHECKSUM] {
+fn checksum(encoded: &[u8], range: RangeId, segment: u64) -> [u8; CHECKSUM] {
     // Any odd factor keeps ranges apart; this one spreads them over all bits.
-    let place = (u64::from(range.0) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ sheet;
-    XxHash3_64::oneshot_with_seed(place, text).to_le_bytes()
+    let place = (u64::from(range.0) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ segment;
+    XxHash3_64::oneshot_with_seed(place, encoded).to_le_bytes()
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use keyval_messages::chain::Value;
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     use super::*;
     use crate::archive::tests::any_change;
-    use keyval_messages::chain::Value;
 
     const RANGE: RangeId = RangeId(7);
 
-    fn read_back(piece: &[u8], range: RangeId, sheet: u64) -> Result<Vec<Change>, String> {
-        unseal(piece, range, sheet).and_then(|text| changes::read_all(text.to_vec().into()))
+    fn read_back(piece: &[u8], range: RangeId, segment: u64) -> Result<Vec<Change>, String> {
+        unseal(piece, range, segment).and_then(|encoded| changes::read_all(encoded.to_vec().into()))
     }
 
-    fn written(changes: &[Change], limit: usize) -> (Vec<(u64, Vec<u8>)>, Places) {
-        let mut sheets = Sheets::new(5, limit);
-        sheets.turn_to(RANGE);
-        changes.iter().for_each(|change| sheets.push(change));
-        let pieces = sheets.turn_to(RangeId(8));
-        sheets.push(&Change::Clear);
-        sheets.close();
-        (sheets.take_full(), pieces)
+    fn written(changes: &[Change], limit: usize) -> (Vec<(u64, Vec<u8>)>, Locations) {
+        let mut segments = SegmentWriter::new(5, limit);
+        segments.switch_range(RANGE);
+        changes.iter().for_each(|change| segments.push(change));
+        let pieces = segments.switch_range(RangeId(8));
+        segments.push(&Change::Clear);
+        segments.close();
+        (segments.take_full(), pieces)
     }
 
-    fn piece(sheets: &[(u64, Vec<u8>)], place: Place) -> &[u8] {
-        let (number, sheet) = &sheets[(place.sheet - 5) as usize];
-        assert_eq!(*number, place.sheet);
-        &sheet[place.from as usize..][..place.length as usize]
+    fn piece(segments: &[(u64, Vec<u8>)], place: Location) -> &[u8] {
+        let (number, segment) = &segments[(place.segment - 5) as usize];
+        assert_eq!(*number, place.segment);
+        &segment[place.from as usize..][..place.length as usize]
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(changes in vec(any_change(), 0..50), limit in 20..300_usize) {
-            let (sheets, pieces) = written(&changes, limit);
+        fn changes_round_trip_through_segments(changes in vec(any_change(), 0..50), limit in 20..300_usize) {
+            let (segments, pieces) = written(&changes, limit);
             let read = pieces.iter().flat_map(|place| {
-                read_back(piece(&sheets, *place), RANGE, place.sheet).expect("whole")
+                read_back(piece(&segments, *place), RANGE, place.segment).expect("whole")
             });
             prop_assert_eq!(read.collect::<Vec<Change>>(), changes);
         }
 
         #[test]
-        fn what_was_changed_or_moved_is_refused(
+        fn a_corrupt_or_misplaced_piece_is_refused(
             changes in vec(any_change(), 1..20), at: prop::sample::Index, bit in 0..8_u8
         ) {
-            let (sheets, pieces) = written(&changes, 1 << 16);
-            let piece = piece(&sheets, pieces[0]);
+            let (segments, pieces) = written(&changes, 1 << 16);
+            let piece = piece(&segments, pieces[0]);
             prop_assert!(read_back(piece, RANGE, 6).is_err());
             prop_assert!(read_back(piece, RangeId(8), 5).is_err());
             prop_assert!(read_back(&piece[..at.index(piece.len())], RANGE, 5).is_err());
@@ -213,19 +212,19 @@ mod tests {
 
         /// A valid checksum does not prove that the writer was correct, so decoding must never panic.
         #[test]
-        fn any_bytes_are_read_or_refused(text: Vec<u8>) {
-            let mut piece = [begin(), text].concat();
+        fn any_bytes_are_read_or_refused(encoded: Vec<u8>) {
+            let mut piece = [begin(), encoded].concat();
             seal(&mut piece, RANGE, 5);
             let _ = read_back(&piece, RANGE, 5);
         }
     }
 
     #[test]
-    fn sheets_are_filled_and_what_is_longer_has_its_own() {
+    fn segments_are_filled_and_an_oversized_change_gets_its_own() {
         let put =
             |length| Change::Put(Bytes::from_static(b"key"), Value { data: vec![1; length].into(), expires_ms: None });
         let changes: Vec<Change> = (0..500).map(|_| put(90)).chain([put(1 << 20), put(1)]).collect();
-        let lengths: Vec<usize> = written(&changes, 16_000).0.iter().map(|(_, sheet)| sheet.len()).collect();
+        let lengths: Vec<usize> = written(&changes, 16_000).0.iter().map(|(_, segment)| segment.len()).collect();
         assert!(lengths[..3].iter().all(|length| (15_800..=16_000).contains(length)), "{lengths:?}");
         assert_eq!(lengths.iter().filter(|length| **length > 1 << 20).count(), 1, "{lengths:?}");
     }

@@ -33,6 +33,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::Change;
+use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
+
 use self::append::Batch;
 use self::cleanup::Sweep;
 use self::connection::{Access, Deadline};
@@ -43,9 +47,6 @@ pub use self::reader::StoredMesh;
 use self::reader::{Readers, Selection};
 use self::writer::{Context, Writer};
 use super::{Archive, ArchiveError};
-use keyval_messages::archive::{Archived, Record};
-use keyval_messages::chain::Change;
-use keyval_types::{Epoch, FeatureLevel, MeshId, NodeId, RangeId, Stamp};
 
 /// How often superseded copies and orphaned rows are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use keyval_messages::chain::{RecordKind, Value};
+use keyval_messages::changes::Changes;
+use keyval_types::{Generation, Sequence, Stamp};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use keyval_messages::chain::{RecordKind, Value};
-use keyval_messages::changes::Changes;
-use keyval_types::{Generation, Sequence, Stamp};
 
 pub type Content = memory::Records;
 
@@ -47,7 +47,7 @@ pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(Archived, Content)
 }
 
 fn keys(archive: &dyn Archive, range: RangeId) -> Vec<String> {
-    let (_, content) = read(archive, range).expect("held and whole");
+    let (_, content) = read(archive, range).expect("the copy is present and intact");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let end = |value: &Value| value.expires_ms.map_or(String::new(), |end| format!(" until {end}"));
     content
@@ -66,7 +66,7 @@ fn with_each(claim: impl Fn(&dyn Archive)) {
 }
 
 #[test]
-fn a_copy_is_what_its_changes_made_of_it() {
+fn a_copy_reflects_its_changes() {
     with_each(|archive| {
         let until = |end| Change::Expire(Bytes::from_static(b"b"), end);
         archive
@@ -87,7 +87,7 @@ fn a_copy_is_what_its_changes_made_of_it() {
 }
 
 #[test]
-fn what_is_gone_leaves_nothing_but_its_fence() {
+fn a_dropped_copy_leaves_only_its_fence() {
     with_each(|archive| {
         archive.append(&[record(A, copy(4, 1), &[put("a", "1")]), record(B, copy(1, 1), &[])]).unwrap();
         archive.append(&[gone(A)]).unwrap();
@@ -105,7 +105,7 @@ fn what_is_gone_leaves_nothing_but_its_fence() {
 }
 
 #[test]
-fn who_was_fenced_writes_nothing_at_all() {
+fn an_append_with_a_fenced_record_writes_nothing() {
     with_each(|archive| {
         archive.append(&[record(A, copy(2, 1), &[put("a", "1")])]).unwrap();
         archive.fence(A, Epoch(5)).unwrap();
@@ -124,7 +124,7 @@ fn who_was_fenced_writes_nothing_at_all() {
 }
 
 #[test]
-fn half_a_copy_stays_half_a_copy() {
+fn a_partial_copy_stays_partial() {
     with_each(|archive| {
         let half = Archived { whole: false, ..copy(1, 4) };
         archive.append(&[record(A, half, &[put("a", "1")])]).unwrap();
@@ -136,7 +136,7 @@ fn half_a_copy_stays_half_a_copy() {
 }
 
 #[test]
-fn saving_space_changes_nothing_and_brings_no_deleted_key_back() {
+fn compaction_preserves_contents_and_deletions() {
     with_each(|archive| {
         let long = "v".repeat(50_000);
         for sequence in 1..=40 {
@@ -152,7 +152,7 @@ fn saving_space_changes_nothing_and_brings_no_deleted_key_back() {
 }
 
 #[test]
-fn nothing_is_nothing() {
+fn an_empty_archive_has_no_copies() {
     with_each(|archive| {
         archive.append(&[]).unwrap();
         archive.append(&[gone(A)]).unwrap();

@@ -2,14 +2,14 @@
 
 use std::fs;
 
+use keyval_messages::election::{HardState, Payload, Seats, SeatsChange, Snapshot};
+use keyval_types::Term;
 use proptest::prelude::*;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
 use crate::disk::Disk;
-use keyval_messages::election::{HardState, Payload, Seats, SeatsChange, Snapshot};
-use keyval_types::Term;
 
 fn entry(index: u64, term: u64) -> Entry {
     let payload = match index % 3 {
@@ -34,7 +34,7 @@ fn hard(term: u64) -> Option<HardState> {
 }
 
 #[test]
-fn who_looks_changes_nothing_and_does_not_look_at_a_node_that_runs() {
+fn inspection_changes_nothing_and_refuses_a_running_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut journal = Journal::open(directory.path()).unwrap();
     journal.set_mesh(MeshId(5)).unwrap();
@@ -50,7 +50,7 @@ fn who_looks_changes_nothing_and_does_not_look_at_a_node_that_runs() {
 }
 
 #[test]
-fn a_node_keeps_its_id_and_each_life_is_a_later_one() {
+fn a_restart_keeps_the_id_and_raises_the_incarnation() {
     let directory = tempfile::tempdir().unwrap();
     let first = Journal::open(&directory.path().join("made/below")).unwrap();
     let (identity, mesh) = (first.identity(), first.mesh());
@@ -89,7 +89,7 @@ proptest! {
 
     /// For any saves in any batches, the journal recovers the same state as an in-memory model.
     #[test]
-    fn the_journal_agrees_with_what_saves_mean(steps in prop::collection::vec((0u8..4, 1u64..12, 1u64..4, 1u64..5), 1..12)) {
+    fn the_journal_matches_an_in_memory_model(steps in prop::collection::vec((0u8..4, 1u64..12, 1u64..4, 1u64..5), 1..12)) {
         let directory = tempfile::tempdir().unwrap();
         let mut journal = Journal::open(directory.path()).unwrap();
         let mut expected = Recovered::default();
@@ -125,7 +125,7 @@ fn a_directory_in_use_is_left_alone() {
 }
 
 #[test]
-fn what_is_no_directory_is_named() {
+fn a_path_that_is_not_a_directory_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a file");
     fs::write(&path, "mine").unwrap();
@@ -137,7 +137,7 @@ fn what_is_no_directory_is_named() {
 }
 
 #[test]
-fn another_form_is_refused() {
+fn another_format_is_refused() {
     for other in [FORMAT - 1, FORMAT + 1] {
         let directory = tempfile::tempdir().unwrap();
         let journal = Journal::open(directory.path()).unwrap();
@@ -200,7 +200,7 @@ fn a_flipped_byte_of_the_file_is_found_or_does_no_harm() {
 }
 
 #[test]
-fn garbage_and_cut_files_are_damaged() {
+fn garbage_and_truncated_files_are_reported_as_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join(FILE);
     fs::write(&path, b"this was once something else").unwrap();
@@ -211,19 +211,19 @@ fn garbage_and_cut_files_are_damaged() {
 
 /// Cuts the power repeatedly. Every acknowledged write survives, and the write in progress is applied fully or not at all.
 #[test]
-fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
+fn a_write_is_atomic_across_power_loss() {
     let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
     for seed in 0..200 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
-        let (mut disk, mut known, mut under_way) = (Disk::default(), Recovered::default(), Save::default());
+        let (mut disk, mut known, mut in_flight) = (Disk::default(), Recovered::default(), Save::default());
         let mut node = None;
         for life in 1..=6 {
             disk.lose_power_after(random.gen_range(0..if life == 1 { 10 } else { 80 }));
             match Journal::open_made_up(disk.clone(), NodeId(life), life) {
                 Ok(mut journal) => {
                     let (found, mut with) = (journal.recover().unwrap(), known.clone());
-                    with.absorb(&under_way);
-                    assert!(found == known || found == with, "seed {seed}, life {life}: not all of {under_way:?}");
+                    with.absorb(&in_flight);
+                    assert!(found == known || found == with, "seed {seed}, life {life}: not all of {in_flight:?}");
                     if found == with {
                         whole += 1
                     } else {
@@ -231,7 +231,7 @@ fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
                     }
                     assert_eq!(journal.identity().node, *node.get_or_insert(journal.identity().node));
                     known = found;
-                    under_way = live(&mut journal, &mut known, random);
+                    in_flight = write_until_failure(&mut journal, &mut known, random);
                 }
                 // The power failed during startup.
                 Err(JournalError::Io { .. }) => {}
@@ -254,7 +254,7 @@ fn whenever_the_power_goes_off_a_write_is_whole_or_not_there() {
 }
 
 /// Writes until the disk fails, and returns the unacknowledged write.
-fn live(journal: &mut Journal, known: &mut Recovered, random: &mut ChaCha8Rng) -> Save {
+fn write_until_failure(journal: &mut Journal, known: &mut Recovered, random: &mut ChaCha8Rng) -> Save {
     loop {
         let (last, term) = (known.last(), known.hard.term.0 + 1);
         let mut save = Save { hard: hard(term), ..Save::default() };

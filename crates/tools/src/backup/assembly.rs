@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use keyval_engine::resp::Limits;
 
 use super::import::EARLIEST_EXPIRY_MS;
 use super::scalars::Blob;
 use super::stream::StreamChecker;
 use super::value::{Key, Part, Value};
-use keyval_engine::resp::Limits;
 
 /// The longest key, value or element that a node accepts.
 const MAX_VALUE_BYTES: usize = Limits::CLIENT.word;

@@ -13,46 +13,46 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-
-use super::Failure;
-use super::door::Door;
-use super::folder::Data;
-use super::ranges::Ranges;
 use keyval_messages::client::Reply;
 use keyval_messages::follow::{Followed, Headed};
 use keyval_os::clock::wall_ms;
 use keyval_types::{RangeId, Stamp};
 use keyval_wire::codec;
 
+use super::Failure;
+use super::connection::Connection;
+use super::folder::Data;
+use super::ranges::Ranges;
+
 /// The number of pages of keys requested together. It is small, so that client commands do not queue behind them.
-const PIECES: usize = 8;
+const PAGES_PER_REQUEST: usize = 8;
 /// The number of ranges polled together for new writes. These replies are small.
-const FOLLOWED: usize = 64;
+const POLLS_PER_REQUEST: usize = 64;
 /// The longest time between two polls of a range. A head's backlog holds only a few thousand writes.
-const AWAY: Duration = Duration::from_secs(1);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A range that is written faster than this is polled more often.
-const BUSY: f64 = 64e3;
+const BUSY_BYTES_PER_SECOND: f64 = 64e3;
 /// The most times that a busy range is polled during the pause.
-const QUESTIONS: usize = 8;
+const MAX_POLLS_IN_PAUSE: usize = 8;
 /// The backup fails once the ranges' copies have restarted more often than this on average.
-const ANEW: usize = 5;
+const MAX_RESTARTS_PER_RANGE: usize = 5;
 /// How long all heads may take to confirm the pause.
-const SETTLING: Duration = Duration::from_millis(800);
+const PAUSE_CONFIRM_TIMEOUT: Duration = Duration::from_millis(800);
 /// The pause expires after this many milliseconds, before a node would reject a waiting write (`client.park`).
 const PAUSE_MS: &str = "1000";
 /// How long a range may go without replying, for example because it has no head.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of attempts at a cut.
-const TRIES: u32 = 10;
+const MAX_CUT_ATTEMPTS: u32 = 10;
 /// Writes are paused only if the heads reply within this time, multiplied by the number of the attempt.
-const SWIFT: Duration = Duration::from_millis(200);
+const MAX_HEAD_LATENCY: Duration = Duration::from_millis(200);
 
 /// Receives progress reports during a copy.
 pub trait Progress {
     /// Reports the number of fully copied ranges and the bytes received so far.
     fn copied(&self, ranges: usize, bytes: u64);
     /// Reports something that the user should know, such as a retry.
-    fn say(&self, what: &str);
+    fn notice(&self, what: &str);
 }
 
 /// A snapshot position that is consistent across all ranges.
@@ -66,8 +66,8 @@ pub struct Cut {
 }
 
 /// A copy of a mesh in progress.
-pub struct Copying<'a, P> {
-    door: &'a mut Door,
+pub struct Copier<'a, P> {
+    connection: &'a mut Connection,
     data: &'a mut Data,
     /// The mesh's ranges at the start. [`Data`] also has those that were created since.
     ranges: Ranges,
@@ -76,26 +76,26 @@ pub struct Copying<'a, P> {
     /// The heavily written ranges, each with when that was last seen. They are polled often, so that their backlogs do not overflow.
     busy: BTreeMap<RangeId, Instant>,
     /// When each range last replied.
-    asked: BTreeMap<RangeId, Instant>,
+    last_polled: BTreeMap<RangeId, Instant>,
     /// How often the copy of a range had to restart, summed over all ranges.
-    anew: usize,
+    restarts: usize,
     /// Whether a range's copy restarted after the cut, so that its state at the cut is no longer available.
     lost: bool,
     bytes: u64,
 }
 
-impl<'a, P: Progress> Copying<'a, P> {
+impl<'a, P: Progress> Copier<'a, P> {
     /// Starts a copy, or resumes the one in `data`.
-    pub fn new(door: &'a mut Door, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
+    pub fn new(connection: &'a mut Connection, data: &'a mut Data, ranges: Ranges, progress: P) -> Self {
         Self {
-            door,
+            connection,
             data,
             ranges,
             progress,
             followed: Instant::now(),
             busy: BTreeMap::new(),
-            asked: BTreeMap::new(),
-            anew: 0,
+            last_polled: BTreeMap::new(),
+            restarts: 0,
             lost: false,
             bytes: 0,
         }
@@ -106,22 +106,22 @@ impl<'a, P: Progress> Copying<'a, P> {
     /// # Errors
     /// When the mesh is unavailable for too long, or the disk fails.
     pub fn run(&mut self) -> Result<Cut, Failure> {
-        for tries in 1..=TRIES {
+        for tries in 1..=MAX_CUT_ATTEMPTS {
             self.catch_up()?;
-            if !self.is_swift(SWIFT * tries)? {
-                self.progress.say("ranges are moving, so client writes would be paused for too long; retrying");
-                thread::sleep(AWAY); // between looks
+            if !self.heads_reply_within(MAX_HEAD_LATENCY * tries)? {
+                self.progress.notice("ranges are moving, so client writes would be paused for too long; retrying");
+                thread::sleep(MAX_POLL_INTERVAL); // between looks
                 continue;
             }
             let Some(cut) = self.cut()? else {
-                self.progress.say("not all heads paused in time; client writes have resumed; retrying");
-                thread::sleep(AWAY * tries); // between looks
+                self.progress.notice("not all heads paused in time; client writes have resumed; retrying");
+                thread::sleep(MAX_POLL_INTERVAL * tries); // between looks
                 continue;
             };
             if self.complete(&cut)? {
                 return Ok(cut);
             }
-            self.progress.say("a range's copy restarted while writes were paused; retrying");
+            self.progress.notice("a range's copy restarted while writes were paused; retrying");
         }
         Err(Failure::NoCut)
     }
@@ -130,7 +130,7 @@ impl<'a, P: Progress> Copying<'a, P> {
         (0..self.data.ranges()).map(|range| RangeId(range as u16))
     }
 
-    fn is_whole(&self, range: RangeId) -> bool {
+    fn is_copied(&self, range: RangeId) -> bool {
         self.data.place(range).is_some_and(|place| place.after.is_none())
     }
 
@@ -142,7 +142,7 @@ impl<'a, P: Progress> Copying<'a, P> {
             self.follow_all()?;
             self.follow_all()?;
             // A range that was polled too late has restarted its copy.
-            if self.all().all(|range| self.is_whole(range)) {
+            if self.all().all(|range| self.is_copied(range)) {
                 return Ok(());
             }
         }
@@ -151,17 +151,17 @@ impl<'a, P: Progress> Copying<'a, P> {
     fn copy_all(&mut self) -> Result<(), Failure> {
         let mut answered = Instant::now();
         loop {
-            let left: Vec<RangeId> = self.all().filter(|range| !self.is_whole(*range)).collect();
+            let left: Vec<RangeId> = self.all().filter(|range| !self.is_copied(*range)).collect();
             self.progress.copied(self.data.ranges() - left.len(), self.bytes);
-            let Some(pieces) = left.chunks(PIECES).next() else { return Ok(()) };
-            if self.ask(pieces, None)? {
+            let Some(pieces) = left.chunks(PAGES_PER_REQUEST).next() else { return Ok(()) };
+            if self.fetch(pieces, None)? {
                 answered = Instant::now();
-            } else if answered.elapsed() > PATIENCE {
+            } else if answered.elapsed() > RANGE_TIMEOUT {
                 // The connection's own timeout does not cover this, because other ranges may keep replying.
-                return Err(Failure::Silent(pieces[0]));
+                return Err(Failure::RangeTimeout(pieces[0]));
             }
             self.follow_busy()?;
-            if self.followed.elapsed() > AWAY {
+            if self.followed.elapsed() > MAX_POLL_INTERVAL {
                 self.follow_all()?;
             }
         }
@@ -169,9 +169,9 @@ impl<'a, P: Progress> Copying<'a, P> {
 
     /// Polls every fully copied range for new writes.
     fn follow_all(&mut self) -> Result<(), Failure> {
-        let whole: Vec<RangeId> = self.all().filter(|range| self.is_whole(*range)).collect();
-        for ranges in whole.chunks(FOLLOWED) {
-            self.ask(ranges, None)?;
+        let whole: Vec<RangeId> = self.all().filter(|range| self.is_copied(*range)).collect();
+        for ranges in whole.chunks(POLLS_PER_REQUEST) {
+            self.fetch(ranges, None)?;
             self.follow_busy()?;
         }
         self.followed = Instant::now();
@@ -181,76 +181,79 @@ impl<'a, P: Progress> Copying<'a, P> {
     /// Polls the heavily written ranges.
     fn follow_busy(&mut self) -> Result<(), Failure> {
         // Clients write in bursts, so a range counts as busy for a while after it goes quiet.
-        self.busy.retain(|_, seen| seen.elapsed() < AWAY);
-        let busy: Vec<RangeId> = self.busy.keys().copied().filter(|range| self.is_whole(*range)).collect();
-        busy.chunks(FOLLOWED).try_for_each(|ranges| self.ask(ranges, None).map(drop))
+        self.busy.retain(|_, seen| seen.elapsed() < MAX_POLL_INTERVAL);
+        let busy: Vec<RangeId> = self.busy.keys().copied().filter(|range| self.is_copied(*range)).collect();
+        busy.chunks(POLLS_PER_REQUEST).try_for_each(|ranges| self.fetch(ranges, None).map(drop))
     }
 
     /// Sends one `MESH FOLLOW` for each range, fetching no writes beyond `stamps` if given. Returns whether any range replied.
-    fn ask(&mut self, ranges: &[RangeId], stamps: Option<&[Stamp]>) -> Result<bool, Failure> {
+    fn fetch(&mut self, ranges: &[RangeId], stamps: Option<&[Stamp]>) -> Result<bool, Failure> {
         let (count, mut answered) = (self.data.ranges(), false);
-        let words = |range: &RangeId| {
+        let args = |range: &RangeId| {
             let last = stamps.map(|stamps| stamps[usize::from(range.0)].sequence);
             self.ranges.follow(*range, self.data.place(*range), last)
         };
-        let questions: Vec<Vec<Bytes>> = ranges.iter().map(words).collect();
-        for (range, told) in ranges.iter().zip(self.door.read_all::<Followed>(&questions)?) {
-            let Some(told) = told else { continue };
+        let commands: Vec<Vec<Bytes>> = ranges.iter().map(args).collect();
+        for (range, reply) in ranges.iter().zip(self.connection.read_all::<Followed>(&commands)?) {
+            let Some(reply) = reply else { continue };
             answered = true;
             let before = self.data.length();
-            self.anew += usize::from(told.anew && self.data.place(*range).is_some());
-            self.lost |= told.anew && stamps.is_some();
-            self.data.add(*range, &told)?;
+            self.restarts += usize::from(reply.anew && self.data.place(*range).is_some());
+            self.lost |= reply.anew && stamps.is_some();
+            self.data.add(*range, &reply)?;
             let bytes = self.data.length() - before;
             self.bytes += bytes;
-            let away = self.asked.insert(*range, Instant::now()).map_or(AWAY, |asked| asked.elapsed());
-            if told.behind > 0 || bytes as f64 > BUSY * away.as_secs_f64() {
+            let since_last_poll = self
+                .last_polled
+                .insert(*range, Instant::now())
+                .map_or(MAX_POLL_INTERVAL, |last_polled| last_polled.elapsed());
+            if reply.behind > 0 || bytes as f64 > BUSY_BYTES_PER_SECOND * since_last_poll.as_secs_f64() {
                 self.busy.insert(*range, Instant::now());
             }
         }
-        if self.anew > ANEW * count { Err(Failure::TooBusy) } else { Ok(answered) }
+        if self.restarts > MAX_RESTARTS_PER_RANGE * count { Err(Failure::TooBusy) } else { Ok(answered) }
     }
 
     /// Whether all heads answer within this time.
-    fn is_swift(&mut self, limit: Duration) -> Result<bool, Failure> {
-        let begun = Instant::now();
-        Ok(!self.heads()?.is_empty() && begun.elapsed() <= limit)
+    fn heads_reply_within(&mut self, limit: Duration) -> Result<bool, Failure> {
+        let started = Instant::now();
+        Ok(!self.heads()?.is_empty() && started.elapsed() <= limit)
     }
 
     /// Pauses client writes just long enough to collect the stamps of all heads. `None` if not all heads paused in time.
     fn cut(&mut self) -> Result<Option<Cut>, Failure> {
         self.follow_busy()?;
-        let begun = Instant::now();
+        let started = Instant::now();
         self.lost = false;
-        if let Err(error) = self.door.call(&["MESH", "PAUSE", PAUSE_MS]) {
+        if let Err(error) = self.connection.call(&["MESH", "PAUSE", PAUSE_MS]) {
             // The pause may have taken effect despite the error.
-            let _ = self.door.call(&["MESH", "RESUME", "BRIEF"]);
-            return self.door.wait(error).map(|()| None);
+            let _ = self.connection.call(&["MESH", "RESUME", "BRIEF"]);
+            return self.connection.wait(error).map(|()| None);
         }
-        let stamps = self.stamps_in_pause(begun + SETTLING);
-        let taken = if let Ok(Some(stamps)) = &stamps { self.take_busy(stamps) } else { Ok(()) };
+        let stamps = self.stamps_in_pause(started + PAUSE_CONFIRM_TIMEOUT);
+        let taken = if let Ok(Some(stamps)) = &stamps { self.fetch_busy(stamps) } else { Ok(()) };
         // Resume whatever the outcome. If this command is lost, the stamps remain valid and the pause expires by itself.
-        if let Err(error) = self.door.call(&["MESH", "RESUME", "BRIEF"]) {
-            self.progress.say(&format!(
+        if let Err(error) = self.connection.call(&["MESH", "RESUME", "BRIEF"]) {
+            self.progress.notice(&format!(
                 "could not resume client writes; they resume automatically after {PAUSE_MS} ms: {error}"
             ));
         }
-        let paused = begun.elapsed();
+        let paused = started.elapsed();
         let wall_ms = wall_ms();
         taken?;
         Ok(stamps?.map(|stamps| Cut { stamps, wall_ms, paused }))
     }
 
     /// Fetches the busy ranges' writes during the pause, because their backlogs would overflow soon after writes resume.
-    fn take_busy(&mut self, stamps: &[Stamp]) -> Result<(), Failure> {
-        for _ in 0..QUESTIONS {
+    fn fetch_busy(&mut self, stamps: &[Stamp]) -> Result<(), Failure> {
+        for _ in 0..MAX_POLLS_IN_PAUSE {
             let applied = |range: &RangeId| self.data.place(*range).map(|place| place.applied);
             let is_missing = |range: &RangeId| applied(range) != Some(stamps[usize::from(range.0)]);
             let missing: Vec<RangeId> = self.busy.keys().copied().filter(is_missing).collect();
-            if self.lost || missing.is_empty() || missing.len() > FOLLOWED {
+            if self.lost || missing.is_empty() || missing.len() > POLLS_PER_REQUEST {
                 break;
             }
-            self.ask(&missing, Some(stamps))?;
+            self.fetch(&missing, Some(stamps))?;
         }
         Ok(())
     }
@@ -259,8 +262,8 @@ impl<'a, P: Progress> Copying<'a, P> {
         let mut before = None;
         while Instant::now() < deadline {
             let heads = self.heads()?;
-            let word = heads.first().and_then(|head| head.paused);
-            let paused = word.filter(|_| heads.iter().all(|head| head.paused == word));
+            let pause = heads.first().and_then(|head| head.paused);
+            let paused = pause.filter(|_| heads.iter().all(|head| head.paused == pause));
             if paused.is_some() && paused == before {
                 return Ok(Some(heads.into_iter().map(|head| head.applied).collect()));
             }
@@ -271,10 +274,10 @@ impl<'a, P: Progress> Copying<'a, P> {
 
     /// The stamp and pause state of every head. Empty if some range cannot reply now.
     fn heads(&mut self) -> Result<Vec<Headed>, Failure> {
-        let heads = match self.door.call(&["MESH", "STAMPS"]) {
+        let heads = match self.connection.call(&["MESH", "STAMPS"]) {
             Ok(Reply::Array(heads)) => heads,
-            Ok(other) => return Err(Failure::Odd(format!("{other:?}"))),
-            Err(error) => return self.door.wait(error).map(|()| Vec::new()),
+            Ok(other) => return Err(Failure::BadReply(format!("{other:?}"))),
+            Err(error) => return self.connection.wait(error).map(|()| Vec::new()),
         };
         // A database may have been created since the start. Its range is then incomplete, so the cut is tried again.
         self.data.include(heads.len());
@@ -282,8 +285,8 @@ impl<'a, P: Progress> Copying<'a, P> {
             return Ok(Vec::new());
         }
         let head = |reply| match reply {
-            Reply::Bulk(bytes) => codec::decode(&bytes).map_err(|error| Failure::Odd(error.to_string())),
-            other => Err(Failure::Odd(format!("{other:?}"))),
+            Reply::Bulk(bytes) => codec::decode(&bytes).map_err(|error| Failure::BadReply(error.to_string())),
+            other => Err(Failure::BadReply(format!("{other:?}"))),
         };
         heads.into_iter().map(head).collect()
     }
@@ -293,14 +296,14 @@ impl<'a, P: Progress> Copying<'a, P> {
         let stamp = |range: RangeId| cut.stamps[usize::from(range.0)];
         loop {
             let applied = |range: RangeId| self.data.place(range).map(|place| place.applied);
-            let is_right = |range: &RangeId| self.is_whole(*range) && applied(*range) == Some(stamp(*range));
+            let is_right = |range: &RangeId| self.is_copied(*range) && applied(*range) == Some(stamp(*range));
             let missing: Vec<RangeId> = self.all().filter(|range| !is_right(range)).collect();
-            let is_lost = |range: &RangeId| !self.is_whole(*range) || applied(*range) > Some(stamp(*range));
+            let is_lost = |range: &RangeId| !self.is_copied(*range) || applied(*range) > Some(stamp(*range));
             if self.lost || missing.iter().any(is_lost) {
                 return Ok(false);
             }
-            let Some(next) = missing.chunks(FOLLOWED).next() else { return Ok(true) };
-            self.ask(next, Some(&cut.stamps))?;
+            let Some(next) = missing.chunks(POLLS_PER_REQUEST).next() else { return Ok(true) };
+            self.fetch(next, Some(&cut.stamps))?;
         }
     }
 }
@@ -311,18 +314,18 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use bytes::BytesMut;
-
-    use super::*;
     use keyval_engine::resp::{self, Protocol};
     use keyval_messages::chain::{Change, Value};
     use keyval_messages::follow::Place;
     use keyval_types::{Epoch, MeshId, Sequence};
 
+    use super::*;
+
     struct Quiet;
 
     impl Progress for Quiet {
         fn copied(&self, _: usize, _: u64) {}
-        fn say(&self, _: &str) {}
+        fn notice(&self, _: &str) {}
     }
 
     /// A fake head of a single range, which returns its two keys one page at a time. Its backlog overflows just before the first
@@ -338,9 +341,9 @@ mod tests {
             Stamp { epoch: Epoch(1), sequence: self.applied }
         }
 
-        fn answer(&mut self, words: &[String]) -> Reply {
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            match words[..] {
+        fn answer(&mut self, args: &[String]) -> Reply {
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            match args[..] {
                 ["MESH", "STAMPS"] => {
                     let head = Headed { applied: self.stamp(), paused: self.paused.then_some((1, 1)) };
                     return Reply::Array(vec![Reply::bulk(codec::encode(&head))]);
@@ -351,13 +354,13 @@ mod tests {
                 }
                 ["MESH", "RESUME", "BRIEF"] => self.paused = false,
                 ["MESH", "FOLLOW", _, ref place @ ..] => return Reply::bulk(codec::encode(&self.follow(place))),
-                _ => panic!("{words:?}"),
+                _ => panic!("{args:?}"),
             }
             Reply::ok()
         }
 
         fn follow(&self, place: &[&str]) -> Followed {
-            let told = |anew, key: Option<&'static str>, after: Option<&'static str>| {
+            let reply = |anew, key: Option<&'static str>, after: Option<&'static str>| {
                 let value = Value { data: "v".into(), expires_ms: None };
                 let changes = key.map(|key| Change::Put(key.into(), value)).into_iter().collect();
                 Followed {
@@ -369,26 +372,26 @@ mod tests {
             };
             match place {
                 [_, sequence, rest @ ..] if *sequence == self.applied.to_string() => match rest {
-                    ["AFTER", _] => told(false, Some("second"), None),
-                    _ => told(false, None, None),
+                    ["AFTER", _] => reply(false, Some("second"), None),
+                    _ => reply(false, None, None),
                 },
-                _ => told(true, Some("first"), Some("first")),
+                _ => reply(true, Some("first"), Some("first")),
             }
         }
 
         fn serve(mut self, mut stream: TcpStream) -> usize {
             let (mut input, mut bytes) = (BytesMut::new(), [0; 4096]);
             loop {
-                while let Some(Reply::Array(words)) = resp::decode(&mut input).expect("a command") {
-                    let word = |word| match word {
-                        Reply::Bulk(word) => String::from_utf8(word.into()).expect("text"),
+                while let Some(Reply::Array(args)) = resp::decode(&mut input).expect("a command") {
+                    let arg = |arg| match arg {
+                        Reply::Bulk(arg) => String::from_utf8(arg.into()).expect("text"),
                         other => panic!("{other:?}"),
                     };
-                    let (mut output, words) = (BytesMut::new(), words.into_iter().map(word).collect::<Vec<_>>());
-                    resp::encode(&self.answer(&words), Protocol::Resp2, &mut output);
-                    stream.write_all(&output).expect("somebody reads");
+                    let (mut output, args) = (BytesMut::new(), args.into_iter().map(arg).collect::<Vec<_>>());
+                    resp::encode(&self.answer(&args), Protocol::Resp2, &mut output);
+                    stream.write_all(&output).expect("the client reads");
                 }
-                match stream.read(&mut bytes).expect("somebody writes") {
+                match stream.read(&mut bytes).expect("the client writes") {
                     0 => return self.pauses,
                     count => input.extend_from_slice(&bytes[..count]),
                 }
@@ -397,18 +400,20 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_begins_anew_after_the_cut_loses_it() {
+    fn a_cut_is_retried_if_the_copy_of_a_range_restarts_after_it() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap().to_string();
         let head = Head { applied: Sequence(5), paused: false, pauses: 0 };
         let serving = thread::spawn(move || head.serve(listener.accept().unwrap().0));
         let folder = tempfile::tempdir().unwrap();
         let mut data = Data::begin(folder.path(), MeshId(1), 1).unwrap();
-        let mut door = Door::new(&at, None);
-        Copying::new(&mut door, &mut data, Ranges { sharded: 1, total: 1, are_named: false }, Quiet).run().unwrap();
+        let mut connection = Connection::new(&at, None);
+        Copier::new(&mut connection, &mut data, Ranges { sharded: 1, total: 1, are_named: false }, Quiet)
+            .run()
+            .unwrap();
         let keyspace = data.read(RangeId(0)).unwrap();
         assert!(keyspace.peek(b"first").is_some() && keyspace.peek(b"second").is_some(), "{} keys", keyspace.len());
-        drop(door);
+        drop(connection);
         assert_eq!(serving.join().unwrap(), 2, "the cut was tried again");
     }
 }

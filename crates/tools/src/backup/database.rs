@@ -3,11 +3,12 @@
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::folder::Sum;
-use super::{Failure, intents};
 use keyval_engine::keyspace::Keyspace;
 use keyval_storage::archive::{ArchiveError, Database, StoredMesh};
 use keyval_types::{MeshId, RangeId};
+
+use super::folder::Sum;
+use super::{Failure, intents};
 
 /// How often a range is read again after a database error, and the pause before each attempt.
 const MAX_RETRIES: u32 = 5;

@@ -9,25 +9,25 @@ use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-use twox_hash::XxHash3_64;
-
-use super::libraries::Libraries;
-use super::value::Key;
-use super::{digest, extract};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::chain::{Change, Contents};
 use keyval_messages::follow::{Followed, Place};
 use keyval_os::files;
 use keyval_types::{Database, MeshId, RangeId, Stamp};
 use keyval_wire::codec;
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash3_64;
+
+use super::libraries::Libraries;
+use super::value::Key;
+use super::{digest, extract};
 
 /// The format of the data file's framing, and of a backup that holds only strings.
-const FORM: u32 = 1;
+const FORMAT: u32 = 1;
 /// The format in the manifest of a backup that has records of collections.
-const FORM_WITH_COLLECTIONS: u32 = 2;
+const FORMAT_WITH_COLLECTIONS: u32 = 2;
 /// The format of a backup that has function libraries, or ranges of pinned databases, which follow the sharded ones.
-const FORM_WITH_DATABASES: u32 = 3;
+const FORMAT_WITH_DATABASES: u32 = 3;
 /// Release 0.1.0 has no error for a later format, but quotes a `form` that is not a number. So later manifests have this text there,
 /// and their number in `format`.
 const NOTICE_FOR_OLD_READERS: &str = "this backup needs a keyval newer than 0.1.0";
@@ -36,9 +36,9 @@ pub const DATA: &str = "ranges.data";
 /// The name of the manifest, whose presence marks a backup as complete.
 pub const MANIFEST: &str = "manifest.json";
 /// The size of the length and checksum before each record.
-const HEAD: usize = 12;
+const HEADER_BYTES: usize = 12;
 /// The maximum size of the first record. A longer file without a readable first record is not a backup.
-const ORIGIN: u64 = 128;
+const MAX_ORIGIN_BYTES: u64 = 128;
 
 /// Why a backup directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub enum FolderError {
         what: String,
     },
     /// A later release wrote it.
-    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORM_WITH_DATABASES}; use a newer keyval", path.display())]
+    #[error("BackupTooNew: {} has format {form}, and this keyval reads formats up to {FORMAT_WITH_DATABASES}; use a newer keyval", path.display())]
     TooNew {
         /// The manifest.
         path: PathBuf,
@@ -163,12 +163,12 @@ pub struct Data {
     file: File,
     origin: Origin,
     length: u64,
-    ranges: Vec<Kept>,
+    ranges: Vec<RangeIndex>,
 }
 
 /// The index of one range's records.
 #[derive(Clone, Debug, Default)]
-struct Kept {
+struct RangeIndex {
     /// How far the range has been copied. `None` before its first record.
     place: Option<Place>,
     /// The offset and length of each record since the range's copy last restarted.
@@ -190,14 +190,16 @@ impl Manifest {
             fields.insert("form".into(), format);
         }
         match fields.get("form").and_then(serde_json::Value::as_u64) {
-            Some(form) if form > FORM_WITH_DATABASES.into() => Err(FolderError::TooNew { path: path.to_owned(), form }),
+            Some(form) if form > FORMAT_WITH_DATABASES.into() => {
+                Err(FolderError::TooNew { path: path.to_owned(), form })
+            }
             _ => serde_json::from_value(fields.into()).map_err(damaged),
         }
     }
 
     /// Encodes the manifest as it is stored.
     pub fn written(&self) -> Vec<u8> {
-        if self.origin.form == FORM {
+        if self.origin.form == FORMAT {
             return serde_json::to_vec(self).expect("plain data always has an encoding");
         }
         let mut fields = serde_json::json!(self);
@@ -217,7 +219,7 @@ impl Manifest {
 }
 
 /// Why reading ended before the end of the file.
-enum Break {
+enum ScanError {
     Disk(io::Error),
     Damage(String),
 }
@@ -236,17 +238,20 @@ impl Data {
         fs::create_dir_all(folder).map_err(failed)?;
         let file = private().truncate(false).open(&path).map_err(failed)?;
         file.try_lock().map_err(|_| FolderError::InUse(path.clone()))?;
-        let origin = Origin { form: FORM, mesh, ranges: ranges as u32 };
-        let mut data = Self { path: path.clone(), file, origin, length: 0, ranges: vec![Kept::default(); ranges] };
-        match data.read_through() {
+        let origin = Origin { form: FORMAT, mesh, ranges: ranges as u32 };
+        let mut data =
+            Self { path: path.clone(), file, origin, length: 0, ranges: vec![RangeIndex::default(); ranges] };
+        match data.scan() {
             Ok(found) if found.is_some_and(|found| found != origin) => {
                 return Err(FolderError::OtherMesh(folder.to_owned()));
             }
-            Err(Break::Damage(what)) if data.length == 0 && file_length(&data.file).map_err(failed)? > ORIGIN => {
+            Err(ScanError::Damage(what))
+                if data.length == 0 && file_length(&data.file).map_err(failed)? > MAX_ORIGIN_BYTES =>
+            {
                 return Err(data.damaged(what));
             }
-            Ok(_) | Err(Break::Damage(_)) => {}
-            Err(Break::Disk(error)) => return Err(failed(error)),
+            Ok(_) | Err(ScanError::Damage(_)) => {}
+            Err(ScanError::Disk(error)) => return Err(failed(error)),
         }
         // Anything after the last complete record is a write that was interrupted.
         data.file.set_len(data.length).map_err(failed)?;
@@ -277,11 +282,11 @@ impl Data {
     /// # Errors
     /// When the file is unreadable, corrupt or does not match.
     pub fn read_whole(file: File, path: PathBuf, manifest: &Manifest) -> Result<Self, FolderError> {
-        let ranges = vec![Kept::default(); manifest.ranges_held.len()];
-        let mut data = Self { path, file, origin: Origin { form: FORM, ..manifest.origin }, length: 0, ranges };
-        match data.read_through() {
-            Err(Break::Disk(error)) => Err(data.failed(error)),
-            Err(Break::Damage(what)) => Err(data.damaged(what)),
+        let ranges = vec![RangeIndex::default(); manifest.ranges_held.len()];
+        let mut data = Self { path, file, origin: Origin { form: FORMAT, ..manifest.origin }, length: 0, ranges };
+        match data.scan() {
+            Err(ScanError::Disk(error)) => Err(data.failed(error)),
+            Err(ScanError::Damage(what)) => Err(data.damaged(what)),
             Ok(found)
                 if found != Some(data.origin)
                     || data.ranges() != manifest.ranges_held.len()
@@ -294,14 +299,14 @@ impl Data {
     }
 
     /// Indexes the records, up to the first incomplete or corrupt one.
-    fn read_through(&mut self) -> Result<Option<Origin>, Break> {
-        let mut reader = BufReader::with_capacity(1 << 20, self.file.try_clone().map_err(Break::Disk)?);
-        let end = file_length(&self.file).map_err(Break::Disk)?;
+    fn scan(&mut self) -> Result<Option<Origin>, ScanError> {
+        let mut reader = BufReader::with_capacity(1 << 20, self.file.try_clone().map_err(ScanError::Disk)?);
+        let end = file_length(&self.file).map_err(ScanError::Disk)?;
         let mut origin = None;
         while self.length < end {
             let payload = read_record(&mut reader, self.length, end)?;
             let place = format!("at byte {}", self.length);
-            let unknown = |error: codec::CodecError| Break::Damage(format!("{place}: {error}"));
+            let unknown = |error: codec::CodecError| ScanError::Damage(format!("{place}: {error}"));
             if origin.is_none() {
                 origin = Some(codec::decode::<Origin>(&payload).map_err(unknown)?);
                 // The file belongs to another mesh, so its records are irrelevant.
@@ -309,13 +314,13 @@ impl Data {
                     return Ok(origin);
                 }
             } else {
-                let (range, told): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
+                let (range, reply): (RangeId, Followed) = codec::decode(&payload).map_err(unknown)?;
                 self.include(usize::from(range.0) + 1);
                 let kept = self.ranges.get_mut(usize::from(range.0));
-                let kept = kept.ok_or_else(|| Break::Damage(format!("{place}: range {range} does not exist")))?;
-                kept.note(&told, (self.length, payload.len() as u32));
+                let kept = kept.ok_or_else(|| ScanError::Damage(format!("{place}: range {range} does not exist")))?;
+                kept.note(&reply, (self.length, payload.len() as u32));
             }
-            self.length += (HEAD + payload.len()) as u64;
+            self.length += (HEADER_BYTES + payload.len()) as u64;
         }
         Ok(origin)
     }
@@ -323,9 +328,9 @@ impl Data {
     /// The oldest format that covers all records and these libraries.
     fn form(&self, libraries: &Libraries) -> u32 {
         if self.ranges() > self.sharded_ranges() || !libraries.is_empty() {
-            return FORM_WITH_DATABASES;
+            return FORMAT_WITH_DATABASES;
         }
-        if self.ranges.iter().any(|kept| kept.has_collections) { FORM_WITH_COLLECTIONS } else { FORM }
+        if self.ranges.iter().any(|kept| kept.has_collections) { FORMAT_WITH_COLLECTIONS } else { FORMAT }
     }
 
     /// How many ranges there are.
@@ -341,7 +346,7 @@ impl Data {
     /// Adds pinned ranges until there are `total` ranges, as far as a mesh can have them.
     pub fn include(&mut self, total: usize) {
         let total = total.min(self.sharded_ranges() + Database::COUNT).max(self.ranges());
-        self.ranges.resize_with(total, Kept::default);
+        self.ranges.resize_with(total, RangeIndex::default);
     }
 
     /// The length of the file in bytes.
@@ -358,20 +363,20 @@ impl Data {
     ///
     /// # Errors
     /// When it cannot be written.
-    pub fn add(&mut self, range: RangeId, told: &Followed) -> Result<(), FolderError> {
+    pub fn add(&mut self, range: RangeId, reply: &Followed) -> Result<(), FolderError> {
         let kept = &self.ranges[usize::from(range.0)];
-        if !told.anew && kept.place.as_ref() == Some(&told.place) {
+        if !reply.anew && kept.place.as_ref() == Some(&reply.place) {
             return Ok(());
         }
         let at = self.length;
-        let payload = codec::encode(&(range, told));
+        let payload = codec::encode(&(range, reply));
         self.write(&payload)?;
-        self.ranges[usize::from(range.0)].note(told, (at, payload.len() as u32));
+        self.ranges[usize::from(range.0)].note(reply, (at, payload.len() as u32));
         Ok(())
     }
 
     fn write(&mut self, payload: &[u8]) -> Result<(), FolderError> {
-        let mut record = Vec::with_capacity(HEAD + payload.len());
+        let mut record = Vec::with_capacity(HEADER_BYTES + payload.len());
         record.extend_from_slice(&(payload.len() as u32).to_le_bytes());
         record.extend_from_slice(&checksum(payload, self.length).to_le_bytes());
         record.extend_from_slice(payload);
@@ -387,13 +392,13 @@ impl Data {
     pub fn read(&self, range: RangeId) -> Result<Keyspace, FolderError> {
         let mut keyspace = Keyspace::new();
         for (at, length) in &self.ranges[usize::from(range.0)].records {
-            let mut record = vec![0; HEAD + *length as usize];
+            let mut record = vec![0; HEADER_BYTES + *length as usize];
             self.file.read_exact_at(&mut record, *at).map_err(|error| self.failed(error))?;
-            let told = check(&record[..HEAD], &record[HEAD..], *at).and_then(|()| {
-                codec::decode::<(RangeId, Followed)>(&record[HEAD..]).map_err(|error| error.to_string())
+            let reply = check(&record[..HEADER_BYTES], &record[HEADER_BYTES..], *at).and_then(|()| {
+                codec::decode::<(RangeId, Followed)>(&record[HEADER_BYTES..]).map_err(|error| error.to_string())
             });
-            let (_, told) = told.map_err(|what| self.damaged(what))?;
-            told.changes.iter().for_each(|change| keyspace.apply(change));
+            let (_, reply) = reply.map_err(|what| self.damaged(what))?;
+            reply.changes.iter().for_each(|change| keyspace.apply(change));
         }
         Ok(keyspace)
     }
@@ -442,16 +447,16 @@ impl Data {
     }
 }
 
-impl Kept {
-    fn note(&mut self, told: &Followed, record: (u64, u32)) {
-        if told.anew {
+impl RangeIndex {
+    fn note(&mut self, reply: &Followed, record: (u64, u32)) {
+        if reply.anew {
             self.records.clear();
         }
         self.records.push(record);
-        self.has_collections |= told.changes.iter().any(|change| {
+        self.has_collections |= reply.changes.iter().any(|change| {
             matches!(change, Change::PutCollection(..) | Change::PutElement(..) | Change::DeleteElement(_))
         });
-        self.place = Some(told.place.clone());
+        self.place = Some(reply.place.clone());
     }
 }
 
@@ -459,21 +464,21 @@ fn file_length(file: &File) -> io::Result<u64> {
     Ok(file.metadata()?.len())
 }
 
-fn read_record(reader: &mut impl Read, at: u64, end: u64) -> Result<Vec<u8>, Break> {
+fn read_record(reader: &mut impl Read, at: u64, end: u64) -> Result<Vec<u8>, ScanError> {
     let left = end - at;
-    let short = || Break::Damage(format!("at byte {at}: truncated"));
-    if left < HEAD as u64 {
+    let short = || ScanError::Damage(format!("at byte {at}: truncated"));
+    if left < HEADER_BYTES as u64 {
         return Err(short());
     }
-    let mut head = [0; HEAD];
-    reader.read_exact(&mut head).map_err(Break::Disk)?;
+    let mut head = [0; HEADER_BYTES];
+    reader.read_exact(&mut head).map_err(ScanError::Disk)?;
     let length = u64::from(u32::from_le_bytes(head[..4].try_into().expect("four bytes")));
-    if left < HEAD as u64 + length {
+    if left < HEADER_BYTES as u64 + length {
         return Err(short());
     }
     let mut payload = vec![0; length as usize];
-    reader.read_exact(&mut payload).map_err(Break::Disk)?;
-    check(&head, &payload, at).map_err(Break::Damage)?;
+    reader.read_exact(&mut payload).map_err(ScanError::Disk)?;
+    check(&head, &payload, at).map_err(ScanError::Damage)?;
     Ok(payload)
 }
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::Failure;
-use super::door::{Door, is_passing};
 use keyval_client::{Client, ClientError, SlotMap, cluster_addresses};
 use keyval_messages::client::Reply;
 use keyval_messages::status::{Map, Nodes};
 use keyval_types::{Database, Slot};
+
+use super::Failure;
+use super::connection::{Connection, is_transient};
 
 /// The outcome of a command.
 #[derive(Debug)]
@@ -23,7 +24,7 @@ pub enum Outcome {
 }
 
 pub struct Heads<'a> {
-    door: &'a mut Door,
+    connection: &'a mut Connection,
     slots: SlotMap,
     /// Whether the cluster ports can be reached from here.
     is_direct: bool,
@@ -40,8 +41,8 @@ pub struct Heads<'a> {
 
 impl<'a> Heads<'a> {
     /// If some node's cluster port cannot be reached from here, all commands go through `connection`.
-    pub fn new(door: &'a mut Door) -> Self {
-        let (at, options) = (door.at().to_owned(), door.manners().clone());
+    pub fn new(connection: &'a mut Connection) -> Self {
+        let (at, options) = (connection.address().to_owned(), connection.connect_options().clone());
         let addresses = cluster_addresses(&at, &options);
         let is_direct = addresses.is_ok();
         let slots = match addresses {
@@ -50,11 +51,20 @@ impl<'a> Heads<'a> {
         };
         slots.refresh(0, None);
         let (pinned, clients, idle_clients) = Default::default();
-        Self { door, slots, is_direct, database: Database::ZERO, pinned, clients, idle_clients, last_uncertain: None }
+        Self {
+            connection,
+            slots,
+            is_direct,
+            database: Database::ZERO,
+            pinned,
+            clients,
+            idle_clients,
+            last_uncertain: None,
+        }
     }
 
-    pub fn door(&mut self) -> &mut Door {
-        self.door
+    pub fn connection(&mut self) -> &mut Connection {
+        self.connection
     }
 
     pub fn database(&self) -> Database {
@@ -91,7 +101,7 @@ impl<'a> Heads<'a> {
         };
         let outcomes: Vec<Outcome> = addresses.iter().zip(commands).map(outcome).collect();
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_))) {
-            self.door.goes_on();
+            self.connection.reset_timeout();
         }
         if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Uncertain(_))) {
             self.last_uncertain = Some(Instant::now());
@@ -104,18 +114,18 @@ impl<'a> Heads<'a> {
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
         self.slots.refresh(self.slots.door(0).0, None);
         self.pinned.clear();
-        self.door.wait(cause)
+        self.connection.wait(cause)
     }
 
     /// While the head of a pinned database is unknown, the node of the slot forwards to it.
     fn address(&self, slot: Slot) -> String {
         let head = self.pinned.get(&self.database).cloned().or_else(|| self.slots.door(slot.0).1);
-        head.unwrap_or_else(|| self.door.at().to_owned())
+        head.unwrap_or_else(|| self.connection.address().to_owned())
     }
 
     fn find_pinned_head(&self) -> Option<String> {
         let any = self.slots.door(0).1?;
-        let mut client = self.door.manners().connect(&any).ok()?;
+        let mut client = self.connection.connect_options().connect(&any).ok()?;
         let (map, nodes): (Map, Nodes) = (client.json(&["MESH", "MAP"]).ok()?, client.json(&["MESH", "NODES"]).ok()?);
         let pinned = map.databases.iter().find(|pinned| pinned.database == self.database.number());
         let head = pinned.and_then(|pinned| pinned.holders.first())?;
@@ -123,7 +133,7 @@ impl<'a> Heads<'a> {
     }
 
     fn connect(&self, address: &str) -> Result<Client, Outcome> {
-        let mut client = self.door.manners().connect(address).map_err(Outcome::NotApplied)?;
+        let mut client = self.connection.connect_options().connect(address).map_err(Outcome::NotApplied)?;
         if self.database != Database::ZERO {
             client.call(&["SELECT", &self.database.to_string()]).map_err(|error| match error {
                 ClientError::Refused(_) => Outcome::Refused(error),
@@ -160,7 +170,7 @@ impl<'a> Heads<'a> {
         if let Some((_, to)) = why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' ')) {
             self.slots.moved(slot.0, to);
         }
-        match (why.starts_with("UNCERTAIN "), is_passing(&why)) {
+        match (why.starts_with("UNCERTAIN "), is_transient(&why)) {
             (true, _) => Outcome::Uncertain(ClientError::Refused(why)),
             (false, true) => Outcome::NotApplied(ClientError::Refused(why)),
             (false, false) => Outcome::Refused(ClientError::Refused(why)),

@@ -8,16 +8,16 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use bytes::Bytes;
+use keyval_os::output::{complain, say_to};
 use keyval_rdb_file::{HEADER_BYTES, has_magic};
 use serde::Serialize;
 
 use super::assembly::Assembler;
-use super::door::Door;
+use super::connection::Connection;
 use super::rdb::{RdbOptions, import_rdb};
 use super::value::Part;
 use super::writing::Writer;
 use super::{Failure, items, lines};
-use keyval_os::output::{complain, say_to};
 
 /// 1971-01-01. An earlier expiry time is in the wrong unit, and its key would be skipped as expired.
 pub(super) const EARLIEST_EXPIRY_MS: u64 = 365 * 86_400_000;
@@ -82,9 +82,9 @@ pub fn import(
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
     let unreadable = |error| Failure::Input(format!("{}: {error}", file.name()));
-    let (opened, mut door) = (file.open().map_err(unreadable)?, Door::new(at, password));
+    let (opened, mut connection) = (file.open().map_err(unreadable)?, Connection::new(at, password));
     if file.is_rdb(&opened.start) {
-        return import_rdb(&mut door, opened, &file.name(), file.rdb, json, output);
+        return import_rdb(&mut connection, opened, &file.name(), file.rdb, json, output);
     }
     if opened.start.is_empty() {
         // The export of an empty mesh is empty too, so this is not an error.
@@ -94,7 +94,7 @@ pub fn import(
         return Err(Failure::Input(format!("{}: --db and --skip-unsupported apply only to RDB files", file.name())));
     }
     let records = file.records(opened).map_err(unreadable)?;
-    let mut writer = Writer::new(&mut door);
+    let mut writer = Writer::new(&mut connection);
     let unit = if file.cbor { "item" } else { "line" };
     let outcome = write_all(records, &mut writer, unit);
     let (keys, expired) = (writer.written, writer.expired);

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use keyval_engine::commands::{ChangeLog, cross_range};
 use keyval_engine::keyspace::{Keyspace, Ledger};
-
 use keyval_messages::cross_range::Intent;
 use keyval_types::RangeId;
 use keyval_wire::codec;
@@ -55,9 +54,10 @@ fn apply(intent: &Intent, keyspace: &mut Keyspace) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_messages::chain::{Change, Value};
     use keyval_messages::cross_range::LockSet;
+
+    use super::*;
 
     fn with_records(table: Ledger, records: &[(&str, Vec<u8>)]) -> Keyspace {
         let (mut keyspace, mut log) = (Keyspace::new(), ChangeLog::default());

@@ -7,16 +7,16 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use keyval_types::Database;
+use keyval_wire::codec;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::import::Entry;
 use super::scalars::{self, Blob};
 use super::value::{EncodedValue, Key, Part, Value};
-use keyval_types::Database;
-use keyval_wire::codec;
 
 /// The minimum size of a read. For an incomplete item that is larger, each read doubles the buffer.
-const PORTION: usize = 1 << 20;
+const MIN_READ_BYTES: usize = 1 << 20;
 
 /// CBOR's major type for arrays, in the top three bits of an item.
 const ARRAY: u8 = 4;
@@ -93,7 +93,7 @@ fn parse_item(item: &[u8]) -> Result<Part, String> {
 pub struct Items<R> {
     input: R,
     text: Vec<u8>,
-    /// How much of it was read.
+    /// How many bytes of the buffer have been parsed.
     read: usize,
     is_at_end: bool,
     max_item: usize,
@@ -107,7 +107,7 @@ impl<R: Read> Items<R> {
 
     fn read_more(&mut self) -> Result<(), String> {
         self.text.drain(..std::mem::take(&mut self.read));
-        let more = PORTION.max(self.text.len()).min((self.max_item - self.text.len()).saturating_add(1)) as u64;
+        let more = MIN_READ_BYTES.max(self.text.len()).min((self.max_item - self.text.len()).saturating_add(1)) as u64;
         let found = (&mut self.input).take(more).read_to_end(&mut self.text).map_err(|error| error.to_string())?;
         self.is_at_end = (found as u64) < more;
         Ok(())
@@ -159,7 +159,7 @@ mod tests {
         for (start, max_item, why) in [
             (&b"{\"key\""[..], usize::MAX, "leave out --cbor"),
             (b"\x83\x01\x02\x03", usize::MAX, "unexpected data"),
-            (b"\x83\x5a\xff\xff\xff\xff", 3 * PORTION, "--max-line"),
+            (b"\x83\x5a\xff\xff\xff\xff", 3 * MIN_READ_BYTES, "--max-line"),
         ] {
             let error = Items::new(start.chain(std::io::repeat(0)), max_item).next().unwrap().unwrap_err();
             assert!(error.contains(why), "{error}");
@@ -173,8 +173,8 @@ mod tests {
         };
         let keys = vec![
             string(b"", 0, None),
-            string(b"a", PORTION * 3, Some(1_893_456_000_000)),
-            string(b"\xff\x00", PORTION - 20, None),
+            string(b"a", MIN_READ_BYTES * 3, Some(1_893_456_000_000)),
+            string(b"\xff\x00", MIN_READ_BYTES - 20, None),
             string(b"b", 1, Some(0)),
         ];
         let text: Vec<u8> = keys.iter().flat_map(item).collect();

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use keyval_client::ClientError;
 use keyval_engine::rdb;
 use keyval_machines::dictionary::scripts::LIBRARIES;
+use keyval_messages::client::Reply;
+use keyval_os::output::hexadecimal;
 use serde::{Deserialize, Serialize};
 
 use super::Failure;
-use super::door::Door;
+use super::connection::Connection;
 use super::scalars::parse_hex;
-use keyval_messages::client::Reply;
-use keyval_os::output::hexadecimal;
 
 /// The libraries in a manifest. In JSON they are the payload of `FUNCTION DUMP` in hexadecimal, which has a checksum.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -39,12 +39,12 @@ impl TryFrom<String> for Libraries {
 }
 
 /// The source of every library.
-pub fn fetch(door: &mut Door) -> Result<Vec<Bytes>, Failure> {
-    match door.insist(&["FUNCTION", "DUMP"]) {
+pub fn fetch(connection: &mut Connection) -> Result<Vec<Bytes>, Failure> {
+    match connection.call_with_retry(&["FUNCTION", "DUMP"]) {
         Ok(Reply::Bulk(dump)) => {
-            rdb::decode_libraries(&dump, LIBRARIES.bytes).map_err(|error| Failure::Odd(error.to_string()))
+            rdb::decode_libraries(&dump, LIBRARIES.bytes).map_err(|error| Failure::BadReply(error.to_string()))
         }
-        Ok(other) => Err(Failure::Odd(format!("{other:?}"))),
+        Ok(other) => Err(Failure::BadReply(format!("{other:?}"))),
         Err(Failure::Mesh(ClientError::Refused(why))) if predates_functions(&why) => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }
@@ -55,10 +55,10 @@ fn predates_functions(refusal: &str) -> bool {
 }
 
 /// Loads libraries in one step, replacing those of the same names.
-pub fn load(door: &mut Door, sources: &[Bytes]) -> Result<(), Failure> {
+pub fn load(connection: &mut Connection, sources: &[Bytes]) -> Result<(), Failure> {
     if !sources.is_empty() {
         let dump = rdb::encode_libraries(sources);
-        door.insist(&[&b"FUNCTION"[..], b"RESTORE", &dump, b"REPLACE"])?;
+        connection.call_with_retry(&[&b"FUNCTION"[..], b"RESTORE", &dump, b"REPLACE"])?;
     }
     Ok(())
 }

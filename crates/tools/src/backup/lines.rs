@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::io::{self, BufRead};
 
 use bytes::Bytes;
+use keyval_os::output::escape_controls;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -14,7 +15,6 @@ use serde_json::value::RawValue;
 use super::import::{Entry, Record};
 use super::scalars::{Blob, database, message, parse_bytes, parse_expiry};
 use super::value::{EncodedValue, Key, Part, Value};
-use keyval_os::output::escape_controls;
 
 #[derive(Serialize)]
 struct OutputLine<'a> {

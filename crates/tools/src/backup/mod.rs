@@ -7,10 +7,10 @@
 
 mod assembly;
 mod aws;
+pub(super) mod connection;
 mod copying;
 mod database;
 mod digest;
-pub(super) mod door;
 mod extract;
 mod folder;
 pub(super) mod heads;
@@ -43,10 +43,18 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
+use keyval_client::{ClientError, Endpoint, TlsArguments};
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::client::Reply;
+use keyval_messages::follow::Followed;
+use keyval_messages::status::{Map, Status};
+use keyval_os::clock::wall_ms;
+use keyval_os::output::{complain, say_to};
+use keyval_types::{MeshId, RangeId};
 use serde::Serialize;
 
-use self::copying::{Copying, Progress};
-use self::door::Door;
+use self::connection::Connection;
+use self::copying::{Copier, Progress};
 use self::folder::{Data, FolderError, Manifest, Sum};
 use self::import::ImportStopped;
 pub use self::import::{ImportFile, import};
@@ -60,17 +68,9 @@ pub use self::ranges::database_of;
 pub use self::rdb::{RdbOptions, Server, export_rdb};
 use self::source::{Location, Source};
 use self::writing::Writer;
-use keyval_client::{ClientError, Endpoint, TlsArguments};
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::Reply;
-use keyval_messages::follow::Followed;
-use keyval_messages::status::{Map, Status};
-use keyval_os::clock::wall_ms;
-use keyval_os::output::{complain, say_to};
-use keyval_types::{MeshId, RangeId};
 
 /// The maximum age of a staged backup that an earlier run failed to upload. A later run takes a new backup instead.
-const FRESH: Duration = Duration::from_secs(3600);
+const MAX_STAGED_AGE: Duration = Duration::from_secs(3600);
 
 /// How long an export waits for the mesh to resolve an intent, and the pause between its checks.
 const INTENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +87,7 @@ pub enum Failure {
     Folder(#[from] FolderError),
     /// A node sent a reply that cannot be decoded.
     #[error("a node sent a reply that this version of keyval does not understand: {0}")]
-    Odd(String),
+    BadReply(String),
     /// Every attempt at a consistent snapshot failed.
     #[error(
         "could not take a consistent snapshot of all ranges; check `keyval ctl status`. Run the command again to resume"
@@ -97,7 +97,7 @@ pub enum Failure {
     #[error(
         "range {0} has not replied for a minute; check `keyval ctl explain range:{0}`. Run the command again to resume"
     )]
-    Silent(RangeId),
+    RangeTimeout(RangeId),
     /// An intent has not been resolved in time.
     #[error("range {0} has waited a minute for the decision on a cross-range transaction; check `keyval ctl status`")]
     Undecided(RangeId),
@@ -185,7 +185,7 @@ struct Done {
 }
 
 impl Done {
-    fn tell(&self, json: bool, output: &mut dyn Write) {
+    fn print(&self, json: bool, output: &mut dyn Write) {
         if json {
             return say_to(output, serde_json::to_string(self).expect("plain data always has an encoding"));
         }
@@ -201,9 +201,9 @@ fn time(wall_ms: u64) -> impl std::fmt::Display {
 }
 
 /// A progress line on standard error, shown only on a terminal.
-struct Line(ProgressBar);
+struct ProgressLine(ProgressBar);
 
-impl Line {
+impl ProgressLine {
     fn new(ranges: usize, what: &str) -> Self {
         Self::with_template(ranges as u64, what, "{prefix} {bar:40} {pos}/{len} ranges  {msg}  {elapsed}")
     }
@@ -225,18 +225,18 @@ impl Line {
     }
 }
 
-impl Progress for Line {
+impl Progress for ProgressLine {
     fn copied(&self, ranges: usize, bytes: u64) {
         self.0.set_position(ranges as u64);
         self.0.set_message(indicatif::HumanBytes(bytes).to_string());
     }
 
-    fn say(&self, what: &str) {
+    fn notice(&self, what: &str) {
         self.0.suspend(|| complain(what));
     }
 }
 
-impl Drop for Line {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
@@ -250,7 +250,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         endpoint.map(|Endpoint { address, password, .. }| Arguments { at: address, password, ..arguments.clone() });
     match resolved.and_then(|arguments| restore(&arguments)) {
         Ok(done) => {
-            done.tell(arguments.json, &mut io::stdout());
+            done.print(arguments.json, &mut io::stdout());
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -261,8 +261,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 }
 
 fn restore(arguments: &Arguments) -> Result<Done, Failure> {
-    let mut door = Door::new(&arguments.at, arguments.password.as_deref());
-    match count_keys(&mut door)? {
+    let mut connection = Connection::new(&arguments.at, arguments.password.as_deref());
+    match count_keys(&mut connection)? {
         keys if keys > 0 && !arguments.over => {
             let at = &arguments.at;
             return Err(Failure::Input(format!(
@@ -271,10 +271,10 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
         }
         _ => {}
     }
-    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut door)?;
-    libraries::load(&mut door, data.libraries())?;
-    let line = Line::new(data.ranges(), "restoring");
-    let (mut writer, mut sum) = (Writer::new(&mut door), Sum::default());
+    let mut data = Source::open(&arguments.target, arguments.mesh.as_deref(), &mut connection)?;
+    libraries::load(&mut connection, data.libraries())?;
+    let line = ProgressLine::new(data.ranges(), "restoring");
+    let (mut writer, mut sum) = (Writer::new(&mut connection), Sum::default());
     for range in 0..data.ranges() {
         let (keyspace, wall_ms) = (data.read(RangeId(range as u16))?, wall_ms());
         writer.select(database_of(RangeId(range as u16), data.sharded_ranges()))?;
@@ -294,16 +294,16 @@ fn restore(arguments: &Arguments) -> Result<Done, Failure> {
 }
 
 /// The number of keys in all databases.
-fn count_keys(door: &mut Door) -> Result<i64, Failure> {
-    let size = |door: &mut Door| match door.insist(&["DBSIZE"])? {
+fn count_keys(connection: &mut Connection) -> Result<i64, Failure> {
+    let size = |connection: &mut Connection| match connection.call_with_retry(&["DBSIZE"])? {
         Reply::Integer(keys) => Ok(keys),
-        other => Err(Failure::Odd(format!("{other:?}"))),
+        other => Err(Failure::BadReply(format!("{other:?}"))),
     };
-    let mut keys = size(door)?;
-    for pinned in json::<Map>(door, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
-        let mut door = Door::new(door.at(), door.manners().password.as_deref());
-        door.call(&["SELECT", &pinned.database.to_string()])?;
-        keys += size(&mut door)?;
+    let mut keys = size(connection)?;
+    for pinned in json::<Map>(connection, "MAP")?.databases.iter().filter(|pinned| pinned.database != 0) {
+        let mut connection = Connection::new(connection.address(), connection.connect_options().password.as_deref());
+        connection.call(&["SELECT", &pinned.database.to_string()])?;
+        keys += size(&mut connection)?;
     }
     Ok(keys)
 }
@@ -316,49 +316,49 @@ pub(super) fn back_up(
     json: bool,
     output: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let mut door = Door::new(at, password);
-    let known = known(&mut door)?;
+    let mut connection = Connection::new(at, password);
+    let known = describe_mesh(&mut connection)?;
     let (manifest, paused) = match target {
-        Target::Folder(folder) => copy(&mut door, known, folder)?,
-        Target::Objects(place) => send(&mut door, known, place)?,
+        Target::Folder(folder) => copy(&mut connection, known, folder)?,
+        Target::Objects(place) => send(&mut connection, known, place)?,
     };
     let paused_ms = paused.map(|paused| paused.as_millis() as u64);
-    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None }.tell(json, output);
+    Done { cut_ms: manifest.cut_ms, sum: manifest.sum, paused_ms, over: None }.print(json, output);
     Ok(())
 }
 
 /// A backup's manifest, and how long client writes were paused for it, if they were.
-type Made = (Manifest, Option<Duration>);
+type Backup = (Manifest, Option<Duration>);
 
 /// Copies all keys of a mesh into a folder.
-fn copy(door: &mut Door, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Result<Made, Failure> {
+fn copy(connection: &mut Connection, (mesh, ranges): (MeshId, Ranges), folder: &Path) -> Result<Backup, Failure> {
     let mut data = Data::begin(folder, mesh, ranges.sharded)?;
     data.include(ranges.total);
-    let cut = Copying::new(door, &mut data, ranges, Line::new(ranges.total, "copying")).run()?;
-    let libraries = Libraries(libraries::fetch(door)?);
+    let cut = Copier::new(connection, &mut data, ranges, ProgressLine::new(ranges.total, "copying")).run()?;
+    let libraries = Libraries(libraries::fetch(connection)?);
     Ok((data.finish(folder, cut.wall_ms, libraries)?, Some(cut.paused)))
 }
 
 /// Like [`copy`], but stages the backup in a local directory and uploads it to an object store.
-fn send(door: &mut Door, known: (MeshId, Ranges), place: &Place) -> Result<Made, Failure> {
+fn send(connection: &mut Connection, known: (MeshId, Ranges), place: &Place) -> Result<Backup, Failure> {
     let objects = Objects::new(place)?;
     let mode = objects.check_writable()?;
     let folder = place.folder(known.0)?;
-    let made = match copy(door, known, &folder) {
+    let made = match copy(connection, known, &folder) {
         // An earlier run completed the local copy, but not the upload.
         Err(Failure::Folder(FolderError::Exists(_))) => match Data::open(&folder) {
-            Ok((_, manifest)) if wall_ms().saturating_sub(manifest.cut_ms) < FRESH.as_millis() as u64 => {
+            Ok((_, manifest)) if wall_ms().saturating_sub(manifest.cut_ms) < MAX_STAGED_AGE.as_millis() as u64 => {
                 complain(format_args!("uploading the backup taken at {}", time(manifest.cut_ms)));
                 (manifest, None)
             }
             _ => {
                 remove(&folder)?;
-                copy(door, known, &place.folder(known.0)?)?
+                copy(connection, known, &place.folder(known.0)?)?
             }
         },
         made => made?,
     };
-    let sent = objects.send(&folder, &made.0, mode, Line::of_bytes("sending"));
+    let sent = objects.send(&folder, &made.0, mode, ProgressLine::of_bytes("sending"));
     // After other failures, the staged copy is kept for the next attempt.
     if matches!(sent, Ok(()) | Err(Failure::Folder(FolderError::Exists(_)))) {
         remove(&folder)?;
@@ -382,14 +382,14 @@ pub(super) fn export(
     if cbor && is_stdout(file) && io::stdout().is_terminal() {
         return Err(Failure::Input("CBOR is binary; redirect the output or name a file".into()));
     }
-    let mut door = Door::new(at, password);
-    let (_, ranges) = known(&mut door)?;
-    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, Line::new(ranges.total, "exporting"));
+    let mut connection = Connection::new(at, password);
+    let (_, ranges) = describe_mesh(&mut connection)?;
+    let (mut outlet, line) = (Outlet::open(file, cbor, output)?, ProgressLine::new(ranges.total, "exporting"));
     for range in (0..ranges.total as u16).map(RangeId) {
-        outlet.put(database_of(range, ranges.sharded), &fetch(&mut door, range, ranges)?)?;
+        outlet.put(database_of(range, ranges.sharded), &fetch(&mut connection, range, ranges)?)?;
         line.copied(usize::from(range.0) + 1, outlet.sum.bytes);
     }
-    outlet.put_libraries(&libraries::fetch(&mut door)?)?;
+    outlet.put_libraries(&libraries::fetch(&mut connection)?)?;
     let sum = outlet.end()?;
     drop(line);
     report_export(&sum, file, json, output);
@@ -409,27 +409,30 @@ fn report_export(sum: &Sum, file: &Path, json: bool, output: &mut dyn Write) {
 }
 
 /// Fetches the id and the ranges of the mesh.
-fn known(door: &mut Door) -> Result<(MeshId, Ranges), Failure> {
-    let status: Status = json(door, "STATUS")?;
+fn describe_mesh(connection: &mut Connection) -> Result<(MeshId, Ranges), Failure> {
+    let status: Status = json(connection, "STATUS")?;
     let mesh = status.mesh.as_ref().and_then(|mesh| u128::from_str_radix(mesh, 16).ok()).map(MeshId);
-    let mesh = mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", door.at())))?;
-    let map: Map = json(door, "MAP")?;
+    let mesh =
+        mesh.ok_or_else(|| Failure::Input(format!("the node at {} has not joined a mesh yet", connection.address())))?;
+    let map: Map = json(connection, "MAP")?;
     Ok((mesh, Ranges::of(&status, &map)))
 }
 
-fn json<T: serde::de::DeserializeOwned>(door: &mut Door, what: &str) -> Result<T, Failure> {
-    let Reply::Bulk(text) = door.call(&["MESH", what])? else { return Err(Failure::Odd(format!("MESH {what}"))) };
-    serde_json::from_slice(&text).map_err(|error| Failure::Odd(error.to_string()))
+fn json<T: serde::de::DeserializeOwned>(connection: &mut Connection, what: &str) -> Result<T, Failure> {
+    let Reply::Bulk(text) = connection.call(&["MESH", what])? else {
+        return Err(Failure::BadReply(format!("MESH {what}")));
+    };
+    serde_json::from_slice(&text).map_err(|error| Failure::BadReply(error.to_string()))
 }
 
 /// A range as it is at one stamp, with every transaction that was acknowledged before the call.
-fn fetch(door: &mut Door, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
+fn fetch(connection: &mut Connection, range: RangeId, ranges: Ranges) -> Result<Keyspace, Failure> {
     let (mut keyspace, mut place) = (Keyspace::new(), None);
     // The intents of the first complete copy, and when that was made.
     let mut first = None;
     loop {
         let question = ranges.follow(range, place.as_ref(), None);
-        let Some(told) = door.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
+        let Some(told) = connection.read_all::<Followed>(&[question])?.pop().flatten() else { continue };
         if told.anew {
             keyspace = Keyspace::new();
         }

@@ -10,6 +10,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use keyval_os::output::complain;
+use keyval_types::MeshId;
 use object_store::aws::{AmazonS3, AmazonS3ConfigKey};
 use object_store::client::{HttpError, HttpErrorKind};
 use object_store::path::Path as Name;
@@ -22,17 +24,15 @@ use twox_hash::XxHash3_64;
 use super::Failure;
 use super::aws::{Config, Variables};
 use super::folder::{self, DATA, Data, FolderError, MANIFEST, Manifest};
-use keyval_os::output::complain;
-use keyval_types::MeshId;
 
 const SCHEME: &str = "s3://";
 /// The bytes in one part of an upload or download. S3 allows 10,000 parts per object, so a large upload uses larger parts.
-const PART: u64 = 8 << 20;
-const PARTS: u64 = 9_000;
+const PART_BYTES: u64 = 8 << 20;
+const MAX_PARTS: u64 = 9_000;
 /// The number of parts that are uploaded concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENT_PARTS: usize = 4;
 /// The request timeout. It must cover one part on a slow link, and the store's assembly of thousands of parts.
-const PATIENCE: &str = "5m";
+const REQUEST_TIMEOUT: &str = "5m";
 /// Retries when fetching credentials and on first contact, where a failure usually means a wrong configuration.
 const QUICK_RETRIES: usize = 3;
 
@@ -137,14 +137,14 @@ impl Objects {
         let probe = builder.clone().with_retry(quick).build().map_err(|error| failure(place, &error))?;
         runtime.block_on(first_contact(&probe, place, is_signed))?;
         if variables.get("AWS_TIMEOUT").is_none() {
-            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), PATIENCE);
+            builder = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
         }
         let store = builder.with_credentials(probe.credentials().clone()).with_retry(retry).build();
         Ok(Self { store: store.map_err(|error| failure(place, &error))?, place: place.clone(), runtime })
     }
 
     /// Runs a request to completion. Returns `None` if the object does not exist.
-    fn ask<T>(&self, question: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Failure> {
+    fn request<T>(&self, question: impl Future<Output = Result<T, Error>>) -> Result<Option<T>, Failure> {
         match self.runtime.block_on(question) {
             Ok(answer) => Ok(Some(answer)),
             Err(Error::NotFound { .. }) => Ok(None),
@@ -169,7 +169,7 @@ impl Objects {
             }
         }
         let name = self.place.object(DATA);
-        let tried = self.ask(async { self.store.put_multipart(&name).await?.abort().await })?;
+        let tried = self.request(async { self.store.put_multipart(&name).await?.abort().await })?;
         tried.map(|()| mode).ok_or_else(|| Failure::Input(format!("{}: no such bucket", self.place)))
     }
 
@@ -213,7 +213,7 @@ impl Objects {
         let unread = |error| Failure::from(FolderError::Io { path: path.clone(), error });
         let file = File::open(&path).map_err(unread)?;
         let length = file.metadata().map_err(unread)?.len();
-        let part = PART.max(length / PARTS);
+        let part = PART_BYTES.max(length / MAX_PARTS);
         let lost = |error| {
             let said = failure(&self.place, &error);
             Failure::Input(format!(
@@ -227,7 +227,7 @@ impl Objects {
             for at in (0..length).step_by(part as usize) {
                 let mut bytes = Vec::new();
                 let read = (&file).take(part).read_to_end(&mut bytes).map_err(unread);
-                let ready = read.and(upload.wait_for_capacity(AT_ONCE).await.map_err(lost));
+                let ready = read.and(upload.wait_for_capacity(CONCURRENT_PARTS).await.map_err(lost));
                 if let Err(failure) = ready {
                     // Abort the upload, or its parts would be billed until someone deletes them.
                     let _ = upload.abort().await;
@@ -254,11 +254,11 @@ impl Objects {
     pub fn fetch(&self, told: impl Fn(u64, u64)) -> Result<(Data, Manifest), Failure> {
         let (prefix, text) = self.find_manifest()?;
         let manifest = Manifest::read(&text, &Path::new(&self.place.to_string()).join(MANIFEST))?;
-        let (file, length) = (nameless()?, manifest.length());
+        let (file, length) = (unnamed_file()?, manifest.length());
         let unwritten = |error| FolderError::Io { path: temporary_folder(), error };
         let name = prefix.join(manifest.name_of_data());
-        for at in (0..length).step_by(PART as usize) {
-            let part = self.ask(self.store.get_range(&name, at..length.min(at + PART)))?;
+        for at in (0..length).step_by(PART_BYTES as usize) {
+            let part = self.request(self.store.get_range(&name, at..length.min(at + PART_BYTES)))?;
             let part = part.ok_or_else(|| Failure::Input(format!("{}: {name} is missing", self.place)))?;
             (&file).write_all(&part).map_err(unwritten)?;
             told(at, length);
@@ -269,7 +269,7 @@ impl Objects {
 }
 
 /// A temporary file that is deleted when it is closed.
-fn nameless() -> Result<File, FolderError> {
+fn unnamed_file() -> Result<File, FolderError> {
     let path = temporary_folder().join(format!("keyval-restore-{}", std::process::id()));
     let made = folder::private().create_new(true).open(&path);
     made.and_then(|file| fs::remove_file(&path).map(|()| file)).map_err(|error| FolderError::Io { path, error })
@@ -307,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_folder_or_one_in_a_bucket() {
+    fn a_target_is_a_directory_or_a_name_in_a_bucket() {
         let place = |text: &str| Target::of(PathBuf::from(text));
         let objects =
             |bucket: &str, name: &str| Ok(Target::Objects(Place { bucket: bucket.into(), name: name.into() }));
@@ -320,13 +320,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_its_way_lies_where_nobody_else_may_write() {
+    fn the_staging_directory_is_private() {
         let place = Place { bucket: "backups".into(), name: format!("test-{}", std::process::id()) };
         let folder = place.folder(MeshId(1)).expect("a folder");
         assert_eq!(place.folder(MeshId(1)).expect("the same"), folder);
         fs::remove_dir(&folder).expect("it is empty");
         std::os::unix::fs::symlink("/", &folder).expect("room");
         assert!(place.folder(MeshId(1)).is_err(), "somebody else's");
-        fs::remove_file(&folder).expect("it is ours");
+        fs::remove_file(&folder).expect("the process is our child");
     }
 }

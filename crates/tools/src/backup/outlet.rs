@@ -4,13 +4,13 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use bytes::Bytes;
+use keyval_engine::keyspace::Keyspace;
+use keyval_types::Database;
 
 use super::folder::{self, Sum};
 use super::import::EARLIEST_EXPIRY_MS;
 use super::value::{Key, Part, Value};
 use super::{Failure, extract, items, lines};
-use keyval_engine::keyspace::Keyspace;
-use keyval_types::Database;
 
 /// A file that keys are written to.
 pub struct Outlet<'a> {

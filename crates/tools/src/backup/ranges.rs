@@ -1,7 +1,6 @@
 //! The ranges of a mesh, and which database each belongs to.
 
 use bytes::Bytes;
-
 use keyval_messages::follow::{Place, question};
 use keyval_messages::status::{Map, Status};
 use keyval_types::{Database, FeatureLevel, RangeId, Sequence};

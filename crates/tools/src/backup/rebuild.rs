@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::once;
 
 use bytes::Bytes;
+use keyval_client::command;
 
 use super::scalars::Blob;
 use super::stream::{self, Entry, Group, Id, Pending, State, StreamItem};
 use super::value::{Field, MAX_BATCH_ELEMENTS, Member, Value, batches};
-use keyval_client::command;
 
 /// A command in RESP.
 pub type Command = Vec<u8>;

@@ -4,12 +4,11 @@
 //! programs commonly write, so JSON values are parsed from their raw text.
 
 use bytes::Bytes;
+use keyval_os::output::hexadecimal;
 use keyval_types::Database;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
-
-use keyval_os::output::hexadecimal;
 
 /// A byte string. In JSON it is a string, or `{"hex":"00ff"}` if it is not UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq)]

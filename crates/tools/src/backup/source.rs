@@ -3,16 +3,16 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
-
-use super::database::LostMesh;
-use super::door::Door;
-use super::folder::{Data, Manifest, Sum};
-use super::objects::Objects;
-use super::{Failure, Line, Target, known};
 use keyval_engine::keyspace::Keyspace;
 use keyval_settings::Secret;
 use keyval_storage::archive::Database;
 use keyval_types::RangeId;
+
+use super::connection::Connection;
+use super::database::LostMesh;
+use super::folder::{Data, Manifest, Sum};
+use super::objects::Objects;
+use super::{Failure, ProgressLine, Target, describe_mesh};
 
 /// Where a source is, as given on the command line.
 #[derive(Clone, Debug)]
@@ -38,12 +38,16 @@ pub enum Source {
 
 impl Source {
     /// `mesh` selects a mesh in a database. `connection` leads to the mesh that is restored into.
-    pub fn open(location: &Location, mesh: Option<&str>, door: &mut Door) -> Result<Self, Failure> {
+    pub fn open(location: &Location, mesh: Option<&str>, connection: &mut Connection) -> Result<Self, Failure> {
         let (data, manifest) = match location {
-            Location::Database(url) => return LostMesh::open(&url.0, mesh, known(door)?.0).map(Self::Database),
+            Location::Database(url) => {
+                return LostMesh::open(&url.0, mesh, describe_mesh(connection)?.0).map(Self::Database);
+            }
             _ if mesh.is_some() => return Err(Failure::Input("--mesh applies only to a postgres:// URL".into())),
             Location::Backup(Target::Folder(folder)) => Data::open(folder)?,
-            Location::Backup(Target::Objects(place)) => Objects::new(place)?.fetch(Line::of_bytes("fetching"))?,
+            Location::Backup(Target::Objects(place)) => {
+                Objects::new(place)?.fetch(ProgressLine::of_bytes("fetching"))?
+            }
         };
         Ok(Self::Backup(data, manifest))
     }

@@ -11,6 +11,10 @@ use std::ops::RangeInclusive;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use keyval_client::{ClientError, command};
+use keyval_messages::client::Reply;
+use keyval_os::clock::wall_ms;
+use keyval_types::{SLOTS, Slot};
 
 use super::Failure;
 use super::heads::Outcome;
@@ -18,10 +22,6 @@ use super::rebuild::{self, Command, Commands};
 use super::scalars::Blob;
 use super::stream;
 use super::value::{Key, Value};
-use keyval_client::{ClientError, command};
-use keyval_messages::client::Reply;
-use keyval_os::clock::wall_ms;
-use keyval_types::{SLOTS, Slot};
 
 /// The TTL of a temporary key, renewed with every batch.
 const TTL_MS: &[u8] = b"600000";

@@ -1,6 +1,11 @@
 //! Round trips of every type through both export formats and through the writer, against an engine in this process.
 
 use bytes::{Bytes, BytesMut};
+use keyval_client::ClientError;
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::client::Reply;
+use keyval_os::clock::wall_ms;
+use keyval_types::{Database, Now, Slot};
 
 use super::assembly::Assembler;
 use super::heads::Outcome;
@@ -10,11 +15,6 @@ use super::staging::Step;
 use super::value::{Key, Part, Value};
 use super::writing::Write;
 use super::{digest, extract, items, lines};
-use keyval_client::ClientError;
-use keyval_engine::keyspace::Keyspace;
-use keyval_messages::client::Reply;
-use keyval_os::clock::wall_ms;
-use keyval_types::{Database, Now, Slot};
 
 /// As an export writes them.
 const LINES: &[&str] = &[

@@ -3,12 +3,12 @@
 //! The element types are also the export format. CBOR numbers their fields, so add new fields only at the end.
 
 use bytes::Bytes;
+use keyval_types::Database;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::scalars::{Blob, Score, deserialize_expiry};
 use super::stream::StreamItem;
-use keyval_types::Database;
 
 /// Limits for one line of an export and for one write to a mesh. A larger element gets a batch of its own.
 pub const MAX_BATCH_ELEMENTS: usize = 1_000;

@@ -6,16 +6,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use keyval_client::command;
+use keyval_os::clock::wall_ms;
+use keyval_types::{Database, Slot};
 
 use super::Failure;
-use super::door::Door;
+use super::connection::Connection;
 use super::heads::{Heads, Outcome};
 use super::rebuild::Command;
 use super::staging::{Collection, Staging, Step};
 use super::value::{Key, Value};
-use keyval_client::command;
-use keyval_os::clock::wall_ms;
-use keyval_types::{Database, Slot};
 
 /// The queue is flushed when it reaches any of these.
 const MAX_QUEUED_KEYS: usize = 2_000;
@@ -36,9 +36,9 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(door: &'a mut Door) -> Self {
+    pub fn new(connection: &'a mut Connection) -> Self {
         Self {
-            heads: Heads::new(door),
+            heads: Heads::new(connection),
             queue: Vec::new(),
             queued_elements: 0,
             queued_bytes: 0,
@@ -103,7 +103,7 @@ impl<'a> Writer<'a> {
     /// As [`Self::put`], or when the library is invalid.
     pub fn put_library(&mut self, source: Bytes) -> Result<(), Failure> {
         self.flush()?;
-        super::libraries::load(self.heads.door(), &[source])
+        super::libraries::load(self.heads.connection(), &[source])
     }
 
     /// The connections, for commands other than the replacement of a key.
@@ -149,7 +149,7 @@ impl<'a> Writer<'a> {
         let mut delay = None;
         writes.retain_mut(|Pending { type_name, write, .. }| {
             let step = write.advance(outcomes.by_ref().take(write.batch().len()).collect());
-            let goes_on = matches!(step, Step::Continue | Step::Wait(_));
+            let reset_timeout = matches!(step, Step::Continue | Step::Wait(_));
             match step {
                 Step::Continue => {}
                 Step::Wait(cause) => delay = Some(cause),
@@ -160,7 +160,7 @@ impl<'a> Writer<'a> {
                 Step::Expired => self.expired += 1,
                 Step::Failed(cause) => *failure = failure.take().or(Some(cause)),
             }
-            goes_on
+            reset_timeout
         });
         delay.map_or(Ok(()), |cause| self.heads.wait(cause))
     }

@@ -5,7 +5,6 @@ mod from_redis;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
 use keyval_os::output::complain;
 use keyval_os::output::print_file;
 

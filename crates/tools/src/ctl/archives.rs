@@ -2,12 +2,12 @@
 
 use std::thread;
 
-use serde::Serialize;
-
-use super::COMPARING;
 use keyval_client::{Client, ClientError};
 use keyval_messages::status::{ArchiveChecked, Nodes};
 use keyval_os::output::table;
+use serde::Serialize;
+
+use super::VERIFY_TIMEOUT;
 
 /// One node's result.
 #[derive(Debug, Serialize)]
@@ -22,7 +22,7 @@ pub(super) struct Checked {
 
 impl Checked {
     /// Whether the node replied and found no corruption.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         self.found.as_ref().is_some_and(|found| found.damaged.is_empty())
     }
 }
@@ -35,7 +35,9 @@ pub(super) fn check(client: &mut Client, password: Option<&str>) -> Result<Vec<C
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
     let drones = roster.nodes.iter().filter(|node| node.role == "drone");
     Ok(thread::scope(|scope| {
-        let ask = |door: &str| Client::connect(door, password, COMPARING)?.json::<ArchiveChecked>(&["MESH", "CHECK"]);
+        let ask = |address: &str| {
+            Client::connect(address, password, VERIFY_TIMEOUT)?.json::<ArchiveChecked>(&["MESH", "CHECK"])
+        };
         let asked: Vec<_> = drones.map(|node| (node, scope.spawn(move || ask(&node.client)))).collect();
         let heard = asked.into_iter().map(|(node, answer)| {
             let answer = answer.join().expect("asking does not panic");
@@ -71,11 +73,12 @@ pub(super) fn render(nodes: &[Checked]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_messages::status::ArchiveDamage;
 
+    use super::*;
+
     #[test]
-    fn who_is_damaged_or_silent_is_named() {
+    fn damaged_and_unresponsive_nodes_are_listed() {
         let damage = ArchiveDamage { range: 7, what: "its checksum is wrong".into() };
         let well = ArchiveChecked { archives: true, ranges: 12, bytes: 4096, damaged: Vec::new() };
         let damaged = ArchiveChecked { damaged: vec![damage], ..well.clone() };
@@ -85,7 +88,7 @@ mod tests {
             found,
         };
         let nodes = [node("a", Some(well)), node("b", Some(damaged)), node("c", None)];
-        assert_eq!(nodes.iter().map(Checked::is_well).collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(nodes.iter().map(Checked::is_healthy).collect::<Vec<_>>(), [true, false, false]);
         let text = render(&nodes);
         for part in ["undamaged", "DAMAGED: 1", "b: range 7: its checksum is wrong", "SILENT: no answer in time"] {
             assert!(text.contains(part), "{part} in {text}");

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::{Client, ClientError};
+use keyval_commands::mesh::MAX_REPORT_ENTRIES;
+use keyval_messages::activity::{HotKey, KeyReport, LargeKey, NodeReport, Reports};
+use keyval_os::output::{say_to, table};
 use serde::Serialize;
 
 use super::reports::{Missing, header, size};
 use super::to_json;
-use keyval_commands::mesh::MAX_REPORT_ENTRIES;
-use keyval_messages::activity::{HotKey, KeyReport, LargeKey, NodeReport, Reports};
-use keyval_os::output::{say_to, table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -144,8 +144,9 @@ fn section(title: &str, columns: &str, mut rows: Vec<Vec<String>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_messages::activity::KeyName;
+
+    use super::*;
 
     #[test]
     fn the_rates_of_one_key_on_several_nodes_add_up() {

@@ -19,22 +19,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use keyval_client::{Client, ClientError, TlsArguments};
+use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
+use keyval_os::output::{complain, say, say_to};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::backup::{self, Failure, Target};
-use keyval_client::{Client, ClientError, TlsArguments};
-use keyval_messages::status::{Explanation, Location, Map, Nodes, OrderDone, Status, Verification, Watched};
-use keyval_os::output::{complain, say, say_to};
 
 /// The reply timeout: longer than any order takes to reach the commander and be committed.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for verification: enough to read a mesh of any size. A node that cannot verify reports that much sooner.
-const COMPARING: Duration = Duration::from_secs(3600);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The pause between two polls.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `keyval ctl`.
 #[derive(Debug, Args)]
@@ -246,7 +246,7 @@ enum Verb {
 /// Runs `keyval ctl`.
 pub fn run(arguments: &Arguments) -> ExitCode {
     keyval_client::log_in_as(arguments.user.as_deref(), &arguments.at);
-    match obey(arguments, &mut io::stdout()) {
+    match execute(arguments, &mut io::stdout()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -260,30 +260,30 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 }
 
 /// Runs the subcommand, and returns whether nothing is wrong.
-fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
+fn execute(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> {
     let endpoint = arguments.tls.connect_to(&arguments.at, arguments.password.as_deref()).map_err(Failure::Input)?;
     let (at, password, json) = (endpoint.address.as_str(), endpoint.password.as_deref(), arguments.json);
-    let patience = if let Verb::Verify { .. } = arguments.verb { COMPARING } else { PATIENCE };
+    let patience = if let Verb::Verify { .. } = arguments.verb { VERIFY_TIMEOUT } else { ORDER_TIMEOUT };
     let mut client = Client::connect(at, password, patience)?;
-    let mut asked = Asked { client: &mut client, json, output };
-    let is_well = match &arguments.verb {
-        Verb::Status => asked.tell(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
-        Verb::Nodes => asked.tell(&["MESH", "NODES"], render::nodes, |_: &Nodes| true),
-        Verb::Map => asked.tell(&["MESH", "MAP"], render::map, |map: &Map| map.runs.iter().all(|run| run.served)),
+    let mut asked = Session { client: &mut client, json, output };
+    let is_healthy = match &arguments.verb {
+        Verb::Status => asked.query(&["MESH", "STATUS"], render::status, |status: &Status| status.well),
+        Verb::Nodes => asked.query(&["MESH", "NODES"], render::nodes, |_: &Nodes| true),
+        Verb::Map => asked.query(&["MESH", "MAP"], render::map, |map: &Map| map.runs.iter().all(|run| run.served)),
         Verb::Locate { key } => {
-            asked.tell(&["MESH", "LOCATE", key], render::location, |location: &Location| location.served)
+            asked.query(&["MESH", "LOCATE", key], render::location, |location: &Location| location.served)
         }
-        Verb::Explain { what } => asked.tell(&["MESH", "EXPLAIN", what], render::explanation, |_: &Explanation| true),
+        Verb::Explain { what } => asked.query(&["MESH", "EXPLAIN", what], render::explanation, |_: &Explanation| true),
         Verb::Verify { archive: true, .. } => {
             let nodes = archives::check(asked.client, password)?;
             say_to(asked.output, if asked.json { to_json(&nodes) } else { archives::render(&nodes) });
-            Ok(nodes.iter().all(archives::Checked::is_well))
+            Ok(nodes.iter().all(archives::Checked::is_healthy))
         }
         Verb::Verify { what, .. } => {
-            let words: Vec<&str> = ["MESH", "VERIFY"].into_iter().chain(what.as_deref()).collect();
+            let args: Vec<&str> = ["MESH", "VERIFY"].into_iter().chain(what.as_deref()).collect();
             let all = what.is_none();
             let render = |verification: &Verification| render::verification(verification, all);
-            asked.tell(&words, render, |verification: &Verification| verification.well)
+            asked.query(&args, render, |verification: &Verification| verification.well)
         }
         Verb::StepDown { to: None } => asked.order(&["STEPDOWN"], false),
         Verb::StepDown { to: Some(to) } => asked.order(&["STEPDOWN", to], false),
@@ -308,19 +308,18 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
             Ok(true)
         }
         Verb::Recover { known: Some(version), .. } => {
-            let done = recover::go_on_with(*version, asked.client, password)?;
+            let done = recover::take_over(*version, asked.client, password)?;
             say_to(asked.output, if asked.json { to_json(&done) } else { render::done(&done) });
             Ok(true)
         }
-        Verb::Rolling { .. } => {
-            asked.tell(&["MESH", "STATUS"], render::rolling, |status: &Status| render::in_the_way(status).is_empty())
-        }
+        Verb::Rolling { .. } => asked
+            .query(&["MESH", "STATUS"], render::rolling, |status: &Status| render::restart_blockers(status).is_empty()),
         Verb::Pause => asked.order(&["PAUSE"], false),
         Verb::Resume => asked.order(&["RESUME"], false),
-        Verb::Health => asked.tell(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
+        Verb::Health => asked.query(&["MESH", "STATUS"], render::health, |status: &Status| status.commander.is_some()),
         Verb::Top(options) => top::run(asked.client, options, json, asked.output),
         Verb::Hotkeys(options) => hotkeys::run(asked.client, options, json, asked.output),
-        Verb::Ready => asked.tell(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
+        Verb::Ready => asked.query(&["MESH", "STATUS"], ready::render, |status| ready::obstacles(status).is_empty()),
         Verb::Watch { after, once } => asked.watch(*after, *once),
         Verb::Backup { target } => return backup::back_up(at, password, target, json, asked.output).map(|()| true),
         Verb::Export { file, rdb: true, server, .. } => {
@@ -334,32 +333,32 @@ fn obey(arguments: &Arguments, output: &mut dyn Write) -> Result<bool, Failure> 
             return backup::import(at, password, &file, json, asked.output).map(|()| true);
         }
     };
-    Ok(is_well?)
+    Ok(is_healthy?)
 }
 
-struct Asked<'a> {
+struct Session<'a> {
     client: &'a mut Client,
     json: bool,
     output: &'a mut dyn Write,
 }
 
-impl Asked<'_> {
+impl Session<'_> {
     /// Sends a command, prints the reply as text or JSON, and returns whether the reply is healthy.
-    fn tell<T: DeserializeOwned + Serialize>(
+    fn query<T: DeserializeOwned + Serialize>(
         &mut self,
-        words: &[&str],
+        args: &[&str],
         render: impl Fn(&T) -> String,
-        is_well: impl Fn(&T) -> bool,
+        is_healthy: impl Fn(&T) -> bool,
     ) -> Result<bool, ClientError> {
-        let answer: T = self.client.json(words)?;
+        let answer: T = self.client.json(args)?;
         say_to(self.output, if self.json { to_json(&answer) } else { render(&answer) });
-        Ok(is_well(&answer))
+        Ok(is_healthy(&answer))
     }
 
     /// Sends an administrative `MESH` command, optionally as a dry run.
-    fn order(&mut self, words: &[&str], dry_run: bool) -> Result<bool, ClientError> {
-        let words: Vec<&str> = ["MESH"].iter().chain(words).copied().chain(dry_run.then_some("DRYRUN")).collect();
-        self.tell(&words, render::done, |_: &OrderDone| true)
+    fn order(&mut self, args: &[&str], dry_run: bool) -> Result<bool, ClientError> {
+        let args: Vec<&str> = ["MESH"].iter().chain(args).copied().chain(dry_run.then_some("DRYRUN")).collect();
+        self.query(&args, render::done, |_: &OrderDone| true)
     }
 
     /// Prints events by long polling: the node delays its reply until there is a new event.
@@ -378,8 +377,8 @@ impl Asked<'_> {
                 return Ok(true);
             }
             // Avoid a busy loop if the node replies immediately without events.
-            if watched.events.is_empty() && asked.elapsed() < LOOK {
-                thread::sleep(LOOK); // between looks
+            if watched.events.is_empty() && asked.elapsed() < POLL_INTERVAL {
+                thread::sleep(POLL_INTERVAL); // between looks
             }
         }
     }
@@ -394,30 +393,31 @@ mod tests {
     use std::io::Read;
     use std::net::TcpListener;
 
-    use super::*;
     use keyval_messages::status::{NodeCounts, NodeName, RangeCounts};
 
+    use super::*;
+
     /// A fake node that accepts one connection and gives every command the same reply. Returns what it received.
-    fn door(answer: &'static str) -> (String, thread::JoinHandle<String>) {
+    fn fake_node(answer: &'static str) -> (String, thread::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let at = listener.local_addr().unwrap().to_string();
-        let said = thread::spawn(move || {
+        let received = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut said = [0; 1024];
-            let length = stream.read(&mut said).unwrap();
+            let mut received = [0; 1024];
+            let length = stream.read(&mut received).unwrap();
             stream.write_all(answer.as_bytes()).unwrap();
-            String::from_utf8_lossy(&said[..length]).into_owned()
+            String::from_utf8_lossy(&received[..length]).into_owned()
         });
-        (at, said)
+        (at, received)
     }
 
     fn order(verb: Verb, answer: &'static str) -> (Result<bool, Failure>, String) {
-        let (at, said) = door(answer);
-        let heard = obey(
+        let (at, received) = fake_node(answer);
+        let heard = execute(
             &Arguments { at, json: true, user: None, password: None, tls: TlsArguments::default(), verb },
             &mut Vec::new(),
         );
-        (heard, said.join().unwrap())
+        (heard, received.join().unwrap())
     }
 
     fn bulk(text: &str) -> &'static str {
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn the_code_says_whether_something_is_wrong() {
+    fn the_exit_code_shows_whether_something_is_wrong() {
         assert!(order(Verb::Status, status(true, false)).0.unwrap());
         assert!(!order(Verb::Status, status(false, true)).0.unwrap());
         // `health` checks only the node, not the mesh.
@@ -459,16 +459,17 @@ mod tests {
 
     #[test]
     fn orders_are_mesh_commands() {
-        let (heard, said) = order(Verb::Drop { node: "node-2".into(), yes: true }, bulk(r#"{"lines":["dropped"]}"#));
+        let (heard, received) =
+            order(Verb::Drop { node: "node-2".into(), yes: true }, bulk(r#"{"lines":["dropped"]}"#));
         assert!(heard.unwrap());
-        assert_eq!(said, "*3\r\n$4\r\nMESH\r\n$4\r\nDROP\r\n$6\r\nnode-2\r\n");
-        let (heard, said) = order(Verb::StepDown { to: None }, "-REFUSED nobody else votes\r\n");
+        assert_eq!(received, "*3\r\n$4\r\nMESH\r\n$4\r\nDROP\r\n$6\r\nnode-2\r\n");
+        let (heard, received) = order(Verb::StepDown { to: None }, "-REFUSED nobody else votes\r\n");
         assert_eq!(heard.unwrap_err().to_string(), "REFUSED nobody else votes");
-        assert_eq!(said, "*2\r\n$4\r\nMESH\r\n$8\r\nSTEPDOWN\r\n");
+        assert_eq!(received, "*2\r\n$4\r\nMESH\r\n$8\r\nSTEPDOWN\r\n");
     }
 
     #[test]
-    fn what_cannot_be_asked_is_named() {
+    fn a_failed_request_is_reported() {
         let (heard, _) = order(Verb::Status, "HTTP/1.1 400 Bad Request\r\n\r\n");
         assert!(heard.unwrap_err().to_string().contains("not the client port"));
         let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
@@ -480,13 +481,13 @@ mod tests {
             tls: TlsArguments::default(),
             verb: Verb::Nodes,
         };
-        let error = obey(&asked, &mut Vec::new()).unwrap_err().to_string();
+        let error = execute(&asked, &mut Vec::new()).unwrap_err().to_string();
         assert!(error.starts_with(&nobody) && error.contains("--at"), "{error}");
     }
 
     #[test]
-    fn the_password_is_said_first() {
-        let (at, said) = door("-WRONGPASS no\r\n");
+    fn the_password_is_sent_first() {
+        let (at, received) = fake_node("-WRONGPASS no\r\n");
         let asked = Arguments {
             at,
             json: false,
@@ -495,7 +496,7 @@ mod tests {
             tls: TlsArguments::default(),
             verb: Verb::Nodes,
         };
-        assert_eq!(obey(&asked, &mut Vec::new()).unwrap_err().to_string(), "WRONGPASS no");
-        assert_eq!(said.join().unwrap(), "*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n");
+        assert_eq!(execute(&asked, &mut Vec::new()).unwrap_err().to_string(), "WRONGPASS no");
+        assert_eq!(received.join().unwrap(), "*2\r\n$4\r\nAUTH\r\n$1\r\np\r\n");
     }
 }

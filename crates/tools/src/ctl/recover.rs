@@ -4,18 +4,18 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
-use super::{LOOK, PATIENCE};
 use keyval_client::{Client, ClientError};
 use keyval_messages::status::{NodeStatus, Nodes, OrderDone, Status};
 use keyval_os::output::table;
+use serde::Serialize;
+
+use super::{ORDER_TIMEOUT, POLL_INTERVAL};
 
 /// How long a node may take to report its status.
-const ANSWER: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The pause before the order to take over is repeated.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A node of the roster, and the state that it reports.
 #[derive(Debug, Serialize)]
@@ -57,7 +57,7 @@ impl Survivor {
 /// When the roster cannot be fetched.
 pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Survivor>, ClientError> {
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
-    let ask = |door: &str| Client::connect(door, password, ANSWER)?.json::<Status>(&["MESH", "STATUS"]);
+    let ask = |address: &str| Client::connect(address, password, STATUS_TIMEOUT)?.json::<Status>(&["MESH", "STATUS"]);
     Ok(thread::scope(|scope| {
         let asked: Vec<_> = roster.nodes.iter().map(|node| (node, scope.spawn(move || ask(&node.client)))).collect();
         let heard = asked.into_iter().map(|(node, answer)| (node, answer.join().expect("asking does not panic")));
@@ -69,7 +69,7 @@ pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Su
 ///
 /// # Errors
 /// When no node has that version, a node has a newer one, a commander exists, or the node does not take over.
-pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&str>) -> Result<OrderDone, ClientError> {
+pub(super) fn take_over(version: u64, client: &mut Client, password: Option<&str>) -> Result<OrderDone, ClientError> {
     let survivors = list(client, password)?;
     let refused = |why: String| Err(ClientError::Refused(why));
     if let Some(one) = survivors.iter().find(|one| one.commander.is_some()) {
@@ -87,10 +87,10 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
         let newest = chosen.version.unwrap_or_default();
         return refused(format!("the newest surviving version is {newest}, on {}", chosen.name));
     }
-    let mut door = Client::connect(&chosen.client, password, PATIENCE)?;
-    let (mut done, begun) = (OrderDone { lines: Vec::new() }, Instant::now());
+    let mut door = Client::connect(&chosen.client, password, ORDER_TIMEOUT)?;
+    let (mut done, started) = (OrderDone { lines: Vec::new() }, Instant::now());
     while door.json::<Status>(&["MESH", "STATUS"])?.commander.is_none_or(|commander| commander.id != chosen.id) {
-        if begun.elapsed() > PATIENCE {
+        if started.elapsed() > ORDER_TIMEOUT {
             return refused(format!(
                 "{} has not taken over; run `keyval ctl watch --once` on that node to see why",
                 chosen.name
@@ -103,7 +103,7 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
             Err(ClientError::Refused(_)) if !done.lines.is_empty() => {}
             Err(error) => return Err(error),
         }
-        thread::sleep(AGAIN); // not a guess: between two tries
+        thread::sleep(RETRY_PAUSE); // not a guess: between two tries
     }
     for lost in survivors.iter().filter(|one| one.silent.is_some()) {
         done.lines.extend(drop_lost(&mut door, lost)?);
@@ -113,11 +113,11 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
 
 /// Drops a lost node, retrying until the new commander has itself noticed that the node is down.
 fn drop_lost(commander: &mut Client, lost: &Survivor) -> Result<Vec<String>, ClientError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match commander.json::<OrderDone>(&["MESH", "DROP", &lost.id]) {
             Ok(done) => return Ok(done.lines),
-            Err(ClientError::Refused(_)) if begun.elapsed() < PATIENCE => thread::sleep(LOOK), // not a guess: between two tries
+            Err(ClientError::Refused(_)) if started.elapsed() < ORDER_TIMEOUT => thread::sleep(POLL_INTERVAL), // not a guess: between two tries
             Err(error) => return Err(error),
         }
     }

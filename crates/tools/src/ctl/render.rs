@@ -74,7 +74,7 @@ fn node_level(level: Option<&FeatureLevelStatus>, node: &NodeStatus) -> String {
 }
 
 /// The problems that make it unsafe to restart another node. Minor ones that waiting would not resolve are left out.
-pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
+pub(super) fn restart_blockers(status: &Status) -> Vec<&Problem> {
     let lasts = |problem: &&Problem| {
         let capacity = ["few-voters", "address-differs", "memory-full", "archive-other-mesh", "clock-skew"];
         let security = ["peer-port-open", "tls-optional", "tls-expiring"];
@@ -85,7 +85,7 @@ pub(super) fn in_the_way(status: &Status) -> Vec<&Problem> {
 
 /// `keyval ctl rolling --check`.
 pub(super) fn rolling(status: &Status) -> String {
-    let lines: Vec<String> = in_the_way(status)
+    let lines: Vec<String> = restart_blockers(status)
         .into_iter()
         .map(|problem| format!("wait: {}  [{}]; {}", problem.what, problem.code, problem.doing))
         .collect();
@@ -248,8 +248,9 @@ pub(super) fn done(done: &OrderDone) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_messages::status::{Commander, NodeCounts, NodeName, Problem, RangeCounts};
+
+    use super::*;
 
     fn with_problem(code: &str, grave: bool) -> Status {
         Status {
@@ -283,8 +284,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_is_not_in_the_way_of_the_next_restart() {
-        let holds_up = |code, grave| !in_the_way(&with_problem(code, grave)).is_empty();
+    fn minor_lasting_problems_do_not_block_the_next_restart() {
+        let holds_up = |code, grave| !restart_blockers(&with_problem(code, grave)).is_empty();
         assert!(!holds_up("few-voters", false) && !holds_up("memory-full", false), "a cache is always full");
         assert!(holds_up("memory-full", true) && holds_up("ranges-short", false));
     }

@@ -1,9 +1,8 @@
 //! What `keyval ctl top` and `keyval ctl hotkeys` share: nodes without a report, and sizes.
 
-use serde::Serialize;
-
 use keyval_messages::activity::NodeReport;
 use keyval_os::output::escape_field;
+use serde::Serialize;
 
 /// A node that has no figures to show.
 #[derive(Clone, Debug, PartialEq, Serialize)]

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use keyval_client::{Client, ClientError};
+use keyval_messages::activity::{Activity, LatencyBucket, NodeReport, Reports};
+use keyval_os::output::{escape_controls, table};
 use serde::Serialize;
 
 use super::reports::{Missing, header, size};
 use super::to_json;
-use keyval_messages::activity::{Activity, LatencyBucket, NodeReport, Reports};
-use keyval_os::output::{escape_controls, table};
 
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 

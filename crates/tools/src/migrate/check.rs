@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use indicatif::HumanBytes;
 use keyval_client::{Client, command};
+use keyval_messages::client::Reply;
+use keyval_os::output::say;
 use serde::Serialize;
 
 use super::selection::Selection;
@@ -12,8 +14,6 @@ use super::source::Source;
 use super::source::info::item;
 use super::{Error, Result, libraries};
 use crate::backup::scalars::Blob;
-use keyval_messages::client::Reply;
-use keyval_os::output::say;
 
 /// The types that keyval has, each with the command for its length and the bytes that an element of a large collection takes
 /// more than in Valkey (docs/performance.md).

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use keyval_engine::rdb;
+use keyval_messages::client::Reply;
 use keyval_types::Database;
 
 use super::source::Source;
 use super::target::Target;
 use super::{Error, Result};
 use crate::backup::scalars::Blob;
-use keyval_messages::client::Reply;
 
 /// The code of each library, by name.
 pub type Code = BTreeMap<Bytes, Bytes>;

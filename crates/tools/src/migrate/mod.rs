@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyval_client::TlsArguments;
+use keyval_os::output::{complain, say};
 
 use self::error::{Error, Result};
 use self::libraries::Libraries;
@@ -32,7 +33,6 @@ use self::target::Target;
 use self::triggers::Triggers;
 use super::backup::rdb::databases::DatabaseMapping;
 use super::backup::rdb::evictions::Evictions;
-use keyval_os::output::{complain, say};
 
 /// Arguments of `keyval migrate`.
 #[derive(Debug, Args)]
@@ -123,7 +123,7 @@ fn execute(arguments: &Arguments) -> Result<bool> {
     }
     let libraries = Libraries::new(&mut source, &mut target, arguments.replace)?;
     target.claim_all(&source.databases()?, arguments.replace)?;
-    let evictions = Evictions::watch(&mut target.door()?);
+    let evictions = Evictions::watch(&mut target.connection()?);
     let mut migration = Migration { source, target, libraries, progress: Progress::start(arguments.json) };
     let is_live = !arguments.scan && follow(&mut migration, &triggers, arguments)?;
     if !is_live {

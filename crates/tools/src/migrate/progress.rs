@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use keyval_os::output::{complain, say};
 use serde::Serialize;
 
 use super::live::Feed;
-use keyval_os::output::{complain, say};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -9,8 +9,8 @@ pub fn copy(Migration { source, target, libraries, progress }: &mut Migration) -
     progress.notice("this copy is not live: it misses writes that the source takes from now on");
     progress.enter(Phase::Scanning);
     target.clear_all()?;
-    let (mut door, patterns) = (target.door()?, target.selection.patterns.clone());
-    let mut writer = Writer::new(&mut door);
+    let (mut connection, patterns) = (target.connection()?, target.selection.patterns.clone());
+    let mut writer = Writer::new(&mut connection);
     for database in source.databases()? {
         source.scan(database, &patterns, |source, _, keys| {
             let mut store = Store::new(target, &mut writer, database)?;

@@ -15,9 +15,9 @@ use crate::backup::{Failure, value};
 const MAX_QUEUED_BYTES: usize = 4 << 20;
 
 /// The writes to one database. They are complete only after [`Self::flush`].
-pub struct Store<'a, 'door> {
+pub struct Store<'a, 'connection> {
     target: &'a mut Target,
-    writer: &'a mut Writer<'door>,
+    writer: &'a mut Writer<'connection>,
     from: u64,
     to: Database,
     /// The keys that the source does not have.
@@ -27,8 +27,8 @@ pub struct Store<'a, 'door> {
     queued_bytes: usize,
 }
 
-impl<'a, 'door> Store<'a, 'door> {
-    pub fn new(target: &'a mut Target, writer: &'a mut Writer<'door>, from: u64) -> Result<Self> {
+impl<'a, 'connection> Store<'a, 'connection> {
+    pub fn new(target: &'a mut Target, writer: &'a mut Writer<'connection>, from: u64) -> Result<Self> {
         let to = target.claim(from)?;
         writer.select(to)?;
         Ok(Self { target, writer, from, to, absent: Vec::new(), queue: Vec::new(), queued_bytes: 0 })

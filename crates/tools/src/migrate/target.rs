@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use keyval_client::{Client, ClientError, ConnectOptions, Endpoint, command};
+use keyval_messages::client::Reply;
+use keyval_messages::status::{Location, Map, Nodes};
+use keyval_os::clock::wall_ms;
+use keyval_os::output::complain;
 use keyval_types::Database;
 
 use super::selection::Selection;
 use super::source::info::Info;
 use super::source::{Dump, Scan, strings};
 use super::{Error, Result};
-use crate::backup::door::{Door, is_passing};
+use crate::backup::connection::{Connection, is_transient};
 use crate::backup::scalars::Blob;
-use keyval_messages::client::Reply;
-use keyval_messages::status::{Location, Map, Nodes};
-use keyval_os::clock::wall_ms;
-use keyval_os::output::complain;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the mesh may be unavailable.
@@ -70,9 +70,9 @@ impl Target {
     }
 
     /// A node that is running, for a [`Writer`](crate::backup::writing::Writer).
-    pub fn door(&mut self) -> Result<Door> {
+    pub fn connection(&mut self) -> Result<Connection> {
         self.call(Database::ZERO, &["PING"])?;
-        Ok(Door::new(&self.addresses[0], self.options.password.as_deref()))
+        Ok(Connection::new(&self.addresses[0], self.options.password.as_deref()))
     }
 
     pub fn is_zero_pinned(&mut self) -> Result<bool> {
@@ -223,7 +223,7 @@ impl Target {
                 Ok(result) => return Ok(result),
                 Err(error) if start.elapsed() > RETRY_LIMIT => return Err(Error::mesh(error)),
                 Err(ClientError::Io { .. }) => self.addresses.rotate_left(1),
-                Err(ClientError::Refused(why)) if is_passing(&why) && !why.starts_with("MOVED") => {}
+                Err(ClientError::Refused(why)) if is_transient(&why) && !why.starts_with("MOVED") => {}
                 Err(error) => return Err(Error::mesh(error)),
             }
             thread::sleep(RETRY_PAUSE); // not a guess: a pause between tries

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use keyval_engine::rdb::DecodeError;
+use keyval_os::output::say;
 use keyval_types::Database;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use super::summary::Summary;
 use super::target::Target;
 use super::{Result, libraries};
 use crate::backup::scalars::Blob;
-use keyval_os::output::say;
 
 /// Further differences are only counted.
 const MAX_LISTED: u64 = 1_000;

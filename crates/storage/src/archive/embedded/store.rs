@@ -9,16 +9,16 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use keyval_types::RangeId;
 use redb::{
     Database, DatabaseError, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, StorageError, Table,
     TableDefinition, WriteTransaction,
 };
 
 use super::super::ArchiveError;
-use super::super::piece::{self, Place};
+use super::super::piece::{self, Location};
 use super::annex;
-use super::held::BASE_NUMBERS;
-use keyval_types::RangeId;
+use super::catalog::BASE_PIECE_MASK;
 
 /// The format of an archive that has only ever held strings, which release 0.1.0 can open. Format 4 had no annex and format 3 no
 /// write-ahead log. Format 2 sorted a base by key instead of by hash.
@@ -28,7 +28,7 @@ const STRINGS_FORMAT: u64 = 5;
 pub const DATA_TYPES_FORMAT: u64 = 6;
 
 /// The first format, which had no usable key sum.
-const WITHOUT_SUM: u64 = 1;
+const FIRST_FORMAT: u64 = 1;
 
 /// Named numbers:
 /// - `format`: the on-disk format.
@@ -45,13 +45,13 @@ pub const BASES: TableDefinition<u64, &[u8]> = TableDefinition::new("bases");
 pub const LOG: TableDefinition<u64, &[u8]> = TableDefinition::new("log");
 
 /// The file of the write-ahead log.
-pub type PadFile = Box<dyn StorageBackend>;
+pub type WalFile = Box<dyn StorageBackend>;
 
 /// The open files of an archive.
 pub struct Files {
     pub store: Database,
     /// Without a write-ahead log, every append is a redb transaction.
-    pub pad: Option<PadFile>,
+    pub wal: Option<WalFile>,
     pub annex: Arc<dyn StorageBackend>,
 }
 
@@ -61,7 +61,7 @@ pub type Opener = Box<dyn Fn() -> Result<Files, DatabaseError> + Send + Sync>;
 /// What a range's row in [`ENTRIES`] adds to the *key sum*, a checksum over the keys that redb must contain. redb does not verify
 /// keys on lookup, so one corrupt key can hide others, and a copy would seem complete without its newest writes. Each append adds
 /// the number of its first segment, which is larger than any of these values.
-pub fn there(range: RangeId) -> u64 {
+pub fn entry_key_sum(range: RangeId) -> u64 {
     u64::from(range.0) + 1
 }
 
@@ -81,7 +81,7 @@ impl<E: Into<redb::Error>> From<E> for Fault {
 }
 
 /// A read snapshot of the store, unaffected by later writes.
-pub struct Reading {
+pub struct Snapshot {
     bases: ReadOnlyTable<u64, &'static [u8]>,
     log: ReadOnlyTable<u64, &'static [u8]>,
     annex: Arc<dyn StorageBackend>,
@@ -100,12 +100,12 @@ impl Readers {
     }
 
     /// Whether any snapshot is open.
-    pub fn are_there(&self) -> bool {
+    pub fn any(&self) -> bool {
         Arc::weak_count(&self.0) > 0
     }
 }
 
-impl Reading {
+impl Snapshot {
     pub fn new(store: &Database, annex: Arc<dyn StorageBackend>, readers: &Readers) -> Result<Self, Fault> {
         let transaction = store.begin_read()?;
         Ok(Self {
@@ -117,8 +117,8 @@ impl Reading {
     }
 
     /// Reads and verifies a piece of the log, and returns its encoded changes.
-    pub fn piece(&self, range: RangeId, place: Place) -> Result<Bytes, Fault> {
-        let Place { sheet: number, from, length } = place;
+    pub fn piece(&self, range: RangeId, place: Location) -> Result<Bytes, Fault> {
+        let Location { segment: number, from, length } = place;
         if length == 0 {
             return Ok(Bytes::new());
         }
@@ -132,8 +132,8 @@ impl Reading {
             piece::unseal(&piece, range, number).map_err(|what| damaged(&what))?;
             return Ok(Bytes::from(piece).slice(piece::CHECKSUM..));
         }
-        let sheet = self.log.get(number)?.ok_or_else(|| damaged("is missing"))?;
-        let piece = sheet.value().get(from as usize..).and_then(|piece| piece.get(..length as usize));
+        let segment = self.log.get(number)?.ok_or_else(|| damaged("is missing"))?;
+        let piece = segment.value().get(from as usize..).and_then(|piece| piece.get(..length as usize));
         let piece = piece.ok_or_else(|| damaged("is truncated"))?;
         piece::unseal(piece, range, number).map(Bytes::copy_from_slice).map_err(|what| damaged(&what))
     }
@@ -189,7 +189,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
         let mut meta = transaction.open_table(META)?;
         let found = meta.get("format")?.map(|format| format.value());
         if found.is_none_or(is_known) {
-            if found == Some(WITHOUT_SUM) {
+            if found == Some(FIRST_FORMAT) {
                 meta.remove("there")?;
             }
             meta.insert("format", found.unwrap_or(0).max(STRINGS_FORMAT))?;
@@ -198,7 +198,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
             let mut bases = transaction.open_table(BASES)?;
             // Delete the partial output of a compaction that a crash or restart interrupted.
             if let Some(first) = meta.remove("folding")?.map(|first| first.value()) {
-                bases.retain_in(first..=first | BASE_NUMBERS, |_, _| false)?;
+                bases.retain_in(first..=first | BASE_PIECE_MASK, |_, _| false)?;
             }
         }
         Ok(found)
@@ -214,7 +214,7 @@ pub fn open(place: &str, open: &Opener) -> Result<Files, ArchiveError> {
 }
 
 fn is_known(format: u64) -> bool {
-    (WITHOUT_SUM..=DATA_TYPES_FORMAT).contains(&format)
+    (FIRST_FORMAT..=DATA_TYPES_FORMAT).contains(&format)
 }
 
 fn open_error(place: &str, error: DatabaseError) -> ArchiveError {

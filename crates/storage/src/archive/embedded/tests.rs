@@ -1,6 +1,7 @@
 //! Tests specific to the embedded archive: restarts, disk failures and corruption.
 
 use bytes::Bytes;
+use keyval_messages::chain::Value;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use rand::{Rng, SeedableRng};
@@ -11,7 +12,6 @@ use super::super::tests::{A, B, Content, any_change, copy, put, read, record, st
 use super::super::{Memory, piece};
 use super::*;
 use crate::disk::Disk;
-use keyval_messages::chain::Value;
 
 mod annex;
 mod format;
@@ -20,15 +20,15 @@ mod reclaim;
 
 /// Tiny limits, so that a few keys exercise the same paths as millions. The write-ahead log has room for five entries.
 const SMALL: Sizes = Sizes {
-    sheet: 150,
+    segment: 150,
     piece: 200,
     tail: 300,
-    fold: 100,
+    compaction: 100,
     log: 1000,
     step: 400,
     sweep: 3,
-    pad: 10 << 12,
-    note: 300,
+    wal: 10 << 12,
+    wal_entry: 300,
     annex: 250,
 };
 
@@ -38,7 +38,7 @@ impl Disk {
         let disk = self.clone();
         let open = move || {
             let store = Database::builder().create_with_backend(disk.clone())?;
-            Ok(store::Files { store, pad: None, annex: Arc::new(Disk::default()) })
+            Ok(store::Files { store, wal: None, annex: Arc::new(Disk::default()) })
         };
         Embedded::over("made up".into(), Sizes { annex: usize::MAX, ..SMALL }, Box::new(open))
     }
@@ -48,34 +48,34 @@ impl Disk {
 #[derive(Clone, Debug, Default)]
 struct Files {
     store: Disk,
-    pad: Disk,
+    wal: Disk,
     annex: Disk,
 }
 
 impl Files {
     fn open(&self) -> Result<Embedded, ArchiveError> {
-        let Self { store, pad, annex } = self.clone();
+        let Self { store, wal, annex } = self.clone();
         let open = move || {
             let store = Database::builder().create_with_backend(store.clone())?;
-            Ok(store::Files { store, pad: Some(Box::new(pad.clone())), annex: Arc::new(annex.clone()) })
+            Ok(store::Files { store, wal: Some(Box::new(wal.clone())), annex: Arc::new(annex.clone()) })
         };
         Embedded::over("made up".into(), SMALL, Box::new(open))
     }
 
     fn after_power_loss(&self, random: &mut ChaCha8Rng) -> Self {
         let store = self.store.after_power_loss(random);
-        let [pad, annex] = [&self.pad, &self.annex].map(|file| file.after_power_loss(random).beside(&store));
-        Self { store, pad, annex }
+        let [wal, annex] = [&self.wal, &self.annex].map(|file| file.after_power_loss(random).on_same_disk_as(&store));
+        Self { store, wal, annex }
     }
 
     /// Independent copies of the files.
     fn copied(&self) -> Self {
-        let [store, pad, annex] = [&self.store, &self.pad, &self.annex].map(|file| Disk::with(file.bytes()));
-        Self { store, pad, annex }
+        let [store, wal, annex] = [&self.store, &self.wal, &self.annex].map(|file| Disk::with(file.bytes()));
+        Self { store, wal, annex }
     }
 }
 
-fn settled(archive: &Embedded) {
+fn compact_fully(archive: &Embedded) {
     while archive.compact(false).expect("works") {}
 }
 
@@ -107,7 +107,7 @@ proptest! {
 
     /// Holds for any interleaving of compactions and reopenings.
     #[test]
-    fn it_holds_what_a_map_holds(steps in vec(any_step(), 0..40)) {
+    fn the_embedded_archive_matches_the_in_memory_one(steps in vec(any_step(), 0..40)) {
         let (mut files, model) = (Files::default(), Memory::default());
         let mut archive = files.open().expect("opens");
         for (number, step) in steps.into_iter().enumerate() {
@@ -141,7 +141,7 @@ proptest! {
                 }
             }
         }
-        settled(&archive);
+        compact_fully(&archive);
         for range in (0..4).map(RangeId) {
             prop_assert_eq!(read(&archive, range), read(&model, range));
         }
@@ -150,28 +150,28 @@ proptest! {
 
 /// Cuts the power repeatedly. Every acknowledged append survives, and the append in progress is applied fully or not at all.
 #[test]
-fn whenever_the_power_goes_off_an_append_is_whole_or_not_there() {
+fn an_append_is_atomic_across_power_loss() {
     let (mut whole, mut gone, mut unfinished) = (0, 0, 0);
     for seed in 0..200 {
         let random = &mut ChaCha8Rng::seed_from_u64(seed);
-        let (mut files, mut known, mut under_way) = (Files::default(), Vec::new(), Vec::new());
-        (files.pad, files.annex) = (files.pad.beside(&files.store), files.annex.beside(&files.store));
+        let (mut files, mut known, mut in_flight) = (Files::default(), Vec::new(), Vec::new());
+        (files.wal, files.annex) = (files.wal.on_same_disk_as(&files.store), files.annex.on_same_disk_as(&files.store));
         for life in 0..6 {
             files.store.lose_power_after(random.gen_range(0..if life == 0 { 10 } else { 150 }));
             match files.open().and_then(|archive| Ok((contents(&archive)?, archive))) {
                 Ok((found, archive)) => {
-                    let with = contents(&model(&known, &under_way)).expect("works");
+                    let with = contents(&model(&known, &in_flight)).expect("works");
                     let without = contents(&model(&known, &[])).expect("works");
-                    assert!(found == without || found == with, "seed {seed}, life {life}: not all of {under_way:?}");
+                    assert!(found == without || found == with, "seed {seed}, life {life}: not all of {in_flight:?}");
                     if found == with {
                         whole += 1
                     } else {
                         gone += 1
                     }
                     if found == with {
-                        known.append(&mut under_way);
+                        known.append(&mut in_flight);
                     }
-                    under_way = live(&archive, &mut known, random);
+                    in_flight = write_until_failure(&archive, &mut known, random);
                 }
                 // The power failed during startup.
                 Err(ArchiveError::Unavailable { .. }) => {}
@@ -205,7 +205,7 @@ fn contents(archive: &dyn Archive) -> Result<BTreeMap<RangeId, (Archived, Conten
 }
 
 /// Appends and compacts until the disk fails, and returns the unacknowledged records.
-fn live(archive: &Embedded, known: &mut Vec<Record>, random: &mut ChaCha8Rng) -> Vec<Record> {
+fn write_until_failure(archive: &Embedded, known: &mut Vec<Record>, random: &mut ChaCha8Rng) -> Vec<Record> {
     loop {
         let number = known.len() as u64 + 1;
         let mut records = Vec::new();
@@ -232,13 +232,13 @@ fn filled(disk: &Disk) -> Vec<(RangeId, Content)> {
         let records = [A, B].map(|range| record(range, copy(1, n), &keys(n as u32 * 5, n as u32 * 5 + 20)));
         archive.append(&records).expect("works");
     }
-    settled(&archive);
+    compact_fully(&archive);
     archive.append(&[A, B, RangeId(7)].map(|range| record(range, copy(1, 9), &keys(3, 6)))).expect("works");
     [A, B, RangeId(7)].map(|range| (range, read(&archive, range).expect("whole").1)).into()
 }
 
 #[test]
-fn a_changed_byte_costs_one_range_and_is_named() {
+fn a_corrupt_byte_loses_one_range_and_is_reported() {
     let disk = Disk::default();
     let whole = filled(&disk);
     let mut kinds = [0, 0, 0];
@@ -258,7 +258,7 @@ fn a_changed_byte_costs_one_range_and_is_named() {
                     Err(error) => panic!("{table} {victim}: {error}"),
                 }
             }
-            goes_on(&disk, archive, &damaged);
+            assert_recovers(&disk, archive, &damaged);
         }
     }
     assert!(kinds.iter().all(|damaged| *damaged > 0), "{kinds:?}");
@@ -267,7 +267,7 @@ fn a_changed_byte_costs_one_range_and_is_named() {
 /// After any bit flip in a page of changes or of their keys, each copy is either intact or reported as damaged. Other pages are
 /// left alone, because corrupting them can make redb abort the process.
 #[test]
-fn a_flipped_bit_of_the_file_gives_no_other_copy() {
+fn a_flipped_bit_never_yields_wrong_data() {
     let disk = Disk::default();
     let (whole, bytes) = (filled(&disk), disk.bytes());
     let has_changes = |page: &[u8]| page.windows(12).any(|text| text == b"of ten bytes");
@@ -300,7 +300,7 @@ fn a_flipped_bit_of_the_file_gives_no_other_copy() {
 }
 
 /// Checks that a reset repairs each damaged range, and that the other ranges still accept changes.
-fn goes_on(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
+fn assert_recovers(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
     for range in [A, B, RangeId(7)] {
         // A copy that is known to be damaged refuses changes, but some damage is only found on reading.
         match archive.append(&[record(range, copy(2, 1), &[put("more", "1")])]) {
@@ -313,11 +313,11 @@ fn goes_on(disk: &Disk, archive: Embedded, damaged: &[(RangeId, String)]) {
     }
     let names = |archive: &Embedded| archive.check().expect("can be read").into_iter().map(|(range, _)| range);
     assert!(names(&archive).eq(damaged.iter().map(|(range, _)| *range)), "what is damaged does not heal by itself");
-    let anew: Vec<Record> =
+    let reset: Vec<Record> =
         damaged.iter().map(|(range, _)| record(*range, copy(2, 2), &[Change::Clear, put("anew", "1")])).collect();
-    archive.append(&anew).expect("works");
+    archive.append(&reset).expect("works");
     for archive in [archive, disk.open().expect("opens again")] {
-        settled(&archive);
+        compact_fully(&archive);
         assert_eq!(archive.check(), Ok(Vec::new()));
         for (range, _) in damaged {
             assert_eq!(read(&archive, *range).expect("whole").1.len(), 1);
@@ -354,7 +354,7 @@ fn flip(disk: &Disk, table: &str, victim: usize) -> Option<()> {
 }
 
 #[test]
-fn a_full_disk_is_said_and_forgiven() {
+fn a_full_disk_is_reported_and_appends_resume_afterwards() {
     let disk = Disk::default();
     let archive = disk.open().expect("opens");
     archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).expect("works");
@@ -371,7 +371,7 @@ fn a_full_disk_is_said_and_forgiven() {
 }
 
 #[test]
-fn it_is_on_disk_and_nobody_elses() {
+fn the_archive_is_persistent_and_locked() {
     let directory = tempfile::tempdir().expect("a directory");
     let place = directory.path().join("deep").join("archive");
     let archive = Embedded::open(&place).expect("opens");
@@ -388,10 +388,10 @@ fn it_is_on_disk_and_nobody_elses() {
 
 /// A client can craft colliding keys, by choosing first bytes that cancel the hash of the following ones.
 #[test]
-fn keys_with_one_hash_are_folded_like_others() {
+fn keys_with_colliding_hashes_are_compacted_correctly() {
     let key =
         |n: u64| Bytes::from([&0xb8fe_6c39_23a4_4bbe_u64.to_be_bytes()[..], &n.to_le_bytes(), &[b'.'; 16]].concat());
-    assert_eq!(newest::hash(&key(1)), newest::hash(&key(2)));
+    assert_eq!(sorted_changes::hash(&key(1)), sorted_changes::hash(&key(2)));
     let (archive, model) = (Disk::default().open().expect("opens"), Memory::default());
     let random = &mut ChaCha8Rng::seed_from_u64(1);
     for round in 0..40 {
@@ -407,32 +407,33 @@ fn keys_with_one_hash_are_folded_like_others() {
         archive.compact(false).expect("works");
         assert_eq!(read(&archive, A), read(&model, A), "{round}");
     }
-    settled(&archive);
+    compact_fully(&archive);
     assert_eq!(read(&archive, A), read(&model, A));
 }
 
 /// Writes an archive in the legacy format, whose bases are not sorted by hash.
-fn write_as_before(disk: &Disk) {
+fn write_legacy_format(disk: &Disk) {
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
-    let reading = Reading::new(&store, Arc::new(Disk::default()), &Readers::default()).expect("works");
+    let reading = Snapshot::new(&store, Arc::new(Disk::default()), &Readers::default()).expect("works");
     let transaction = store.begin_write().expect("works");
     let mut entries = transaction.open_table(store::ENTRIES).expect("there");
     let mut bases = transaction.open_table(store::BASES).expect("there");
     for range in [A, B] {
         let text = entries.get(range.0).expect("works").expect("there").value().to_vec();
-        let mut held = Held::read(piece::unseal(&text, range, 0).expect("whole").to_vec().into()).expect("an entry");
+        let mut held =
+            RangeState::read(piece::unseal(&text, range, 0).expect("whole").to_vec().into()).expect("an entry");
         let pieces = held.base.first..held.base.end;
         let mut keys: Vec<Change> = pieces
             .clone()
             .flat_map(|number| changes::read_all(reading.base(range, number).expect("whole")).expect("changes"))
             .collect();
         keys.sort_by_key(|change| format!("{change:?}"));
-        let mut sheets = piece::Sheets::new(held.base.first, SMALL.piece);
-        sheets.turn_to(range);
-        keys.iter().for_each(|change| sheets.push(change));
+        let mut segments = piece::SegmentWriter::new(held.base.first, SMALL.piece);
+        segments.switch_range(range);
+        keys.iter().for_each(|change| segments.push(change));
         pieces.for_each(|number| drop(bases.remove(number).expect("works")));
-        held.base.end = sheets.close();
-        sheets
+        held.base.end = segments.close();
+        segments
             .take_full()
             .iter()
             .for_each(|(number, piece)| drop(bases.insert(number, piece.as_slice()).expect("works")));
@@ -448,27 +449,28 @@ fn write_as_before(disk: &Disk) {
 }
 
 #[test]
-fn an_archive_of_the_form_before_is_read_and_folded() {
+fn a_legacy_archive_is_read_and_compacted() {
     let disk = Disk::default();
     let whole = filled(&disk);
-    write_as_before(&disk);
+    write_legacy_format(&disk);
     let archive = disk.open().expect("opens");
     let is_whole =
         |archive: &Embedded| whole.iter().all(|(range, content)| read(archive, *range).expect("whole").1 == *content);
     assert!(is_whole(&archive));
     for n in 0..20 {
         archive.append(&[A, B].map(|range| record(range, copy(2, n), &[put("003", "of ten bytes")]))).expect("works");
-        settled(&archive);
+        compact_fully(&archive);
         assert!(is_whole(&archive), "{n}");
     }
-    let is_old = |archive: &Embedded| archive.with(|opened| Ok(opened.ranges().values().any(|held| held.base.is_old)));
-    assert_eq!(is_old(&archive), Ok(false), "they were folded");
+    let is_legacy =
+        |archive: &Embedded| archive.with(|opened| Ok(opened.ranges().values().any(|held| held.base.is_legacy)));
+    assert_eq!(is_legacy(&archive), Ok(false), "the ranges were compacted");
     drop(archive);
-    assert_eq!(is_old(&disk.open().expect("opens again")), Ok(false));
+    assert_eq!(is_legacy(&disk.open().expect("opens again")), Ok(false));
 }
 
 #[test]
-fn another_form_is_left_alone() {
+fn an_unknown_format_is_left_alone() {
     let disk = Disk::default();
     filled(&disk);
     let store = Database::builder().create_with_backend(disk.clone()).expect("opens");
@@ -481,10 +483,10 @@ fn another_form_is_left_alone() {
 }
 
 /// An archive whose last appends are only in the write-ahead log, and its expected contents.
-fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
+fn with_wal_entries(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
     let archive = files.open().expect("opens");
     archive.append(&[A, B].map(|range| record(range, copy(1, 1), &[put("a", "old")]))).expect("works");
-    settled(&archive);
+    compact_fully(&archive);
     for n in 2..6 {
         archive.append(&[A, B].map(|range| record(range, copy(1, n), &[put("a", "new")]))).expect("works");
     }
@@ -494,21 +496,21 @@ fn noted(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
 }
 
 #[test]
-fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
+fn the_wal_survives_one_corrupt_copy_of_an_entry_and_detects_two() {
     let files = Files::default();
-    let (held, pad) = (noted(&files), files.pad.bytes());
+    let (held, wal) = (with_wal_entries(&files), files.wal.bytes());
     assert_eq!((held[&A].0, &string(&held[&A].1, "a")[..]), (copy(1, 5), &b"new"[..]));
-    let open = |pad: Vec<u8>| Files { pad: Disk::with(pad), ..files.copied() }.open();
-    let written: Vec<usize> = (0..pad.len()).filter(|place| pad[*place] != 0).collect();
+    let open = |wal: Vec<u8>| Files { wal: Disk::with(wal), ..files.copied() }.open();
+    let written: Vec<usize> = (0..wal.len()).filter(|place| wal[*place] != 0).collect();
     let (mut last, mut lost) = (0, 0);
     for place in written {
-        let mut flipped = pad.clone();
+        let mut flipped = wal.clone();
         flipped[place] ^= 1 << (place % 8);
         assert_eq!(contents(&open(flipped.clone()).expect("opens")), Ok(held.clone()), "byte {place}");
         let twin = place ^ 1 << 12;
         flipped[twin] ^= 1 << (place % 8);
         if place < 2 << 12 {
-            assert!(matches!(open(flipped), Err(ArchiveError::Ruined { .. })), "it is no pad of this archive");
+            assert!(matches!(open(flipped), Err(ArchiveError::Ruined { .. })), "the log belongs to another archive");
             continue;
         }
         let archive = open(flipped).expect("opens");
@@ -523,11 +525,11 @@ fn a_changed_byte_of_the_pad_costs_nothing_and_two_of_one_note_are_noticed() {
 }
 
 #[test]
-fn an_archive_without_its_pad_is_not_believed_and_has_it_again_when_it_is_put_back() {
+fn an_archive_is_refused_until_its_missing_wal_is_put_back() {
     let files = Files::default();
-    let held = noted(&files);
-    for pad in [Disk::default(), Disk::with(vec![0; SMALL.pad])] {
-        let files = Files { pad, ..files.copied() };
+    let held = with_wal_entries(&files);
+    for wal in [Disk::default(), Disk::with(vec![0; SMALL.wal])] {
+        let files = Files { wal, ..files.copied() };
         assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })));
         assert!(matches!(files.open(), Err(ArchiveError::Ruined { .. })), "nothing was changed");
     }
@@ -535,15 +537,15 @@ fn an_archive_without_its_pad_is_not_believed_and_has_it_again_when_it_is_put_ba
 }
 
 #[test]
-fn what_is_lost_is_not_added_to_until_it_begins_anew() {
+fn a_damaged_copy_refuses_changes_until_it_is_reset() {
     let files = Files::default();
-    noted(&files);
-    let mut pad = files.pad.bytes();
+    with_wal_entries(&files);
+    let mut wal = files.wal.bytes();
     // Corrupt both copies of the first entry.
     for place in [2 << 12, 3 << 12] {
-        pad[place + 30] ^= 1;
+        wal[place + 30] ^= 1;
     }
-    let archive = Files { pad: Disk::with(pad), ..files }.open().expect("opens");
+    let archive = Files { wal: Disk::with(wal), ..files }.open().expect("opens");
     let change = |range, sequence, changes: &[Change]| archive.append(&[record(range, copy(1, sequence), changes)]);
     for range in [A, B, RangeId(7)] {
         assert!(matches!(change(range, 7, &[put("a", "newer")]), Err(ArchiveError::Damaged { .. })), "{range}");
@@ -555,16 +557,16 @@ fn what_is_lost_is_not_added_to_until_it_begins_anew() {
 
 /// The write-ahead log fails and recovers while the archive stays open.
 #[test]
-fn where_nothing_can_be_noted_it_is_appended() {
+fn appends_bypass_a_failing_wal() {
     let files = Files::default();
     let archive = files.open().expect("opens");
     let append = |n| archive.append(&[record(A, copy(1, n), &[put("a", &n.to_string())])]);
     assert_eq!(append(1), Ok(()));
-    files.pad.fill(true);
+    files.wal.fill(true);
     assert_eq!((append(2), append(3)), (Ok(()), Ok(())));
     files.store.fill(true);
     assert!(matches!(append(4), Err(ArchiveError::Unavailable { .. })));
-    files.pad.fill(false);
+    files.wal.fill(false);
     files.store.fill(false);
     assert_eq!((append(5), append(6)), (Ok(()), Ok(())));
     drop(archive);

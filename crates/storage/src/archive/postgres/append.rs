@@ -2,6 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::{Change, RecordKind};
+use keyval_types::{Epoch, RangeId};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
@@ -11,10 +14,7 @@ use super::error::Fault;
 use super::rows::{Destination, NO_EXPIRY, Row, RowChanges, may_fit_index};
 use super::{cleanup, schema};
 use crate::archive::ArchiveError;
-use crate::archive::latest::{Latest, Newest, RecordKey};
-use keyval_messages::archive::{Archived, Record};
-use keyval_messages::chain::{Change, RecordKind};
-use keyval_types::{Epoch, RangeId};
+use crate::archive::latest::{Latest, NetEffect, RecordKey};
 
 /// The limits of one statement. A larger row gets a statement of its own.
 const MAX_STATEMENT_ROWS: usize = 2_000;
@@ -62,7 +62,7 @@ struct Update<'a> {
 struct Plan {
     fence: Epoch,
     copy: Option<Archived>,
-    /// `anew` says that the stored rows are deleted first.
+    /// `reset` says that the stored rows are deleted first.
     changes: Latest,
 }
 
@@ -75,10 +75,10 @@ impl Update<'_> {
 
     fn plan(&self, stored_fence: Epoch, is_stored: bool) -> Plan {
         let fence = self.epochs.map_or(stored_fence, |(_, last)| last);
-        let mut plan = Plan { fence, copy: None, changes: Latest { anew: !is_stored, ..Latest::default() } };
+        let mut plan = Plan { fence, copy: None, changes: Latest { reset: !is_stored, ..Latest::default() } };
         for Record { copy, changes, .. } in &self.records {
             plan.copy = *copy;
-            changes.iter().chain(copy.is_none().then_some(Change::Clear)).for_each(|change| plan.changes.hear(change));
+            changes.iter().chain(copy.is_none().then_some(Change::Clear)).for_each(|change| plan.changes.push(change));
         }
         plan
     }
@@ -120,19 +120,19 @@ pub struct Append<'a> {
 impl Append<'_> {
     pub fn write(mut self, batch: &Batch<'_>) -> Result<(), Fault> {
         let plans = self.lock_and_check(batch)?;
-        // Collections exist only above feature level 3, and can arrive before the news of that level.
+        // Collections exist only above feature level 3, and can arrive before this node learns of that level.
         if !*self.is_migrated && plans.values().any(|plan| has_collections(&plan.changes)) {
             schema::migrate(self.transaction, self.node, self.mesh)?;
             *self.is_migrated = true;
         }
         let destinations = self.write_copies(&plans)?;
-        let cleared = destinations.iter().filter(|(_, changes)| changes.anew);
+        let cleared = destinations.iter().filter(|(_, changes)| changes.reset);
         self.clear(&cleared.map(|(to, _)| to.copy).collect::<Vec<_>>())?;
         let mut rows = RowChanges::default();
         for (to, changes) in destinations {
             for (key, effect) in &changes.keys {
                 if !*self.is_migrated && self.try_plain_row(to, key, effect)? {
-                    rows.add_extended(to, key, &Newest::Gone);
+                    rows.add_extended(to, key, &NetEffect::Deleted);
                 } else {
                     rows.add(to, key, effect);
                 }
@@ -204,8 +204,8 @@ impl Append<'_> {
         let destination = |row: &tokio_postgres::Row| {
             let changes = &plans[&copies::range(row)].changes;
             self.expected.prepare(copies::range(row), copies::version(row));
-            let has_extended_rows = !changes.anew && row.get("has_extended_rows");
-            (Destination { copy: row.get("copy"), has_plain_rows: !changes.anew, has_extended_rows }, changes)
+            let has_extended_rows = !changes.reset && row.get("has_extended_rows");
+            (Destination { copy: row.get("copy"), has_plain_rows: !changes.reset, has_extended_rows }, changes)
         };
         Ok(rows.iter().map(destination).collect())
     }
@@ -220,8 +220,8 @@ impl Append<'_> {
     }
 
     /// Writes a string with a long key as a plain row if the index takes it, so that older nodes can read it.
-    fn try_plain_row(&self, to: Destination, key: &RecordKey, effect: &Newest) -> Result<bool, Fault> {
-        let (Newest::Value(_, value), true) = (effect, may_fit_index(&key.bytes)) else { return Ok(false) };
+    fn try_plain_row(&self, to: Destination, key: &RecordKey, effect: &NetEffect) -> Result<bool, Fault> {
+        let (NetEffect::Value(_, value), true) = (effect, may_fit_index(&key.bytes)) else { return Ok(false) };
         self.transaction.run_script("SAVEPOINT long_key")?;
         match self.put(&[Row::new(to.copy, key.bytes.clone(), value)]) {
             Ok(()) => self.transaction.run_script("RELEASE long_key").map(|()| true),
@@ -272,7 +272,7 @@ impl Append<'_> {
 }
 
 fn has_collections(changes: &Latest) -> bool {
-    changes.keys.values().any(|effect| matches!(effect, Newest::Value(kind, _) if *kind != RecordKind::String))
+    changes.keys.values().any(|effect| matches!(effect, NetEffect::Value(kind, _) if *kind != RecordKind::String))
 }
 
 fn columns(rows: &[Row]) -> (Vec<i64>, Vec<&[u8]>, Vec<Option<i64>>) {

@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
+use keyval_messages::archive::Archived;
+use keyval_types::{Epoch, Generation, RangeId, Sequence, Stamp};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 use twox_hash::XxHash3_64;
 
 use super::connection::Transaction;
 use super::error::Fault;
-use keyval_messages::archive::Archived;
-use keyval_types::{Epoch, Generation, RangeId, Sequence, Stamp};
 
 /// The columns that [`range`] and [`version`] read.
 pub const COLUMNS: &str = "range, epoch, generation, applied_epoch, applied_sequence, whole, written";

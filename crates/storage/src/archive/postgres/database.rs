@@ -1,12 +1,13 @@
 //! Read-only access to the copies of any mesh in a database, for restoring a mesh whose nodes are gone.
 
+use keyval_messages::chain::Change;
+use keyval_types::{MeshId, RangeId};
+
 use super::endpoint::Endpoint;
 use super::error::Fault;
 use super::reader::{self, Loaded, Readers, Selection, StoredMesh};
 use super::{schema, url};
 use crate::archive::ArchiveError;
-use keyval_messages::chain::Change;
-use keyval_types::{MeshId, RangeId};
 
 /// Needs only the `SELECT` privilege, and works on a standby.
 pub struct Database {
@@ -15,10 +16,15 @@ pub struct Database {
 }
 
 impl Database {
+    /// Whether the text is a PostgreSQL URL.
     pub fn is_url(text: &str) -> bool {
         url::is_url(text)
     }
 
+    /// Parses the URL and reads the certificates that it names, without connecting.
+    ///
+    /// # Errors
+    /// When the URL is invalid, or a certificate cannot be read.
     pub fn new(url: &str) -> Result<Self, String> {
         Ok(Self { endpoint: Endpoint::new(url)?, readers: Readers::default() })
     }

@@ -4,6 +4,9 @@ use std::sync::Mutex;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use keyval_messages::archive::Archived;
+use keyval_messages::chain::Change;
+use keyval_types::{MeshId, RangeId, Stamp};
 use tokio_postgres::types::Type;
 
 use super::connection::{Access, Connection, Deadline, Parameters, Transaction};
@@ -14,9 +17,6 @@ use super::lock;
 use super::rows::{Decoder, Row};
 use super::schema::HAS_MARKER;
 use crate::archive::ArchiveError;
-use keyval_messages::archive::Archived;
-use keyval_messages::chain::Change;
-use keyval_types::{MeshId, RangeId, Stamp};
 
 const FETCH: &str = "FETCH 512 FROM copy_rows";
 
@@ -30,12 +30,15 @@ const MESHES: &str = "SELECT mesh, max(range), max(written), coalesce(sum(keys) 
 /// A mesh that has copies in the database.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredMesh {
+    /// The mesh's id.
     pub id: MeshId,
     /// One more than the highest range that has a copy. Ranges of pinned databases are included.
     pub ranges: usize,
+    /// When any of its copies was last written.
     pub last_write: SystemTime,
     /// The rows of the newest copies, as far as they are counted.
     pub rows: u64,
+    /// Whether the newest copy of some range has keys, or has not been counted.
     pub has_keys: bool,
 }
 

@@ -18,11 +18,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use keyval_messages::chain::{Change, RecordKind, Value};
 use sha2::{Digest, Sha256};
 use twox_hash::XxHash3_64;
 
-use crate::archive::latest::{Newest, RecordKey};
-use keyval_messages::chain::{Change, RecordKind, Value};
+use crate::archive::latest::{NetEffect, RecordKey};
 
 /// A key of this length always fits in an index entry, which has at most 2,704 bytes.
 const MAX_SHORT_KEY: usize = 2048;
@@ -112,38 +112,40 @@ impl RowChanges {
     }
 
     /// Adds the effect on one record. A put deletes the rows in which the record may have been stored before.
-    pub fn add(&mut self, to: Destination, key: &RecordKey, effect: &Newest) {
+    pub fn add(&mut self, to: Destination, key: &RecordKey, effect: &NetEffect) {
         self.add_plain(to, key, effect);
         self.add_extended(to, key, effect);
     }
 
-    fn add_plain(&mut self, to: Destination, key: &RecordKey, effect: &Newest) {
+    fn add_plain(&mut self, to: Destination, key: &RecordKey, effect: &NetEffect) {
         let RecordKey { bytes: key, is_element: false } = key else { return };
         match effect {
-            Newest::Value(RecordKind::String, value) if key.len() <= MAX_SHORT_KEY => {
+            NetEffect::Value(RecordKind::String, value) if key.len() <= MAX_SHORT_KEY => {
                 self.puts.push(Row::new(to.copy, key.clone(), value));
             }
             _ if !to.has_plain_rows || key.len() > MAX_COMPRESSED_KEY => {}
-            Newest::End(expiry) => self.expiries.push(Row::without_value(to.copy, key.clone(), *expiry)),
-            Newest::Value(..) | Newest::Gone => self.deletes.push(Row::without_value(to.copy, key.clone(), None)),
+            NetEffect::Expiry(expiry) => self.expiries.push(Row::without_value(to.copy, key.clone(), *expiry)),
+            NetEffect::Value(..) | NetEffect::Deleted => {
+                self.deletes.push(Row::without_value(to.copy, key.clone(), None))
+            }
         }
     }
 
-    pub fn add_extended(&mut self, to: Destination, key: &RecordKey, effect: &Newest) {
+    pub fn add_extended(&mut self, to: Destination, key: &RecordKey, effect: &NetEffect) {
         let hash = (key.bytes.len() > MAX_SHORT_KEY).then(|| Sha256::digest(&key.bytes));
         for tag in TAGS.iter().filter(|tag| tag.is_element == key.is_element && tag.is_hashed == hash.is_some()) {
             let row_key = || Bytes::from([&[tag.byte], hash.as_deref().unwrap_or(&key.bytes)].concat());
             match (effect, tag.content) {
-                (Newest::Value(kind, value), Content::Value(held)) if *kind == held => {
+                (NetEffect::Value(kind, value), Content::Value(held)) if *kind == held => {
                     self.puts.push(Row::new(-to.copy, row_key(), value));
                 }
-                (Newest::Value(..), Content::Key) => {
+                (NetEffect::Value(..), Content::Key) => {
                     self.puts.push(Row { copy: -to.copy, key: row_key(), value: key.bytes.clone(), expires: None });
                 }
                 _ if !to.has_extended_rows => {}
-                (Newest::End(_), Content::Key) => {}
-                (Newest::End(expiry), _) => self.expiries.push(Row::without_value(-to.copy, row_key(), *expiry)),
-                (Newest::Value(..) | Newest::Gone, _) => {
+                (NetEffect::Expiry(_), Content::Key) => {}
+                (NetEffect::Expiry(expiry), _) => self.expiries.push(Row::without_value(-to.copy, row_key(), *expiry)),
+                (NetEffect::Value(..) | NetEffect::Deleted, _) => {
                     self.deletes.push(Row::without_value(-to.copy, row_key(), None))
                 }
             }

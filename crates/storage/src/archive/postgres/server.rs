@@ -17,12 +17,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// If this variable is set, tests fail without PostgreSQL instead of being skipped.
-const NEEDED: &str = "KEYVAL_POSTGRES";
+const REQUIRED_VARIABLE: &str = "KEYVAL_POSTGRES";
 
 const HOST: &str = "127.0.0.1";
 
 /// How long the server may take to start.
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server that is stopped on drop.
 pub struct Server {
@@ -44,7 +44,7 @@ impl Server {
         let directory = tempfile::tempdir().expect("a directory");
         let user = number("postgres", "-u").zip(number("postgres", "-g")).filter(|_| number("", "-u") == Some(0));
         if let Some((id, group)) = user {
-            chown(directory.path(), Some(id), Some(group)).expect("root may");
+            chown(directory.path(), Some(id), Some(group)).expect("root can change the owner");
         }
         let mut server = Self { directory, programs, user, port: free_port(), process: None };
         let made = server
@@ -71,7 +71,7 @@ impl Server {
         format!("postgres://keyval@{}", self.place())
     }
 
-    /// A connection URL that requires TLS and verifies the server.
+    /// A connection URL that requires TLS.
     pub fn encrypted_url(&self) -> String {
         format!("{}?sslmode=require", self.url())
     }
@@ -127,7 +127,7 @@ impl Server {
         fs::write(&path, text).expect("a writable directory");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("an own file");
         if let Some((id, group)) = self.user {
-            chown(&path, Some(id), Some(group)).expect("root may");
+            chown(&path, Some(id), Some(group)).expect("root can change the owner");
         }
         path
     }
@@ -178,7 +178,7 @@ impl Server {
         let Some(mut process) = self.process.take() else { return };
         // Use a signal that PostgreSQL handles: SIGKILL would leave its child processes running.
         let _ = kill_process(Pid::from_child(&process), Signal::QUIT);
-        process.wait().expect("it is ours");
+        process.wait().expect("the process is our child");
     }
 
     /// Starts the stopped server on its existing data.
@@ -234,7 +234,7 @@ impl Drop for Bouncer {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
+        assert!(start.elapsed() < START_TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(20)); // not a guess: the polling interval
     }
 }
@@ -250,8 +250,8 @@ pub fn free_port() -> u16 {
 }
 
 fn skip(package: &str) {
-    let is_needed = env::var_os(NEEDED).is_some() || env::var("CI").is_ok_and(|value| value == "true");
-    assert!(!is_needed, "{package} is not installed, but CI or {NEEDED} requires it");
+    let is_needed = env::var_os(REQUIRED_VARIABLE).is_some() || env::var("CI").is_ok_and(|value| value == "true");
+    assert!(!is_needed, "{package} is not installed, but CI or {REQUIRED_VARIABLE} requires it");
     // Unlike `eprintln!`, this is not captured by the test harness.
     let _ = writeln!(io::stderr(), "skipped: needs {package} (apt-get install {package})");
 }

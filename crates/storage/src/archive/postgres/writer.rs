@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyval_types::{Epoch, RangeId};
 use tokio_postgres::types::Type;
 
 use super::append::{Append, Batch};
@@ -10,7 +11,6 @@ use super::copies::{self, Expected, Versions};
 use super::endpoint::Endpoint;
 use super::error::Fault;
 use super::schema;
-use keyval_types::{Epoch, RangeId};
 
 const FENCE: &str = "INSERT INTO keyval_copies AS stored (node, mesh, range, fence, generation, applied_epoch,
         applied_sequence, whole, current, written)

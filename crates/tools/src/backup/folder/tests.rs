@@ -1,10 +1,10 @@
 //! Tests of the backup directory.
 
 use bytes::Bytes;
-
-use super::*;
 use keyval_messages::chain::Value;
 use keyval_types::{Epoch, Sequence};
+
+use super::*;
 
 const MESH: MeshId = MeshId(7);
 
@@ -29,7 +29,7 @@ fn the_manifest_keeps_its_released_bytes() {
     assert_eq!(codec::encode(&manifest.origin), [&b"\xa3\x00\x01\x01\x50"[..], &[0; 15], b"\x07\x02\x01"].concat());
 }
 
-fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
+fn reply(sequence: u64, anew: bool, key: &'static str) -> Followed {
     let value = Value { data: Bytes::from_static(b"v"), expires_ms: Some(1 << 41) };
     let applied = Stamp { epoch: Epoch(1), sequence: Sequence(sequence) };
     let place = Place { applied, after: None, in_elements: false };
@@ -38,15 +38,15 @@ fn told(sequence: u64, anew: bool, key: &'static str) -> Followed {
 
 fn begun(folder: &Path) -> Data {
     let mut data = Data::begin(folder, MESH, 2).unwrap();
-    data.add(RangeId(0), &told(1, true, "a")).unwrap();
-    data.add(RangeId(1), &told(1, true, "old")).unwrap();
-    data.add(RangeId(0), &told(2, false, "b")).unwrap();
-    data.add(RangeId(1), &told(9, true, "new")).unwrap();
+    data.add(RangeId(0), &reply(1, true, "a")).unwrap();
+    data.add(RangeId(1), &reply(1, true, "old")).unwrap();
+    data.add(RangeId(0), &reply(2, false, "b")).unwrap();
+    data.add(RangeId(1), &reply(9, true, "new")).unwrap();
     data
 }
 
 #[test]
-fn what_was_added_is_read_and_what_began_anew_is_forgotten() {
+fn records_are_read_back_and_a_restarted_copy_discards_earlier_ones() {
     let folder = tempfile::tempdir().unwrap();
     let manifest = begun(folder.path()).finish(folder.path(), 5, Libraries::default()).unwrap();
     assert_eq!((manifest.sum.keys, manifest.sum.bytes), (3, 8));
@@ -63,7 +63,7 @@ fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
     assert_eq!(begun(strings.path()).finish(strings.path(), 5, Libraries::default()).unwrap().origin.form, 1);
 
     let changes = vec![Change::DeleteElement(vec![0; 32].into())];
-    begun(collections.path()).add(RangeId(0), &Followed { changes, ..told(3, false, "") }).unwrap();
+    begun(collections.path()).add(RangeId(0), &Followed { changes, ..reply(3, false, "") }).unwrap();
     let resumed = Data::begin(collections.path(), MESH, 2).unwrap();
     let mut manifest = resumed.finish(collections.path(), 5, Libraries::default()).unwrap();
     assert_eq!(Data::open(collections.path()).unwrap().1.origin.form, 2);
@@ -77,7 +77,7 @@ fn only_a_backup_with_collections_has_format_2_and_a_later_format_is_refused() {
 }
 
 #[test]
-fn an_interrupted_one_goes_on_behind_its_last_whole_record() {
+fn an_interrupted_backup_resumes_after_its_last_complete_record() {
     let folder = tempfile::tempdir().unwrap();
     drop(begun(folder.path()));
     assert!(matches!(Data::open(folder.path()), Err(FolderError::Unfinished(_))));
@@ -86,8 +86,8 @@ fn an_interrupted_one_goes_on_behind_its_last_whole_record() {
     let length = fs::metadata(&path).unwrap().len();
     File::options().write(true).open(&path).unwrap().set_len(length - 1).unwrap();
     let data = Data::begin(folder.path(), MESH, 2).unwrap();
-    assert_eq!(data.place(RangeId(0)), Some(&told(2, false, "b").place));
-    assert_eq!(data.place(RangeId(1)), Some(&told(1, true, "old").place), "the last record was torn");
+    assert_eq!(data.place(RangeId(0)), Some(&reply(2, false, "b").place));
+    assert_eq!(data.place(RangeId(1)), Some(&reply(1, true, "old").place), "the last record was torn");
     assert!(matches!(Data::begin(folder.path(), MESH, 2), Err(FolderError::InUse(_))));
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use keyval_client::ConnectOptions;
-
-use crate::backup::door::Door;
-use crate::backup::json;
 use keyval_messages::client::Reply;
 use keyval_messages::status::Nodes;
 use keyval_os::output::complain;
+
+use crate::backup::connection::Connection;
+use crate::backup::json;
 
 /// A node that is down or out of reach delays the import by this much.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,12 +29,12 @@ pub struct Evictions {
 
 impl Evictions {
     /// Reads the counters. A failure does not stop the import, whose user may lack `INFO`.
-    pub fn watch(door: &mut Door) -> Self {
-        let options = ConnectOptions { patience: TIMEOUT, ..door.manners().clone() };
+    pub fn watch(connection: &mut Connection) -> Self {
+        let options = ConnectOptions { patience: TIMEOUT, ..connection.connect_options().clone() };
         let mut evictions = Self { options, before: Vec::new(), is_complete: true, may_evict: false };
-        let nodes = json::<Nodes>(door, "NODES").map_or(Vec::new(), |nodes| nodes.nodes);
+        let nodes = json::<Nodes>(connection, "NODES").map_or(Vec::new(), |nodes| nodes.nodes);
         for node in nodes.into_iter().filter(|node| node.role == "drone") {
-            let address = if node.me { door.at().to_owned() } else { node.client };
+            let address = if node.me { connection.address().to_owned() } else { node.client };
             let count = evictions.read(&address);
             evictions.before.extend(count.map(|count| (address, count)));
         }

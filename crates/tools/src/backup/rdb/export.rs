@@ -5,18 +5,20 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::Path;
 
 use clap::ValueEnum;
-use keyval_rdb_file::{Format, Key, WriteError, Writer};
-
-use super::convert::to_rdb;
-use crate::backup::copying::Progress;
-use crate::backup::door::Door;
-use crate::backup::folder::Sum;
-use crate::backup::scalars::Blob;
-use crate::backup::{Failure, Line, database_of, extract, fetch, is_stdout, known, libraries, report_export};
 use keyval_engine::keyspace::Keyspace;
 use keyval_os::clock::wall_ms;
 use keyval_os::output::complain;
+use keyval_rdb_file::{Format, Key, WriteError, Writer};
 use keyval_types::RangeId;
+
+use super::convert::to_rdb;
+use crate::backup::connection::Connection;
+use crate::backup::copying::Progress;
+use crate::backup::folder::Sum;
+use crate::backup::scalars::Blob;
+use crate::backup::{
+    Failure, ProgressLine, database_of, describe_mesh, extract, fetch, is_stdout, libraries, report_export,
+};
 
 /// The server that an RDB file is for.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -55,7 +57,7 @@ pub fn export_rdb(
         Some(Server::Redis) => Format::Redis,
         Some(Server::Valkey) => Format::Valkey,
     };
-    let write = |output: &mut dyn Write| write_mesh(&mut Door::new(at, password), format, output);
+    let write = |output: &mut dyn Write| write_mesh(&mut Connection::new(at, password), format, output);
     let written = if is_stdout(file) { write(output) } else { replace_file(file, write) };
     let sum = written.map_err(|error| match error {
         ExportError::Mesh(failure) => failure,
@@ -82,14 +84,14 @@ fn replace_file(
     Ok(sum)
 }
 
-fn write_mesh(door: &mut Door, format: Format, output: &mut dyn Write) -> Result<Sum, ExportError> {
-    let (_, ranges) = known(door)?;
+fn write_mesh(connection: &mut Connection, format: Format, output: &mut dyn Write) -> Result<Sum, ExportError> {
+    let (_, ranges) = describe_mesh(connection)?;
     let (mut writer, mut sum) = (Writer::new(BufWriter::new(output), format)?, Sum::default());
-    libraries::fetch(door)?.iter().try_for_each(|source| writer.library(source))?;
-    let line = Line::new(ranges.total, "exporting");
+    libraries::fetch(connection)?.iter().try_for_each(|source| writer.library(source))?;
+    let line = ProgressLine::new(ranges.total, "exporting");
     for range in (0..ranges.total as u16).map(RangeId) {
         let database = database_of(range, ranges.sharded).number() as u64;
-        write_range(&fetch(door, range, ranges)?, database, &mut writer, &mut sum)?;
+        write_range(&fetch(connection, range, ranges)?, database, &mut writer, &mut sum)?;
         line.copied(usize::from(range.0) + 1, sum.bytes);
     }
     drop(line);

@@ -7,17 +7,17 @@ use std::fs::File;
 use std::io::{BufReader, Read, Seek, Write};
 
 use clap::Args;
+use keyval_os::output::{complain, say_to};
 use keyval_rdb_file::{HEADER_BYTES, ReadError, Reader, has_magic};
 use serde::Serialize;
 
 use super::databases::{DatabaseMap, DatabaseMapping};
 use super::evictions::Evictions;
 use super::load::{Counts, LoadError, LoadOptions, Loader, Observer};
-use crate::backup::door::Door;
+use crate::backup::connection::Connection;
 use crate::backup::import::Opened;
 use crate::backup::writing::Writer;
-use crate::backup::{Failure, Line};
-use keyval_os::output::{complain, say_to};
+use crate::backup::{Failure, ProgressLine};
 
 /// The options of `keyval ctl import` for RDB files.
 #[derive(Clone, Debug, Default, PartialEq, Args)]
@@ -58,7 +58,7 @@ impl From<ReadError> for Fault {
 
 /// Imports the file and prints a summary.
 pub fn import_rdb(
-    door: &mut Door,
+    connection: &mut Connection,
     mut input: Opened,
     name: &str,
     options: &RdbOptions,
@@ -69,7 +69,7 @@ pub fn import_rdb(
     let options = LoadOptions { databases, filter: None, skip_unsupported: options.skip_unsupported };
     let mut counts = Counts::default();
     if let Err(fault) =
-        check(&mut input, options.clone()).and_then(|size| load(input, size, options, door, &mut counts))
+        check(&mut input, options.clone()).and_then(|size| load(input, size, options, connection, &mut counts))
     {
         return Err(Failure::RdbImport(Box::new(Stopped { name: name.to_owned(), fault, counts })));
     }
@@ -98,14 +98,14 @@ fn load(
     input: Opened,
     size: Option<u64>,
     options: LoadOptions<'_>,
-    door: &mut Door,
+    connection: &mut Connection,
     counts: &mut Counts,
 ) -> Result<(), Fault> {
-    let evictions = Evictions::watch(door);
+    let evictions = Evictions::watch(connection);
     let mut progress = Progress::new("importing", size);
     let result = read(input.into_reader(), |reader| {
         let result;
-        (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut Writer::new(door));
+        (*counts, result) = Loader::new(options, &mut progress).load(reader, &mut Writer::new(connection));
         result
     });
     counts.evicted = progress.line.0.suspend(|| evictions.report());
@@ -151,7 +151,7 @@ fn summary(Counts { keys, types, libraries, expired, unsupported, .. }: &Counts)
 
 /// Shows a pass on standard error.
 struct Progress {
-    line: Line,
+    line: ProgressLine,
     is_aof_base: bool,
 }
 
@@ -161,7 +161,7 @@ impl Progress {
             Some(_) => "{prefix} {bar:40} {bytes}/{total_bytes}  {msg}  {elapsed}",
             None => "{prefix} {bytes}  {msg}  {elapsed}",
         };
-        Self { line: Line::with_template(size.unwrap_or(0), what, template), is_aof_base: false }
+        Self { line: ProgressLine::with_template(size.unwrap_or(0), what, template), is_aof_base: false }
     }
 }
 

@@ -9,7 +9,9 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use keyval_engine::rdb::{self, Value};
+use keyval_os::clock::wall_ms;
 use keyval_rdb_file::{Key, ReadError, Reader, Record, Unsupported};
+use keyval_types::{Database, Slot};
 use serde::Serialize;
 
 use super::convert::from_rdb;
@@ -18,8 +20,6 @@ use crate::backup::scalars::Blob;
 use crate::backup::spool::Spool;
 use crate::backup::writing::{Payload, Writer};
 use crate::backup::{Failure, value};
-use keyval_os::clock::wall_ms;
-use keyval_types::{Database, Slot};
 
 /// A larger collection is written in several commands, so that it does not hold up other clients.
 pub const MAX_PAYLOAD_BYTES: usize = 2 << 20;

@@ -9,12 +9,12 @@ use std::io::Read;
 
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, PasswordHash, User, check_name, file};
+use keyval_commands::acl::find_name;
 use keyval_os::output::{escape_field, hexadecimal};
 
 use super::conversion::Conversion;
 use super::report::{ACL_PREFIX, Verdict};
 use super::syntax::Directive;
-use keyval_commands::acl::find_name;
 
 type Users = BTreeMap<Bytes, User>;
 

@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use keyval_settings::Settings;
+
 use super::conversion::Conversion;
 use super::report::Verdict;
 use super::syntax::Directive;
-use keyval_settings::Settings;
 
 const REDIS_PORT: u16 = 6379;
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

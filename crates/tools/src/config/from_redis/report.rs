@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use keyval_os::output::escape_field;
+use keyval_settings::{Settings, Sources, check_value, keys};
 
 use super::syntax::Directive;
-use keyval_settings::{Settings, Sources, check_value, keys};
 
 const COMMENT_WIDTH: usize = 110;
 

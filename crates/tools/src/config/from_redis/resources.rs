@@ -1,12 +1,12 @@
 //! Converts the directives for persistence, memory, clients, replication and logging.
 
+use keyval_settings::{MIN_MEMORY, show_size};
+use keyval_types::Database;
 use keyval_types::KeyspaceEvents;
 
 use super::conversion::Conversion;
 use super::report::Verdict;
 use super::syntax::Directive;
-use keyval_settings::{LEAST_MEMORY, show_size};
-use keyval_types::Database;
 
 const MIN_CLIENT_LIMIT: usize = 1 << 20;
 const MAX_REPLICAS: u32 = 9;
@@ -47,7 +47,7 @@ impl Conversion {
     }
 
     pub(super) fn limits(&mut self) -> Result<(), String> {
-        let max_memory = self.size_limit("maxmemory", "memory.max", LEAST_MEMORY)?;
+        let max_memory = self.size_limit("maxmemory", "memory.max", MIN_MEMORY)?;
         self.eviction_policy()?;
         if let Some(clients) = self.take("maxclients") {
             self.report.convert(&clients, "client.max_clients", clients.count()?.max(1))?;

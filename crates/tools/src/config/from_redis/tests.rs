@@ -3,15 +3,15 @@
 use std::fs;
 use std::time::Duration;
 
+use keyval_commands::acl::find_name;
+use keyval_settings::{ArchiveMode, Settings, Sources};
+use keyval_types::Eviction;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use tempfile::TempDir;
 
 use super::report::ACL_PREFIX;
 use super::{convert, syntax};
-use keyval_commands::acl::find_name;
-use keyval_settings::{ArchiveMode, Settings, Sources};
-use keyval_types::Eviction;
 
 const TLS: &str = "dir /data\ntls-port 6380\ntls-cert-file a.crt\ntls-key-file /a.key\n";
 

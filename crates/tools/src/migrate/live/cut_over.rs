@@ -5,10 +5,11 @@
 
 use std::time::{Duration, Instant};
 
+use keyval_messages::client::Reply;
+
 use super::follower::Follower;
 use crate::migrate::source::info::Position;
 use crate::migrate::{Error, Result};
-use keyval_messages::client::Reply;
 
 const QUIET_TIME: Duration = Duration::from_secs(1);
 

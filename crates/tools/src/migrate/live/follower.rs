@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use keyval_os::clock::wall_ms;
+
 use super::POLL;
 use super::deadlines::Deadlines;
 use super::marks::{Key, Marks};
@@ -15,7 +17,6 @@ use crate::migrate::progress::Progress;
 use crate::migrate::source::Source;
 use crate::migrate::target::{SETTLE_TIME, Target};
 use crate::migrate::{Error, Migration, Result};
-use keyval_os::clock::wall_ms;
 
 /// How often the source's primaries are looked up.
 const TOPOLOGY_INTERVAL: Duration = Duration::from_secs(2);

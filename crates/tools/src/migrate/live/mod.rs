@@ -92,8 +92,8 @@ impl Attempts<'_> {
         let is_first = self.copied.replace(data_loss::replication_ids(shards)).is_none();
         let databases = migration.source.databases()?;
         migration.target.claim_all(&databases, false)?;
-        let mut door = migration.target.door()?;
-        let mut follower = Follower::new(migration, shards, slots, Writer::new(&mut door));
+        let mut connection = migration.target.connection()?;
+        let mut follower = Follower::new(migration, shards, slots, Writer::new(&mut connection));
         follower.load(snapshots)?;
         if is_first {
             let key = if self.triggers.watch_terminal() { "type `cutover` or " } else { "" };

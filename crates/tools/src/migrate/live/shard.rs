@@ -4,12 +4,12 @@ use std::fs::File;
 
 use bytes::BytesMut;
 use keyval_engine::resp::{Limits, Parser};
+use keyval_messages::client::WordList;
 
 use super::feed::Feed;
 use super::link::Link;
 use crate::migrate::source::Access;
 use crate::migrate::{Error, Result};
-use keyval_messages::client::WordList;
 
 /// The most that one batch takes from a shard.
 const BATCH_BYTES: usize = 256 << 10;

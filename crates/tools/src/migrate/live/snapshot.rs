@@ -41,8 +41,8 @@ impl Follower<'_> {
     fn load_shard(&mut self, shard: usize, file: File) -> Result<()> {
         let (size, patterns) = (file.metadata()?.len(), self.target.selection.patterns.clone());
         let mut reader = Reader::new(BufReader::new(file)).map_err(|error| failure(error.into()))?;
-        let mut door = self.target.door()?;
-        let mut writer = Writer::new(&mut door);
+        let mut connection = self.target.connection()?;
+        let mut writer = Writer::new(&mut connection);
         // A key is loaded only into a claimed database. If the claim fails, nothing more is loaded.
         let refusal = RefCell::new(None);
         let filter = |key: &[u8]| patterns.matches(key) && refusal.borrow().is_none();

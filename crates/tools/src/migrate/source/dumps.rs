@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use keyval_client::{Client, command, with_brackets};
 use keyval_engine::rdb::{self, Value};
+use keyval_messages::client::Reply;
+use keyval_os::clock::wall_ms;
 use keyval_types::Slot;
 
 use super::Source;
 use super::info::{Info, Position};
 use crate::migrate::{Error, Result};
-use keyval_messages::client::Reply;
-use keyval_os::clock::wall_ms;
 
 const MAX_REDIRECTIONS: usize = 5;
 

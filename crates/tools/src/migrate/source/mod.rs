@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use keyval_client::{Client, command};
+use keyval_messages::client::Reply;
 use keyval_types::{SLOTS, Slot};
 
 pub use self::access::{Access, SourceArguments, TIMEOUT};
@@ -16,7 +17,6 @@ pub use self::dumps::Dump;
 use self::info::Info;
 use super::selection::Patterns;
 use super::{Error, Result};
-use keyval_messages::client::Reply;
 
 /// The longest chain of replicas that is followed to its primary.
 const MAX_REPLICA_DEPTH: usize = 8;

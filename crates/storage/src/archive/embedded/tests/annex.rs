@@ -2,10 +2,10 @@
 
 use super::*;
 
-/// Appends enough to go to the annex, but too little to trigger compaction. `anew` resets the range first.
-fn append(archive: &Embedded, round: u64, anew: bool) -> Result<(), ArchiveError> {
+/// Appends enough to go to the annex, but too little to trigger compaction. `reset` resets the range first.
+fn append(archive: &Embedded, round: u64, reset: bool) -> Result<(), ArchiveError> {
     let keys = (0..8).map(|key| put(&key.to_string(), &format!("{round:020}")));
-    let changes: Vec<Change> = anew.then_some(Change::Clear).into_iter().chain(keys).collect();
+    let changes: Vec<Change> = reset.then_some(Change::Clear).into_iter().chain(keys).collect();
     archive.append(&[A, B].map(|range| record(range, copy(1, round), &changes)))
 }
 
@@ -17,7 +17,7 @@ fn written(files: &Files) -> BTreeMap<RangeId, (Archived, Content)> {
 }
 
 #[test]
-fn a_changed_byte_costs_one_range() {
+fn a_corrupt_byte_loses_one_range() {
     let files = Files::default();
     let (held, bytes) = (written(&files), files.annex.bytes());
     for place in (0..bytes.len()).filter(|place| bytes[*place] != 0).step_by(7) {
@@ -31,7 +31,7 @@ fn a_changed_byte_costs_one_range() {
 }
 
 #[test]
-fn one_that_is_missing_or_cut_off_is_named_and_can_be_put_back() {
+fn a_missing_or_truncated_annex_is_reported_and_can_be_put_back() {
     let files = Files::default();
     let held = written(&files);
     for length in [0, 300] {
@@ -43,7 +43,7 @@ fn one_that_is_missing_or_cut_off_is_named_and_can_be_put_back() {
 }
 
 #[test]
-fn room_is_used_again_and_given_back() {
+fn space_is_reused_and_released() {
     let files = Files::default();
     written(&files);
     let (one, archive) = (files.annex.bytes().len(), files.open().expect("opens"));
@@ -53,12 +53,12 @@ fn room_is_used_again_and_given_back() {
     }
     assert!(files.annex.bytes().len() <= 10 * one);
     archive.append(&[A, B].map(|range| Record { range, copy: None, changes: Default::default() })).expect("works");
-    settled(&archive);
+    compact_fully(&archive);
     assert!(files.annex.bytes().is_empty());
 }
 
 #[test]
-fn who_reads_finds_what_was_there_whatever_is_written_meanwhile() {
+fn a_reader_is_unaffected_by_concurrent_writes() {
     let archive = Files::default().open().expect("opens");
     (1..4).for_each(|round| append(&archive, round, false).expect("works"));
     let mut round = 3;
@@ -66,7 +66,7 @@ fn who_reads_finds_what_was_there_whatever_is_written_meanwhile() {
         for _ in 0..3 {
             round += 1;
             append(&archive, round, true).expect("works");
-            settled(&archive);
+            compact_fully(&archive);
         }
     });
     assert_eq!(found, Ok(copy(1, 3)));
@@ -74,7 +74,7 @@ fn who_reads_finds_what_was_there_whatever_is_written_meanwhile() {
 }
 
 #[test]
-fn what_it_has_no_room_for_goes_to_the_store() {
+fn appends_go_to_the_store_when_the_annex_is_full() {
     let files = Files::default();
     let archive = files.open().expect("opens");
     // The write-ahead log now holds more than the threshold for the annex.
@@ -89,7 +89,7 @@ fn what_it_has_no_room_for_goes_to_the_store() {
 }
 
 #[test]
-fn after_a_failure_room_is_given_back_though_clients_are_busy() {
+fn after_a_failure_space_is_released_even_if_clients_are_busy() {
     let files = Files::default();
     let archive = files.open().expect("opens");
     append(&archive, 1, true).expect("works");

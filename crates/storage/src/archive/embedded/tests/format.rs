@@ -1,9 +1,9 @@
 //! An archive stays readable by release 0.1.0 until it holds a collection.
 
+use keyval_messages::chain::RecordKind;
 use redb::ReadableDatabase;
 
 use super::*;
-use keyval_messages::chain::RecordKind;
 
 fn stored_format(files: &Files) -> u64 {
     let store = Database::builder().create_with_backend(Disk::with(files.store.bytes())).expect("opens");
@@ -35,7 +35,7 @@ fn the_first_change_of_a_collection_raises_the_format_for_good() {
         assert_eq!(stored_format(&files), 6);
 
         archive.append(&[A, B].map(|range| record(range, copy(1, 12), &[Change::Clear]))).expect("works");
-        settled(&archive);
+        compact_fully(&archive);
         drop(archive);
         drop(files.open().expect("opens again"));
         assert_eq!(stored_format(&files), 6);
@@ -47,9 +47,9 @@ fn no_file_receives_such_a_change_before_the_format_is_durable() {
     for change in new_changes() {
         let files = Files::default();
         let archive = files.open().expect("opens");
-        let before = (files.pad.bytes(), files.annex.bytes());
+        let before = (files.wal.bytes(), files.annex.bytes());
         files.store.fill(true);
         archive.append(&[record(A, copy(1, 1), &[change])]).expect_err("the format cannot be raised");
-        assert!((files.pad.bytes(), files.annex.bytes()) == before);
+        assert!((files.wal.bytes(), files.annex.bytes()) == before);
     }
 }

@@ -4,24 +4,24 @@ use super::*;
 
 impl Files {
     fn fill(&self, full: bool) {
-        [&self.store, &self.pad, &self.annex].into_iter().for_each(|file| file.fill(full));
+        [&self.store, &self.wal, &self.annex].into_iter().for_each(|file| file.fill(full));
     }
 
     /// Like [`Embedded::reopen`].
     fn reopen(&self) -> Embedded {
-        let (writable, Self { store, pad, annex }) = (self.clone(), self.clone());
+        let (writable, Self { store, wal, annex }) = (self.clone(), self.clone());
         let open = move || {
             let store = Database::builder().create_with_backend(writable.store.clone())?;
             Ok(store::Files {
                 store,
-                pad: Some(Box::new(writable.pad.clone())),
+                wal: Some(Box::new(writable.wal.clone())),
                 annex: Arc::new(writable.annex.clone()),
             })
         };
         let open_overlay = move || {
             let store = Database::builder().create_with_backend(Overlay::new(store.clone())?)?;
-            let (pad, annex) = (Overlay::new(pad.clone())?, Overlay::new(annex.clone())?);
-            Ok(store::Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+            let (wal, annex) = (Overlay::new(wal.clone())?, Overlay::new(annex.clone())?);
+            Ok(store::Files { store, wal: Some(Box::new(wal)), annex: Arc::new(annex) })
         };
         let archive = Embedded::new("made up".into(), SMALL, Box::new(open));
         let archive = Embedded { open_overlay: Some(Box::new(open_overlay)), ..archive };
@@ -32,7 +32,7 @@ impl Files {
 #[test]
 fn it_is_read_whole_and_takes_appends_once_there_is_space() {
     let files = Files::default();
-    let held = noted(&files);
+    let held = with_wal_entries(&files);
     files.fill(true);
     let archive = files.reopen();
     let append = || archive.append(&[record(A, copy(1, 6), &[put("b", "later")])]);

@@ -16,7 +16,7 @@ fn assert_shrinks(archive: Embedded, directory: &Path, keys: u64) {
     let bound = 3 * live + (8 << 20);
     assert!(on_disk(directory) > bound);
     archive.set_live_bytes(live);
-    settled(&archive);
+    compact_fully(&archive);
     assert!(on_disk(directory) <= bound, "{} bytes on disk for {live}", on_disk(directory));
     assert_eq!(archive.compact(false), Ok(false));
     drop(archive);
@@ -50,7 +50,7 @@ fn deleted_keys_are_reclaimed() {
     let archive = Embedded::open(directory.path()).expect("opens");
     (0..16).for_each(|round| append(&archive, round, puts(0..400, round)));
     archive.set_live_bytes(8 * 400 * VALUE_BYTES);
-    settled(&archive);
+    compact_fully(&archive);
     assert_eq!(archive.volume().unfolded, 0);
     (16..24).for_each(|round| append(&archive, round, (10..400).map(|key| Change::Delete(format!("{key}").into()))));
     assert_shrinks(archive, directory.path(), 80);

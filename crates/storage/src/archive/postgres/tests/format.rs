@@ -1,13 +1,13 @@
 //! Long keys, collections, and the migration to format 3.
 
 use bytes::Bytes;
+use keyval_messages::chain::{RecordKind, Value};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
 use crate::archive::postgres::server::incompressible;
-use keyval_messages::chain::{RecordKind, Value};
 
 fn put_kind(kind: RecordKind, key: &str, data: &str) -> Change {
     Change::put(kind, key.to_owned().into(), Value { data: data.to_owned().into(), expires_ms: None })

@@ -97,7 +97,7 @@ fn any_node_reads_the_newest_copy_that_is_whole() {
 }
 
 #[test]
-fn what_is_of_before_a_life_without_archive_is_not_its_own() {
+fn a_node_disowns_its_copies_after_running_without_the_archive() {
     let Some(server) = server() else { return };
     let node = new_node();
     archive(&server, node).append(&[record(A, copy(1, 1), &[put("a", "1")]), record(B, copy(1, 1), &[])]).unwrap();
@@ -111,7 +111,7 @@ fn what_is_of_before_a_life_without_archive_is_not_its_own() {
 }
 
 #[test]
-fn a_copy_that_was_deleted_there_is_asked_for_again() {
+fn a_copy_deleted_from_the_database_must_be_rewritten() {
     let Some(server) = server() else { return };
     let node = new_node();
     let archive = archive(&server, node);
@@ -121,7 +121,7 @@ fn a_copy_that_was_deleted_there_is_asked_for_again() {
         let late = archive.append(&[record(B, copy(1, 1), &[]), record(A, copy(1, 2), &[put("b", "1")])]);
         assert!(matches!(late, Err(ArchiveError::Damaged { range: A, .. })), "{late:?}");
     }
-    assert_eq!(archive.ranges(), Ok(BTreeMap::new()), "all or nothing, and half a copy is nothing");
+    assert_eq!(archive.ranges(), Ok(BTreeMap::new()), "a partial copy is not used");
     archive.append(&[record(A, copy(1, 2), &[Change::Clear, put("a", "1"), put("b", "1")])]).unwrap();
     assert_eq!(read(&archive, A).expect("whole").1.len(), 2);
 }
@@ -145,12 +145,12 @@ fn a_missing_row_and_a_changed_stamp_are_damage() {
         assert_eq!(server.client().execute(harm, &[&node.0.cast_signed()]).expect("works"), 1);
         assert!(matches!(read(&archive, A), Err(ArchiveError::Damaged { what, .. }) if what.contains(said)), "{harm}");
         archive.append(&[record(A, copy(1, 2), &[Change::Clear, put("a", "2")])]).unwrap();
-        assert_eq!(archive.check(), Ok(Vec::new()), "it was written anew");
+        assert_eq!(archive.check(), Ok(Vec::new()), "the range was rewritten");
     }
 }
 
 #[test]
-fn tables_of_the_first_form_are_read_and_their_keys_counted() {
+fn tables_of_format_1_are_read_and_their_keys_counted() {
     let Some(server) = Server::start() else { return };
     let node = new_node();
     archive(&server, node).append(&[record(A, copy(1, 1), &[put("a", "1"), put("b", "1")])]).unwrap();
@@ -165,7 +165,7 @@ fn tables_of_the_first_form_are_read_and_their_keys_counted() {
 }
 
 #[test]
-fn a_server_that_ends_is_asked_again() {
+fn the_archive_reconnects_after_a_server_restart() {
     let Some(mut server) = Server::start() else { return };
     let archive = archive(&server, new_node());
     archive.append(&[record(A, copy(1, 1), &[put("a", "1")])]).unwrap();

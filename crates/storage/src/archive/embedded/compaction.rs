@@ -5,49 +5,49 @@
 //! does not change until the whole new base is on disk.
 
 use bytes::Bytes;
-
-use super::super::latest::{Newest, RecordKey, effect};
-use super::super::piece::{Place, Sheets};
-use super::Sizes;
-use super::held::{Base, Held};
-use super::newest::{Heard, hash};
-use super::store::{Fault, Reading, damaged};
 use keyval_messages::chain::{Change, Value};
 use keyval_messages::changes::Reader;
 use keyval_types::RangeId;
 
+use super::super::latest::{NetEffect, RecordKey, effect};
+use super::super::piece::{Location, SegmentWriter};
+use super::Sizes;
+use super::catalog::{Base, RangeState};
+use super::sorted_changes::{SortedChanges, hash};
+use super::store::{Fault, Snapshot, damaged};
+
 /// A compaction in progress.
 #[derive(Debug)]
-pub struct Fold {
+pub struct Compaction {
     pub range: RangeId,
     /// The range's base when the compaction started.
     old: Base,
     /// The pieces of the tail that are being compacted.
-    tail: Vec<Place>,
+    tail: Vec<Location>,
     /// How many pieces of `tail` have been read.
     read: usize,
     /// The changes read from the tail.
-    heard: Heard,
+    tail_changes: SortedChanges,
     /// The next piece of the old base.
     next: u64,
     /// The key hash that the merge has reached in the old base.
     hash: u64,
     /// The tail's net effect on the keys with that hash, sorted by key.
-    at_hand: Vec<(RecordKey, Newest)>,
+    pending: Vec<(RecordKey, NetEffect)>,
     /// The part of the new base that is written so far.
     pub new: Base,
-    sheets: Sheets,
+    segments: SegmentWriter,
 }
 
-impl Fold {
+impl Compaction {
     /// Starts a compaction of the range's current state.
-    pub fn new(range: RangeId, held: &Held, sizes: &Sizes) -> Self {
-        let (old, new) = (held.base, Base::before(held.base.end));
-        let mut sheets = Sheets::new(old.end, sizes.piece);
-        sheets.turn_to(range);
-        let tail = held.first_of_tail(held.bytes().max(sizes.fold)).to_vec();
-        let (heard, at_hand) = (Heard::default(), Vec::new());
-        Self { range, old, tail, read: 0, heard, next: old.first, hash: 0, at_hand, new, sheets }
+    pub fn new(range: RangeId, stored: &RangeState, sizes: &Sizes) -> Self {
+        let (old, new) = (stored.base, Base::before(stored.base.end));
+        let mut segments = SegmentWriter::new(old.end, sizes.piece);
+        segments.switch_range(range);
+        let tail = stored.tail_prefix(stored.bytes().max(sizes.compaction)).to_vec();
+        let (tail_changes, pending) = (SortedChanges::default(), Vec::new());
+        Self { range, old, tail, read: 0, tail_changes, next: old.first, hash: 0, pending, new, segments }
     }
 
     /// How many pieces of the tail the new base contains.
@@ -56,73 +56,73 @@ impl Fold {
     }
 
     /// Whether the compaction's inputs are still current. They are not once the range has been reset.
-    pub fn is_of(&self, held: &Held) -> bool {
-        self.old == held.base && held.tail.starts_with(&self.tail)
+    pub fn is_current(&self, stored: &RangeState) -> bool {
+        self.old == stored.base && stored.tail.starts_with(&self.tail)
     }
 
     /// Continues until `budget` bytes are processed. Returns whether the new base is complete.
-    pub fn step(&mut self, reading: &Reading, budget: &mut usize) -> Result<bool, Fault> {
+    pub fn step(&mut self, snapshot: &Snapshot, budget: &mut usize) -> Result<bool, Fault> {
         while *budget > 0 {
-            if self.old.is_old && self.next < self.old.end {
+            if self.old.is_legacy && self.next < self.old.end {
                 // A base of the legacy format is not sorted by hash, so it is treated as the start of the tail.
-                spend(budget, self.hear(reading.base(self.range, self.next)?)?);
+                spend(budget, self.push(snapshot.base(self.range, self.next)?)?);
                 self.next += 1;
             } else if let Some(place) = self.tail.get(self.read).copied() {
-                spend(budget, self.hear(reading.piece(self.range, place)?)?);
+                spend(budget, self.push(snapshot.piece(self.range, place)?)?);
                 self.read += 1;
                 if self.read == self.tail.len() {
-                    self.heard.sort();
+                    self.tail_changes.sort();
                 }
             } else if self.next < self.old.end {
-                let text = reading.base(self.range, self.next)?;
-                spend(budget, text.len());
-                self.merge(&text)?;
+                let encoded = snapshot.base(self.range, self.next)?;
+                spend(budget, encoded.len());
+                self.merge(&encoded)?;
                 self.next += 1;
-            } else if self.heard.peek().is_some() || !self.at_hand.is_empty() {
-                spend(budget, self.write_at_hand());
-                self.heard.take(&mut self.at_hand);
+            } else if self.tail_changes.peek().is_some() || !self.pending.is_empty() {
+                spend(budget, self.write_pending());
+                self.tail_changes.take(&mut self.pending);
             } else {
-                self.new.end = self.sheets.close();
+                self.new.end = self.segments.close();
                 return Ok(true);
             }
         }
         if self.read < self.tail.len() {
-            self.heard.sort_some();
+            self.tail_changes.sort_new();
         }
         Ok(false)
     }
 
     /// Takes the pieces produced since the last call, for the caller to store.
     pub fn take(&mut self) -> Vec<(u64, Vec<u8>)> {
-        let pieces = self.sheets.take_full();
+        let pieces = self.segments.take_full();
         self.new.bytes += pieces.iter().map(|(_, piece)| piece.len() as u64).sum::<u64>();
         pieces
     }
 
     /// Adds encoded changes to those to be merged, and returns their size in bytes.
-    fn hear(&mut self, text: Bytes) -> Result<usize, Fault> {
-        let length = text.len();
-        self.heard.hear(text).ok_or_else(|| self.strange())?;
+    fn push(&mut self, encoded: Bytes) -> Result<usize, Fault> {
+        let length = encoded.len();
+        self.tail_changes.push(encoded).ok_or_else(|| self.malformed())?;
         Ok(length)
     }
 
     /// Merges one piece of the old base with the tail's changes to its keys and to new keys between them.
-    fn merge(&mut self, text: &Bytes) -> Result<(), Fault> {
-        let mut reader = Reader::new(&text[..]);
+    fn merge(&mut self, encoded: &Bytes) -> Result<(), Fault> {
+        let mut reader = Reader::new(&encoded[..]);
         while !reader.is_at_end() {
             let from = reader.place();
-            let old = reader.change_here().ok_or_else(|| self.strange())?;
-            let key = old.key().ok_or_else(|| self.strange())?;
-            self.go_to(hash(key));
-            match self.take_at_hand(key, old.is_element()) {
-                None => self.sheets.push_written(reader.since(from)),
-                Some((_, Newest::Gone)) => {}
-                Some((key, Newest::Value(kind, value))) => self.sheets.push(&Change::put(kind, key, value)),
-                Some((key, Newest::End(expires_ms))) => {
-                    let Some((_, Newest::Value(kind, old))) = effect(old.to_change()) else {
-                        return Err(self.strange());
+            let old = reader.change_here().ok_or_else(|| self.malformed())?;
+            let key = old.key().ok_or_else(|| self.malformed())?;
+            self.advance_to(hash(key));
+            match self.take_pending(key, old.is_element()) {
+                None => self.segments.push_encoded(reader.since(from)),
+                Some((_, NetEffect::Deleted)) => {}
+                Some((key, NetEffect::Value(kind, value))) => self.segments.push(&Change::put(kind, key, value)),
+                Some((key, NetEffect::Expiry(expires_ms))) => {
+                    let Some((_, NetEffect::Value(kind, old))) = effect(old.to_change()) else {
+                        return Err(self.malformed());
                     };
-                    self.sheets.push(&Change::put(kind, key, Value { expires_ms, ..old }));
+                    self.segments.push(&Change::put(kind, key, Value { expires_ms, ..old }));
                 }
             }
         }
@@ -130,12 +130,12 @@ impl Fold {
     }
 
     /// Writes the tail's keys that sort before `hash`, and makes those with exactly this hash pending.
-    fn go_to(&mut self, hash: u64) {
+    fn advance_to(&mut self, hash: u64) {
         while self.hash < hash {
-            self.write_at_hand();
-            self.hash = match self.heard.peek().filter(|next| *next <= hash) {
+            self.write_pending();
+            self.hash = match self.tail_changes.peek().filter(|next| *next <= hash) {
                 Some(next) => {
-                    self.heard.take(&mut self.at_hand);
+                    self.tail_changes.take(&mut self.pending);
                     next
                 }
                 None => hash,
@@ -144,29 +144,29 @@ impl Fold {
     }
 
     /// Takes the pending change of this key, so that it is not written a second time.
-    fn take_at_hand(&mut self, key: &[u8], is_element: bool) -> Option<(Bytes, Newest)> {
+    fn take_pending(&mut self, key: &[u8], is_element: bool) -> Option<(Bytes, NetEffect)> {
         let place = self
-            .at_hand
+            .pending
             .binary_search_by(|(known, _)| (&known.bytes[..], known.is_element).cmp(&(key, is_element)))
             .ok()?;
-        let (key, newest) = &mut self.at_hand[place];
-        Some((key.bytes.clone(), std::mem::replace(newest, Newest::Gone)))
+        let (key, newest) = &mut self.pending[place];
+        Some((key.bytes.clone(), std::mem::replace(newest, NetEffect::Deleted)))
     }
 
     /// Writes the pending keys, which the old base does not have. Returns their size in bytes.
-    fn write_at_hand(&mut self) -> usize {
+    fn write_pending(&mut self) -> usize {
         let mut bytes = 0;
-        for (key, newest) in self.at_hand.drain(..) {
+        for (key, newest) in self.pending.drain(..) {
             bytes += key.bytes.len();
-            if let Newest::Value(kind, value) = newest {
+            if let NetEffect::Value(kind, value) = newest {
                 bytes += value.data.len();
-                self.sheets.push(&Change::put(kind, key.bytes, value));
+                self.segments.push(&Change::put(kind, key.bytes, value));
             }
         }
         bytes
     }
 
-    fn strange(&self) -> Fault {
+    fn malformed(&self) -> Fault {
         damaged(self.range, "it contains an entry that is not a key".into())
     }
 }

@@ -4,52 +4,53 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-
-use super::Failure;
 use keyval_client::ConnectOptions;
 use keyval_client::{Client, ClientError, command};
 use keyval_messages::client::Reply;
 use keyval_wire::codec;
+use serde::de::DeserializeOwned;
+
+use super::Failure;
 
 /// How long the mesh may be unavailable before the work fails. A backup can be resumed afterwards.
-const PATIENCE: Duration = Duration::from_secs(60);
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A connection to one node's client port that reconnects on demand.
-pub struct Door {
-    at: String,
-    manners: ConnectOptions,
+pub struct Connection {
+    address: String,
+    connect_options: ConnectOptions,
     client: Option<Client>,
     /// When the current run of failures began. `None` after a success.
-    vain: Option<Instant>,
+    failing_since: Option<Instant>,
 }
 
-impl Door {
+impl Connection {
     /// Prepares a connection to a node, with the client password if there is one. Does not connect yet.
-    pub fn new(at: &str, password: Option<&str>) -> Self {
-        let manners = ConnectOptions { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
-        Self { at: at.to_owned(), manners, client: None, vain: None }
+    pub fn new(address: &str, password: Option<&str>) -> Self {
+        let connect_options =
+            ConnectOptions { password: password.map(str::to_owned), patience: Duration::from_secs(10) };
+        Self { address: address.to_owned(), connect_options, client: None, failing_since: None }
     }
 
     /// The node's address.
-    pub fn at(&self) -> &str {
-        &self.at
+    pub fn address(&self) -> &str {
+        &self.address
     }
 
     /// The options for connecting to nodes of this mesh.
-    pub fn manners(&self) -> &ConnectOptions {
-        &self.manners
+    pub fn connect_options(&self) -> &ConnectOptions {
+        &self.connect_options
     }
 
     /// Pipelines the commands, and returns one reply for each, including error replies.
-    fn try_all(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, ClientError> {
+    fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, ClientError> {
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => self.manners.connect(&self.at)?,
+            None => self.connect_options.connect(&self.address)?,
         };
-        client.send(&commands.iter().flat_map(|words| command(words)).collect::<Vec<u8>>())?;
+        client.send(&commands.iter().flat_map(|args| command(args)).collect::<Vec<u8>>())?;
         let replies = commands.iter().map(|_| client.receive()).collect::<Result<_, _>>()?;
         // Keep the connection only on success: after an error, a late reply could be mistaken for that of another command.
         self.client = Some(client);
@@ -61,7 +62,7 @@ impl Door {
     /// # Errors
     /// When the mesh has been unavailable for too long, or refuses a command permanently.
     pub fn read_all<T: DeserializeOwned>(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Option<T>>, Failure> {
-        let replies = match self.try_all(commands) {
+        let replies = match self.pipeline(commands) {
             Ok(replies) => replies,
             Err(error) => {
                 self.wait(error)?;
@@ -72,18 +73,20 @@ impl Door {
         let mut read = Vec::with_capacity(replies.len());
         for reply in replies {
             read.push(match reply {
-                Reply::Bulk(bytes) => Some(codec::decode(&bytes).map_err(|error| Failure::Odd(error.to_string()))?),
-                Reply::Error(why) if is_passing(&why) => {
+                Reply::Bulk(bytes) => {
+                    Some(codec::decode(&bytes).map_err(|error| Failure::BadReply(error.to_string()))?)
+                }
+                Reply::Error(why) if is_transient(&why) => {
                     refusal = Some(why.into_owned());
                     None
                 }
                 Reply::Error(why) => return Err(ClientError::Refused(why.into_owned()).into()),
-                other => return Err(Failure::Odd(format!("{other:?}"))),
+                other => return Err(Failure::BadReply(format!("{other:?}"))),
             });
         }
         match refusal {
             Some(why) if read.iter().all(Option::is_none) => self.wait(ClientError::Refused(why))?,
-            _ => self.vain = None,
+            _ => self.failing_since = None,
         }
         Ok(read)
     }
@@ -92,12 +95,12 @@ impl Door {
     ///
     /// # Errors
     /// When the connection fails, or the node replies with an error.
-    pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
-        let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
-        match self.try_all(&[words])?.pop() {
+    pub fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
+        let args = args.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
+        match self.pipeline(&[args])?.pop() {
             Some(Reply::Error(why)) => Err(ClientError::Refused(why.into_owned())),
             reply => {
-                self.vain = None;
+                self.failing_since = None;
                 Ok(reply.unwrap_or(Reply::Null))
             }
         }
@@ -107,18 +110,18 @@ impl Door {
     ///
     /// # Errors
     /// When the errors persist for too long, the connection fails, or the node refuses the command permanently.
-    pub fn insist(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
+    pub fn call_with_retry(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply, Failure> {
         loop {
-            match self.call(words) {
-                Err(ClientError::Refused(why)) if is_passing(&why) => self.wait(ClientError::Refused(why))?,
+            match self.call(args) {
+                Err(ClientError::Refused(why)) if is_transient(&why) => self.wait(ClientError::Refused(why))?,
                 other => return Ok(other?),
             }
         }
     }
 
     /// Resets the timeout after progress was made, possibly on another connection.
-    pub fn goes_on(&mut self) {
-        self.vain = None;
+    pub fn reset_timeout(&mut self) {
+        self.failing_since = None;
     }
 
     /// Pauses before a retry.
@@ -126,15 +129,15 @@ impl Door {
     /// # Errors
     /// Returns `cause` if there has been no progress for too long.
     pub fn wait(&mut self, cause: ClientError) -> Result<(), Failure> {
-        if self.vain.get_or_insert_with(Instant::now).elapsed() > PATIENCE {
+        if self.failing_since.get_or_insert_with(Instant::now).elapsed() > UNAVAILABLE_TIMEOUT {
             return Err(cause.into());
         }
-        thread::sleep(PAUSE); // between looks
+        thread::sleep(RETRY_PAUSE); // between looks
         Ok(())
     }
 }
 
 /// Whether an error reply is temporary, so that the command may be retried.
-pub fn is_passing(why: &str) -> bool {
+pub fn is_transient(why: &str) -> bool {
     ["TRYAGAIN ", "CLUSTERDOWN ", "UNCERTAIN ", "LOADING ", "MOVED "].iter().any(|code| why.starts_with(code))
 }

@@ -13,13 +13,13 @@ const ALIGNMENT: usize = 4 << 10;
 
 /// A file next to the redb file.
 #[derive(Debug)]
-pub struct Beside {
+pub struct SideFile {
     file: File,
     /// The same file opened with `O_DIRECT`, for writes.
     direct: Option<File>,
 }
 
-impl Beside {
+impl SideFile {
     /// Opens or creates the file.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path)?;
@@ -31,7 +31,7 @@ impl Beside {
         Ok(Self { file: File::open(path)?, direct: None })
     }
 
-    /// Like [`Beside::open`], but writes bypass the page cache, which only slows a file that is synced every few blocks and rarely
+    /// Like [`SideFile::open`], but writes bypass the page cache, which only slows a file that is synced every few blocks and rarely
     /// read. Falls back to buffered writes if the file system lacks direct I/O.
     pub fn open_direct(path: &Path) -> io::Result<Self> {
         let cached = Self::open(path)?;
@@ -40,7 +40,7 @@ impl Beside {
     }
 }
 
-impl StorageBackend for Beside {
+impl StorageBackend for SideFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

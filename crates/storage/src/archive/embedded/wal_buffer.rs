@@ -11,70 +11,70 @@ use keyval_types::{Epoch, RangeId};
 
 /// A record without its changes.
 #[derive(Clone, Copy, Debug)]
-pub struct Word {
+pub struct RecordHeader {
     pub range: RangeId,
     pub copy: Option<Archived>,
     /// Whether the record discards all earlier data of the range.
-    pub begins: bool,
+    pub resets: bool,
 }
 
 /// A record's header with some of its encoded changes.
-pub type Line<'a> = (Word, Text<'a>);
+pub type Fragment<'a> = (RecordHeader, Text<'a>);
 
 /// The fences of ranges that were reset or moved to a later epoch. None of these ranges is damaged.
 pub type Fences = BTreeMap<RangeId, Epoch>;
 
 /// The contents of the write-ahead log.
 #[derive(Debug, Default)]
-pub struct Noted {
-    words: Vec<(Word, Range<usize>)>,
-    text: Vec<u8>,
+pub struct WalBuffer {
+    headers: Vec<(RecordHeader, Range<usize>)>,
+    encoded: Vec<u8>,
     /// Overrides the catalog's fences for these ranges.
     pub fences: Fences,
 }
 
-impl Word {
+impl RecordHeader {
     pub fn of(record: &Record) -> Self {
-        Self { range: record.range, copy: record.copy, begins: record.copy.is_none() || record.changes.is_anew() }
+        Self { range: record.range, copy: record.copy, resets: record.copy.is_none() || record.changes.is_anew() }
     }
 }
 
 /// Splits a record into one or more fragments.
-pub fn lines(record: &Record) -> impl Iterator<Item = Line<'_>> {
+pub fn fragments(record: &Record) -> impl Iterator<Item = Fragment<'_>> {
     // The changes of a dropped copy are irrelevant.
-    let (word, mut texts) = (Word::of(record), record.changes.texts().filter(|_| record.copy.is_some()));
-    let first = (word, texts.next().unwrap_or(Text::Small(&[])));
-    std::iter::once(first).chain(texts.map(move |text| (Word { begins: false, ..word }, text)))
+    let (header, mut texts) = (RecordHeader::of(record), record.changes.texts().filter(|_| record.copy.is_some()));
+    let first = (header, texts.next().unwrap_or(Text::Small(&[])));
+    std::iter::once(first).chain(texts.map(move |encoded| (RecordHeader { resets: false, ..header }, encoded)))
 }
 
-impl Noted {
+impl WalBuffer {
     /// Appends records.
     pub fn add(&mut self, records: &[Record]) {
-        records.iter().flat_map(lines).for_each(|(word, text)| {
-            let text = text.written();
-            self.words.push((word, self.text.len()..self.text.len() + text.len()));
-            self.text.extend_from_slice(&text);
+        records.iter().flat_map(fragments).for_each(|(header, encoded)| {
+            let encoded = encoded.written();
+            self.headers.push((header, self.encoded.len()..self.encoded.len() + encoded.len()));
+            self.encoded.extend_from_slice(&encoded);
         });
     }
 
     /// All fragments, oldest first.
-    pub fn lines(&self) -> impl Iterator<Item = Line<'_>> {
-        self.words.iter().map(|(word, text)| (*word, Text::Small(&self.text[text.clone()])))
+    pub fn fragments(&self) -> impl Iterator<Item = Fragment<'_>> {
+        self.headers.iter().map(|(header, encoded)| (*header, Text::Small(&self.encoded[encoded.clone()])))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.words.is_empty()
+        self.headers.is_empty()
     }
 
     /// The size of the encoded changes.
     pub fn bytes(&self) -> usize {
-        self.text.len()
+        self.encoded.len()
     }
 
     /// Empties the buffer after a checkpoint, keeping its allocations.
     pub fn clear(&mut self) {
-        self.words.clear();
-        self.text.clear();
+        self.headers.clear();
+        self.encoded.clear();
         self.fences.clear();
     }
 }
