@@ -1,7 +1,7 @@
-//! A disk that is made up, for tests of what keeps a file on one: it can be full, and lose its power at any write.
+//! A simulated disk for tests. It can be full, and can lose power at any write.
 //!
-//! An operating system writes back what it was given in any order, and a sector at a time. So whatever came since the last sync
-//! may be there after a loss of power or not, each write by itself, and the last of them in part.
+//! An operating system writes back in any order, a sector at a time. So after a power loss each write since the last sync may
+//! independently be present or missing, and the last surviving one may be torn.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,23 +9,23 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rand::Rng;
 use redb::StorageBackend;
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
-/// One file on a disk. Clones are the same one.
+/// One file on a simulated disk. Clones share the file.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     file: Arc<Mutex<File>>,
-    /// How many writes and syncs it takes until the power goes off.
+    /// The number of writes and syncs left before the power fails. `None`: it never fails.
     power: Arc<Mutex<Option<u32>>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct File {
-    now: Vec<u8>,
-    /// As it was when it was last synced.
-    stable: Vec<u8>,
-    /// What came since, in its order.
+    current: Vec<u8>,
+    /// The content as of the last sync.
+    synced: Vec<u8>,
+    /// The changes since the last sync, in order.
     unsynced: Vec<Change>,
     full: bool,
 }
@@ -37,48 +37,48 @@ enum Change {
 }
 
 impl Disk {
-    /// One with this on it.
-    pub fn with(now: Vec<u8>) -> Self {
-        let file = Arc::new(Mutex::new(File { stable: now.clone(), now, ..File::default() }));
+    /// Creates a file with this content, already synced.
+    pub fn with(current: Vec<u8>) -> Self {
+        let file = Arc::new(Mutex::new(File { synced: current.clone(), current, ..File::default() }));
         Self { file, power: Arc::default() }
     }
 
-    /// The same file, on the disk of this one: they lose their power together.
-    pub fn beside(self, other: &Self) -> Self {
+    /// Puts this file on the same disk as `other`, so that both lose power together.
+    pub fn on_same_disk_as(self, other: &Self) -> Self {
         Self { power: other.power.clone(), ..self }
     }
 
-    /// All that is there.
+    /// The current content, including unsynced writes.
     pub fn bytes(&self) -> Vec<u8> {
-        self.lock().now.clone()
+        self.lock().current.clone()
     }
 
-    /// From now on it has no room, or has some again.
+    /// Makes writes and syncs fail as on a full disk, or succeed again.
     pub fn fill(&self, full: bool) {
         self.lock().full = full;
     }
 
-    /// After so many writes and syncs more it does nothing.
+    /// Makes the disk fail after this many further writes and syncs.
     pub fn lose_power_after(&self, changes: u32) {
-        *self.power.lock().expect("nobody panics while holding it") = Some(changes);
+        *self.power.lock().expect("the lock is not poisoned") = Some(changes);
     }
 
-    /// What may be there when the power is back.
+    /// Picks at random one of the states that the file could have after a power loss.
     pub fn after_power_loss(&self, random: &mut impl Rng) -> Self {
         let file = self.lock();
-        let (mut now, kept) = (file.stable.clone(), random.gen_range(0.0..=1.0));
-        let mut there: Vec<&Change> = file.unsynced.iter().filter(|_| random.gen_bool(kept)).collect();
-        let torn = there.pop();
-        there.into_iter().for_each(|change| change.apply(&mut now));
+        let (mut current, kept) = (file.synced.clone(), random.gen_range(0.0..=1.0));
+        let mut surviving: Vec<&Change> = file.unsynced.iter().filter(|_| random.gen_bool(kept)).collect();
+        let torn = surviving.pop();
+        surviving.into_iter().for_each(|change| change.apply(&mut current));
         if let Some(Change::Bytes(at, data)) = torn {
             let sectors = random.gen_range(0..=data.len().div_ceil(SECTOR));
-            write(&mut now, *at, &data[..data.len().min(sectors * SECTOR)]);
+            write(&mut current, *at, &data[..data.len().min(sectors * SECTOR)]);
         }
-        Self::with(now)
+        Self::with(current)
     }
 
     fn lock(&self) -> MutexGuard<'_, File> {
-        self.file.lock().expect("nobody panics while holding it")
+        self.file.lock().expect("the lock is not poisoned")
     }
 
     fn take(&self) -> io::Result<MutexGuard<'_, File>> {
@@ -86,7 +86,7 @@ impl Disk {
         if file.full {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        match &mut *self.power.lock().expect("nobody panics while holding it") {
+        match &mut *self.power.lock().expect("the lock is not poisoned") {
             Some(0) => return Err(io::Error::other("the power is off")),
             Some(left) => *left -= 1,
             None => {}
@@ -96,7 +96,7 @@ impl Disk {
 
     fn change(&self, change: Change) -> io::Result<()> {
         let mut file = self.take()?;
-        change.apply(&mut file.now);
+        change.apply(&mut file.current);
         file.unsynced.push(change);
         Ok(())
     }
@@ -111,7 +111,7 @@ impl Change {
     }
 }
 
-/// Nothing is kept beyond the end of a file, where that it became longer was lost.
+/// Drops the bytes beyond the end of the file, which occur if the change that extended it was lost.
 fn write(bytes: &mut [u8], at: usize, data: &[u8]) {
     if let Some(here) = bytes.get_mut(at..) {
         let length = data.len().min(here.len());
@@ -121,12 +121,12 @@ fn write(bytes: &mut [u8], at: usize, data: &[u8]) {
 
 impl StorageBackend for Disk {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock().now.len() as u64)
+        Ok(self.lock().current.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let file = self.lock();
-        let here = file.now.get(offset as usize..).and_then(|bytes| bytes.get(..out.len()));
+        let here = file.current.get(offset as usize..).and_then(|bytes| bytes.get(..out.len()));
         out.copy_from_slice(here.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -137,9 +137,9 @@ impl StorageBackend for Disk {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut file = self.take()?;
-        // Quicker than to copy all of it, for a sync comes after a few pages.
-        let File { stable, unsynced, .. } = &mut *file;
-        unsynced.drain(..).for_each(|change| change.apply(stable));
+        // Replaying the few unsynced pages is faster than copying the whole file.
+        let File { synced, unsynced, .. } = &mut *file;
+        unsynced.drain(..).for_each(|change| change.apply(synced));
         Ok(())
     }
 

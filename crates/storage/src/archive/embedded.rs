@@ -1,18 +1,18 @@
-//! The archive in a file beside the node: what a copy was when it was last folded, and behind it what was appended since.
+//! The archive on the node's own disk: a two-level log-structured merge store (O'Neil et al. 1996) on top of redb.
 //!
-//! An append is one transaction of a few large values, however many ranges it speaks of, and no key has an entry of its own: hundreds of
-//! thousands of small changes a second cost as many bytes, and little more. Each range has a *base*, each of its keys once, and
-//! a *tail*, its pieces of the log. [`Archive::compact`] folds tails into their bases before they outgrow them, so reading a copy never
-//! takes much more than its size. This is a log-structured merge (O'Neil et al. 1996) of two levels, a tree for each range.
+//! An append is one transaction of a few large values, however many ranges it touches. Keys have no redb entries of their own, so
+//! small changes cost little more than their bytes. Each range has a *base*, a sorted run that holds each key once, and a *tail*,
+//! its changes in the shared log since then. [`Archive::compact`] merges a tail into its base before it outgrows it, so loading a
+//! range never reads much more than its size.
 //!
-//! What is small, as when somebody waits for each write, is noted beside the store first (`pad`), with one sync. The changes of what is large
-//! lie beside it for good (`annex`).
+//! There are three files. The *store* is the redb database. Small appends first go to a write-ahead log (`wal`), which takes a single
+//! sync. The changes of large appends stay outside redb, in a value log called the *annex* (`annex`).
 //!
-//! Whatever is read has a checksum: a byte that is not what was written costs one range, until that begins anew, and no other (two bytes of
-//! the pad may cost all).
-//! Where the store itself fails it is opened again with the next request, and read through an `overlay` until a write succeeds.
-//! `reclaim` returns space when the node is quiet. Why this shape, and what it costs:
-//! docs/decisions/0008-archive-engine.md.
+//! Everything that is read is checksummed. One corrupt byte loses at most one range, until that range is rewritten from scratch. Two
+//! corrupt bytes in the write-ahead log may lose all ranges.
+//!
+//! After a failure the store is reopened by the next request, and read through an `overlay` until a write succeeds. `reclaim` returns
+//! space when the node is quiet. docs/decisions/0008-archive-engine.md has the reasons and the costs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,80 +22,82 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::{Database, DatabaseError};
-
-use super::{Archive, ArchiveError, Volume};
-use crate::doubt;
 use keyval_messages::archive::{Archived, Record};
 use keyval_messages::chain::Change;
 use keyval_messages::changes;
 use keyval_types::{Epoch, RangeId};
+use redb::{Database, DatabaseError};
+
+use super::{Archive, ArchiveError, Volume};
+use crate::doubt;
 
 mod annex;
-mod beside;
-mod fold;
-mod held;
-mod newest;
-mod noted;
-mod opened;
+mod catalog;
+mod compaction;
+mod open_archive;
 mod overlay;
-mod pad;
 mod reclaim;
+mod side_file;
+mod sorted_changes;
 mod store;
 #[cfg(test)]
 mod tests;
+mod wal;
+mod wal_buffer;
 
-use beside::Beside;
-use held::Held;
-use opened::Opened;
+use catalog::RangeState;
+use open_archive::OpenArchive;
 use overlay::Overlay;
-use store::{Fault, Files, Opener, Readers, Reading};
+use side_file::SideFile;
+use store::{Fault, Files, Opener, Readers, Snapshot};
 
-/// Pages that are read again soon, and what a transaction changes. The system's own cache holds the rest. Folding fills it.
+/// The size of redb's page cache, which compaction fills. It only needs hot and dirty pages; the OS page cache holds the rest.
 const CACHE_BYTES: usize = 8 << 20;
 
-/// How much is done and written at a time, in bytes but for the last.
+/// Size limits and thresholds, in bytes except for `sweep`.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// How long a sheet of the log becomes. Shorter ones cost more to write, longer ones more to read for one range's sake.
-    sheet: usize,
-    /// How long a piece of a base becomes.
+    /// The size of a log segment. Smaller ones cost more to write, larger ones more to read for a single range.
+    segment: usize,
+    /// The size of a piece of a base.
     piece: usize,
-    /// No tail is folded for its own sake before it is longer.
+    /// A range's tail must exceed this size before its length triggers a compaction.
     tail: u64,
-    /// How much of a tail is folded at once, or as much as the range holds: so much memory it takes.
-    fold: u64,
-    /// Nor is what is oldest in the log before that is longer.
+    /// How much of a tail one compaction takes, or the size of the range if that is larger. Bounds the memory used.
+    compaction: u64,
+    /// The log must exceed this size before ranges are compacted to free its oldest appends.
     log: u64,
-    /// How much a step of folding reads.
+    /// How much one compaction step reads.
     step: usize,
-    /// How many values a step deletes, at least while there are as many.
+    /// The number of obsolete redb values that one step deletes, if there are that many.
     sweep: u64,
-    /// How long the pad is. Whoever writes while the store takes what stands there waits for it: a few milliseconds for this much.
-    pad: usize,
-    /// What changes more is not noted there, but goes to the store at once.
-    note: usize,
-    /// What changes more lies in the annex, which is worth one more sync then.
+    /// The size of the write-ahead log. Writers wait while a full one is checkpointed, a few milliseconds at the default size.
+    wal: usize,
+    /// A larger append bypasses the write-ahead log.
+    wal_entry: usize,
+    /// A larger append goes to the annex, which at that size is worth the extra sync.
     annex: usize,
 }
 
-/// Sheets and pieces fill a page of the store, with what it notes beside them.
-const USUAL: Sizes = Sizes {
-    sheet: (16 << 10) - 64,
+/// Segments and pieces are sized to fill a redb page together with redb's own overhead.
+const DEFAULT_SIZES: Sizes = Sizes {
+    segment: (16 << 10) - 64,
     piece: (64 << 10) - 64,
     tail: 16 << 20,
-    fold: 64 << 20,
+    compaction: 64 << 20,
     log: 64 << 20,
     step: 4 << 20,
     sweep: 1024,
-    pad: 1 << 20,
-    note: 32 << 10,
+    wal: 1 << 20,
+    wal_entry: 32 << 10,
     annex: 64 << 10,
 };
 
-/// An archive in a directory. No other process can open it meanwhile.
+/// An archive in a local directory, locked against other processes.
 pub struct Embedded {
+    /// The directory, as error messages show it.
     place: String,
+    /// Opens the files for writing.
     open: Opener,
     /// Opens the same files without writing to them.
     open_overlay: Option<Opener>,
@@ -107,8 +109,8 @@ pub struct Embedded {
 /// At most one of the two stores is open.
 #[derive(Default)]
 struct State {
-    opened: Option<Opened>,
-    overlay: Option<Opened>,
+    opened: Option<OpenArchive>,
+    overlay: Option<OpenArchive>,
     /// The last failure of the disk, until an append succeeds.
     failure: Option<ArchiveError>,
     /// The size of the data in memory, if it was reported.
@@ -116,28 +118,28 @@ struct State {
 }
 
 impl Embedded {
-    /// The store's file in the archive's directory.
+    /// The name of the redb file in the archive's directory.
     pub const FILE: &str = "archive.redb";
 
-    /// The pad's, beside it.
+    /// The name of the write-ahead log.
     pub const PAD: &str = "archive.pad";
 
-    /// That of the annex.
+    /// The name of the value log, which holds the changes of large appends.
     pub const ANNEX: &str = "archive.annex";
 
-    /// All its files. The store's comes last: who removes them in this order leaves none of the others without it.
+    /// All files of an archive. The redb file is last, so that deleting them in this order never leaves the others without it.
     pub const FILES: [&str; 3] = [Self::PAD, Self::ANNEX, Self::FILE];
 
-    /// Opens the archive in a directory, or makes both.
+    /// Opens the archive in a directory, creating both if necessary.
     ///
     /// # Errors
-    /// When the directory cannot be used, or what it holds cannot be believed.
+    /// When the directory cannot be used, or the archive is corrupt.
     pub fn open(directory: &Path) -> Result<Self, ArchiveError> {
         let (path, place) = (directory.join(Self::FILE), directory.display().to_string());
         create_files(directory)
             .map_err(|error| ArchiveError::Unavailable { place: place.clone(), cause: store::io_cause(&error) })?;
         match Self::in_directory(directory).probe(|archive| archive.with(|_| Ok(()))) {
-            // Who ended while it made its first archive has kept nothing in it.
+            // The process crashed while creating the archive, so it holds no data yet.
             Err(ArchiveError::Ruined { .. }) if doubt::is_unfinished(&path) => {
                 fs::remove_file(&path)
                     .map_err(|error| ArchiveError::Unavailable { place, cause: store::io_cause(&error) })?;
@@ -147,11 +149,11 @@ impl Embedded {
         }
     }
 
-    /// Opens the archive that a directory is known to have: none is made in the place of one that is lost. On a full or read-only disk it
+    /// Opens an archive that must already exist, so that a lost one is not silently replaced. On a full or read-only disk it
     /// can be read, and appends fail until the disk recovers.
     ///
     /// # Errors
-    /// As [`Embedded::open`], and when its store is missing or has nothing in it.
+    /// As [`Embedded::open`], and when the redb file is missing or empty.
     pub fn reopen(directory: &Path) -> Result<Self, ArchiveError> {
         let what = match Self::is_in(directory) {
             false => "is missing",
@@ -172,7 +174,8 @@ impl Embedded {
 
     fn in_directory(directory: &Path) -> Self {
         let (writable, read_only) = (directory.to_owned(), directory.to_owned());
-        let archive = Self::new(directory.display().to_string(), USUAL, Box::new(move || open_files(&writable)));
+        let archive =
+            Self::new(directory.display().to_string(), DEFAULT_SIZES, Box::new(move || open_files(&writable)));
         Self { open_overlay: Some(Box::new(move || open_overlays(&read_only))), ..archive }
     }
 
@@ -187,28 +190,28 @@ impl Embedded {
 
     /// Makes the first access, during which a panic of redb means that the file is damaged.
     fn probe(self, access: impl FnOnce(&Self) -> Result<(), ArchiveError>) -> Result<Self, ArchiveError> {
-        let ruined = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
-        doubt::doubting(&ruined, || access(&self)).unwrap_or(Err(ruined.clone()))?;
+        let corrupt = ArchiveError::Ruined { place: self.place.clone(), what: "its pages are inconsistent".into() };
+        doubt::doubting(&corrupt, || access(&self)).unwrap_or(Err(corrupt.clone()))?;
         Ok(self)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state changes in single steps, each after the disk has.
+        // The state is only updated after the disk, in single steps, so it is consistent even if the lock is poisoned.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `work` on the writable store, which is opened again after a failure.
-    fn with<T>(&self, work: impl FnOnce(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+    fn with<T>(&self, work: impl FnOnce(&mut OpenArchive) -> Result<T, Fault>) -> Result<T, ArchiveError> {
         self.with_locked(&mut self.state(), work)
     }
 
     fn with_locked<T>(
         &self,
         state: &mut State,
-        work: impl FnOnce(&mut Opened) -> Result<T, Fault>,
+        work: impl FnOnce(&mut OpenArchive) -> Result<T, Fault>,
     ) -> Result<T, ArchiveError> {
         // The files must not change under the readers of an overlay.
-        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.are_there()) {
+        if let Some(failure) = state.failure.as_ref().filter(|_| state.overlay.is_some() && self.readers.any()) {
             return Err(failure.clone());
         }
         state.overlay = None;
@@ -217,9 +220,9 @@ impl Embedded {
     }
 
     /// Runs `work`, which only reads, on a store that includes the write-ahead log. While writes fail, that is an overlay.
-    fn readable<T>(&self, work: impl Fn(&mut Opened) -> Result<T, Fault>) -> Result<T, ArchiveError> {
+    fn readable<T>(&self, work: impl Fn(&mut OpenArchive) -> Result<T, Fault>) -> Result<T, ArchiveError> {
         let state = &mut *self.state();
-        let settled = |opened: &mut Opened| opened.settle().and_then(|()| work(opened));
+        let settled = |opened: &mut OpenArchive| opened.checkpoint().and_then(|()| work(opened));
         let Some(open_overlay) = &self.open_overlay else { return self.with_locked(state, settled) };
         if state.failure.is_none() {
             match self.with_locked(state, settled) {
@@ -232,12 +235,12 @@ impl Embedded {
         result.map_err(|fault| self.record_fault(state, fault))
     }
 
-    fn open_in<'a>(&self, slot: &'a mut Option<Opened>, open: &Opener) -> Result<&'a mut Opened, Fault> {
+    fn open_in<'a>(&self, slot: &'a mut Option<OpenArchive>, open: &Opener) -> Result<&'a mut OpenArchive, Fault> {
         match slot {
             Some(opened) => Ok(opened),
             None => {
                 let files = store::open(&self.place, open).map_err(Fault::Refused)?;
-                Ok(slot.insert(Opened::new(files, self.readers.clone(), self.sizes)?))
+                Ok(slot.insert(OpenArchive::new(files, self.readers.clone(), self.sizes)?))
             }
         }
     }
@@ -248,7 +251,7 @@ impl Embedded {
             Fault::Store(error) => {
                 state.opened = None;
                 // redb refuses further reads after an I/O error.
-                state.overlay.take_if(|_| !self.readers.are_there());
+                state.overlay.take_if(|_| !self.readers.any());
                 store::store_error(&self.place, &error)
             }
         };
@@ -262,22 +265,24 @@ impl Embedded {
         Path::new(&self.place).join(file).metadata()
     }
 
-    fn read_held(
+    fn read_range(
         &self,
         range: RangeId,
-        held: &Held,
-        reading: &Reading,
+        stored: &RangeState,
+        snapshot: &Snapshot,
         each: &mut dyn FnMut(Vec<Change>),
     ) -> Result<Archived, ArchiveError> {
-        if let Some(what) = &held.damage {
+        if let Some(what) = &stored.damage {
             return Err(ArchiveError::Damaged { range, what: what.clone() });
         }
-        let copy = held.copy.ok_or(ArchiveError::Missing(range))?;
-        let base = (held.base.first..held.base.end).map(|number| reading.base(range, number));
-        let tail = held.tail.iter().filter(|place| place.length > 0).map(|place| reading.piece(range, *place));
+        let copy = stored.copy.ok_or(ArchiveError::Missing(range))?;
+        let base = (stored.base.first..stored.base.end).map(|number| snapshot.base(range, number));
+        let tail = stored.tail.iter().filter(|place| place.length > 0).map(|place| snapshot.piece(range, *place));
         base.chain(tail)
-            .try_for_each(|text| changes::read_all(text?).map(&mut *each).map_err(|what| store::damaged(range, what)))
-            // A store that cannot be read is opened again, whoever finds out.
+            .try_for_each(|encoded| {
+                changes::read_all(encoded?).map(&mut *each).map_err(|what| store::damaged(range, what))
+            })
+            // A reader's failure also makes the next request reopen the store.
             .map_err(|fault| self.record_fault(&mut self.state(), fault))?;
         Ok(copy)
     }
@@ -287,22 +292,22 @@ impl Embedded {
 fn create_files(directory: &Path) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     for file in [Embedded::FILE, Embedded::PAD, Embedded::ANNEX] {
-        Beside::open(&directory.join(file))?;
+        SideFile::open(&directory.join(file))?;
     }
     File::open(directory)?.sync_all()
 }
 
 fn open_files(directory: &Path) -> Result<Files, DatabaseError> {
     let store = Database::builder().set_cache_size(CACHE_BYTES).create(directory.join(Embedded::FILE))?;
-    let pad = Beside::open_direct(&directory.join(Embedded::PAD))?;
-    let annex = Beside::open(&directory.join(Embedded::ANNEX))?;
-    Ok(Files { store, pad: Some(Box::new(pad)), annex: Arc::new(annex) })
+    let wal = SideFile::open_direct(&directory.join(Embedded::PAD))?;
+    let annex = SideFile::open(&directory.join(Embedded::ANNEX))?;
+    Ok(Files { store, wal: Some(Box::new(wal)), annex: Arc::new(annex) })
 }
 
 fn open_overlays(directory: &Path) -> Result<Files, DatabaseError> {
-    let overlay = |file| Beside::open_read_only(&directory.join(file)).and_then(Overlay::new);
+    let overlay = |file| SideFile::open_read_only(&directory.join(file)).and_then(Overlay::new);
     let store = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(overlay(Embedded::FILE)?)?;
-    Ok(Files { store, pad: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
+    Ok(Files { store, wal: Some(Box::new(overlay(Embedded::PAD)?)), annex: Arc::new(overlay(Embedded::ANNEX)?) })
 }
 
 impl Archive for Embedded {
@@ -318,16 +323,16 @@ impl Archive for Embedded {
 
     fn ranges(&self) -> Result<BTreeMap<RangeId, Archived>, ArchiveError> {
         self.readable(|opened| {
-            Ok(opened.ranges().iter().filter_map(|(range, held)| Some((range, held.copy?))).collect())
+            Ok(opened.ranges().iter().filter_map(|(range, stored)| Some((range, stored.copy?))).collect())
         })
     }
 
     fn read(&self, range: RangeId, each: &mut dyn FnMut(Vec<Change>)) -> Result<Archived, ArchiveError> {
-        let (held, reading) = self.readable(|opened| {
-            let held = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
-            Ok((held.clone(), opened.reading()?))
+        let (stored, snapshot) = self.readable(|opened| {
+            let stored = opened.ranges().get(range).ok_or(Fault::Refused(ArchiveError::Missing(range)))?;
+            Ok((stored.clone(), opened.snapshot()?))
         })?;
-        self.read_held(range, &held, &reading, each)
+        self.read_range(range, &stored, &snapshot, each)
     }
 
     fn fence(&self, range: RangeId, epoch: Epoch) -> Result<(), ArchiveError> {
@@ -360,7 +365,7 @@ impl Archive for Embedded {
         let mut damaged = Vec::new();
         for range in ranges {
             match self.read(range, &mut |_| ()) {
-                // Not held, or not any more.
+                // A range may have been dropped since it was listed.
                 Ok(_) | Err(ArchiveError::Missing(_)) => {}
                 Err(ArchiveError::Damaged { what, .. }) => damaged.push((range, what)),
                 Err(error) => return Err(error),
@@ -371,7 +376,7 @@ impl Archive for Embedded {
 
     fn volume(&self) -> Volume {
         let length = |file| self.metadata(file).map_or(0, |file| file.len());
-        let unfolded = self.with(|opened| Ok(opened.unfolded()));
+        let unfolded = self.with(|opened| Ok(opened.uncompacted_bytes()));
         Volume { stored: Self::FILES.into_iter().map(length).sum(), unfolded: unfolded.unwrap_or_default() }
     }
 }

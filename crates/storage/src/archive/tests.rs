@@ -1,22 +1,22 @@
-//! What every archive does, told against the trait and run with each back end.
+//! Tests of the [`Archive`] contract, run against every backend.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use keyval_messages::chain::{RecordKind, Value};
+use keyval_messages::changes::Changes;
+use keyval_types::{Generation, Sequence, Stamp};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use keyval_messages::chain::{RecordKind, Value};
-use keyval_messages::changes::Changes;
-use keyval_types::{Generation, Sequence, Stamp};
 
 pub type Content = memory::Records;
 
 pub const A: RangeId = RangeId(0);
 pub const B: RangeId = RangeId(1023);
 
-/// A copy whose last write is this one of this epoch.
+/// The metadata of a copy whose last write has this epoch and sequence number.
 pub fn copy(epoch: u64, sequence: u64) -> Archived {
     let epoch = Epoch(epoch);
     Archived { epoch, generation: Generation(3), applied: Stamp { epoch, sequence: Sequence(sequence) }, whole: true }
@@ -37,7 +37,7 @@ fn gone(range: RangeId) -> Record {
     Record { range, copy: None, changes: Changes::default() }
 }
 
-/// What a copy holds, read as a node does that starts.
+/// Loads a copy as a starting node does.
 pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(Archived, Content), ArchiveError> {
     let mut content = Content::new();
     let copy = archive.read(range, &mut |changes| {
@@ -47,7 +47,7 @@ pub fn read(archive: &dyn Archive, range: RangeId) -> Result<(Archived, Content)
 }
 
 fn keys(archive: &dyn Archive, range: RangeId) -> Vec<String> {
-    let (_, content) = read(archive, range).expect("held and whole");
+    let (_, content) = read(archive, range).expect("the copy is present and intact");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let end = |value: &Value| value.expires_ms.map_or(String::new(), |end| format!(" until {end}"));
     content
@@ -66,7 +66,7 @@ fn with_each(claim: impl Fn(&dyn Archive)) {
 }
 
 #[test]
-fn a_copy_is_what_its_changes_made_of_it() {
+fn a_copy_reflects_its_changes() {
     with_each(|archive| {
         let until = |end| Change::Expire(Bytes::from_static(b"b"), end);
         archive
@@ -75,7 +75,7 @@ fn a_copy_is_what_its_changes_made_of_it() {
         archive.append(&[record(A, copy(1, 3), &[put("a", "2"), until(Some(50)), put("c", "")])]).unwrap();
         assert_eq!(keys(archive, A), ["a=2", "b=1 until 50", "c="]);
         archive.append(&[record(A, copy(1, 5), &[until(None), Change::Delete(Bytes::from_static(b"a"))])]).unwrap();
-        // An end for a key that is not there, or not any more, is nothing.
+        // Setting the expiry of a missing or deleted key has no effect.
         archive.append(&[record(A, copy(1, 6), &[Change::Expire(Bytes::from_static(b"a"), Some(1))])]).unwrap();
         assert_eq!(keys(archive, A), ["b=1", "c="]);
         archive.append(&[record(A, copy(1, 8), &[put("d", "1"), Change::Clear, put("e", "1")])]).unwrap();
@@ -87,7 +87,7 @@ fn a_copy_is_what_its_changes_made_of_it() {
 }
 
 #[test]
-fn what_is_gone_leaves_nothing_but_its_fence() {
+fn a_dropped_copy_leaves_only_its_fence() {
     with_each(|archive| {
         archive.append(&[record(A, copy(4, 1), &[put("a", "1")]), record(B, copy(1, 1), &[])]).unwrap();
         archive.append(&[gone(A)]).unwrap();
@@ -97,7 +97,7 @@ fn what_is_gone_leaves_nothing_but_its_fence() {
         assert_eq!(archive.append(&[record(A, copy(3, 9), &[])]), Err(late));
         archive.append(&[record(A, copy(4, 2), &[put("b", "1")])]).unwrap();
         assert_eq!(keys(archive, A), ["b=1"]);
-        // Twice in one append, and in their order.
+        // Records of one range within an append apply in order.
         archive.append(&[gone(A), record(A, copy(5, 1), &[put("c", "1")]), gone(B)]).unwrap();
         assert_eq!(keys(archive, A), ["c=1"]);
         assert_eq!(archive.ranges(), Ok([(A, copy(5, 1))].into()));
@@ -105,7 +105,7 @@ fn what_is_gone_leaves_nothing_but_its_fence() {
 }
 
 #[test]
-fn who_was_fenced_writes_nothing_at_all() {
+fn an_append_with_a_fenced_record_writes_nothing() {
     with_each(|archive| {
         archive.append(&[record(A, copy(2, 1), &[put("a", "1")])]).unwrap();
         archive.fence(A, Epoch(5)).unwrap();
@@ -115,7 +115,7 @@ fn who_was_fenced_writes_nothing_at_all() {
         assert_eq!(archive.append(&[record(B, copy(2, 1), &[]), record(A, copy(4, 2), &[])]), Err(late));
         assert_eq!(archive.ranges(), Ok([(A, copy(2, 1))].into()));
         assert_eq!(keys(archive, A), ["a=1"]);
-        // Epochs never fall, within an append neither.
+        // Epochs must not decrease, even within one append.
         let late = ArchiveError::Fenced { range: A, fence: Epoch(6), epoch: Epoch(5) };
         assert_eq!(archive.append(&[record(A, copy(6, 2), &[]), record(A, copy(5, 2), &[])]), Err(late));
         archive.append(&[record(A, copy(5, 2), &[put("a", "2")])]).unwrap();
@@ -124,7 +124,7 @@ fn who_was_fenced_writes_nothing_at_all() {
 }
 
 #[test]
-fn half_a_copy_stays_half_a_copy() {
+fn a_partial_copy_stays_partial() {
     with_each(|archive| {
         let half = Archived { whole: false, ..copy(1, 4) };
         archive.append(&[record(A, half, &[put("a", "1")])]).unwrap();
@@ -136,7 +136,7 @@ fn half_a_copy_stays_half_a_copy() {
 }
 
 #[test]
-fn saving_space_changes_nothing_and_brings_no_deleted_key_back() {
+fn compaction_preserves_contents_and_deletions() {
     with_each(|archive| {
         let long = "v".repeat(50_000);
         for sequence in 1..=40 {
@@ -152,7 +152,7 @@ fn saving_space_changes_nothing_and_brings_no_deleted_key_back() {
 }
 
 #[test]
-fn nothing_is_nothing() {
+fn an_empty_archive_has_no_copies() {
     with_each(|archive| {
         archive.append(&[]).unwrap();
         archive.append(&[gone(A)]).unwrap();

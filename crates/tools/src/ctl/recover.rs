@@ -1,23 +1,23 @@
-//! `keyval ctl recover`: the way out when most voters are lost for good, with their data directories: what those who are left know of the
-//! mesh, and one of them that goes on with it.
+//! `keyval ctl recover`: restores a commander after most voters and their data directories are permanently lost. It lists the
+//! survivors' dictionary versions, and has one survivor take over with its version.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
-use super::{LOOK, PATIENCE};
 use keyval_client::{Client, ClientError};
 use keyval_messages::status::{NodeStatus, Nodes, OrderDone, Status};
 use keyval_os::output::table;
+use serde::Serialize;
 
-/// How long a node may take to say how it is.
-const ANSWER: Duration = Duration::from_secs(3);
+use super::{ORDER_TIMEOUT, POLL_INTERVAL};
 
-/// Between two orders to take over.
-const AGAIN: Duration = Duration::from_secs(1);
+/// How long a node may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node of the roster, and what it knows.
+/// The pause before the order to take over is repeated.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A node of the roster, and the state that it reports.
 #[derive(Debug, Serialize)]
 pub(super) struct Survivor {
     name: String,
@@ -26,9 +26,9 @@ pub(super) struct Survivor {
     /// Its dictionary's version, and the newest term it knows.
     version: Option<u64>,
     term: Option<u64>,
-    /// Whom it takes for the commander.
+    /// The node that it believes to be the commander.
     commander: Option<String>,
-    /// Why nothing is known of it: it is taken for lost.
+    /// Why the node did not reply. Such a node is considered lost.
     silent: Option<String>,
 }
 
@@ -51,13 +51,13 @@ impl Survivor {
     }
 }
 
-/// Asks all whom a node knows, at the same time.
+/// Queries all nodes in one node's roster, in parallel.
 ///
 /// # Errors
-/// When that node does not tell its roster.
+/// When the roster cannot be fetched.
 pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Survivor>, ClientError> {
     let roster: Nodes = client.json(&["MESH", "NODES"])?;
-    let ask = |door: &str| Client::connect(door, password, ANSWER)?.json::<Status>(&["MESH", "STATUS"]);
+    let ask = |address: &str| Client::connect(address, password, STATUS_TIMEOUT)?.json::<Status>(&["MESH", "STATUS"]);
     Ok(thread::scope(|scope| {
         let asked: Vec<_> = roster.nodes.iter().map(|node| (node, scope.spawn(move || ask(&node.client)))).collect();
         let heard = asked.into_iter().map(|(node, answer)| (node, answer.join().expect("asking does not panic")));
@@ -65,11 +65,11 @@ pub(super) fn list(client: &mut Client, password: Option<&str>) -> Result<Vec<Su
     }))
 }
 
-/// Has a node that knows this version go on with it, and takes all who are silent off the roster.
+/// Has a node with this dictionary version take over, and drops the nodes that do not reply from the roster.
 ///
 /// # Errors
-/// When nobody knows that version, or somebody a newer one, when somebody commands, or when the node does not take over.
-pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&str>) -> Result<OrderDone, ClientError> {
+/// When no node has that version, a node has a newer one, a commander exists, or the node does not take over.
+pub(super) fn take_over(version: u64, client: &mut Client, password: Option<&str>) -> Result<OrderDone, ClientError> {
     let survivors = list(client, password)?;
     let refused = |why: String| Err(ClientError::Refused(why));
     if let Some(one) = survivors.iter().find(|one| one.commander.is_some()) {
@@ -87,23 +87,23 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
         let newest = chosen.version.unwrap_or_default();
         return refused(format!("the newest surviving version is {newest}, on {}", chosen.name));
     }
-    let mut door = Client::connect(&chosen.client, password, PATIENCE)?;
-    let (mut done, begun) = (OrderDone { lines: Vec::new() }, Instant::now());
+    let mut door = Client::connect(&chosen.client, password, ORDER_TIMEOUT)?;
+    let (mut done, started) = (OrderDone { lines: Vec::new() }, Instant::now());
     while door.json::<Status>(&["MESH", "STATUS"])?.commander.is_none_or(|commander| commander.id != chosen.id) {
-        if begun.elapsed() > PATIENCE {
+        if started.elapsed() > ORDER_TIMEOUT {
             return refused(format!(
                 "{} has not taken over; run `keyval ctl watch --once` on that node to see why",
                 chosen.name
             ));
         }
-        // Said again: it does so only once nobody has commanded for a while.
+        // The order is repeated, because the node obeys only after there has been no commander for a while.
         match door.json(&["MESH", "TAKEOVER", &version.to_string()]) {
             Ok(said) => done = said,
-            // Its version is another once it has taken over, a moment before it commands.
+            // Taking over changes the node's version shortly before it becomes the commander.
             Err(ClientError::Refused(_)) if !done.lines.is_empty() => {}
             Err(error) => return Err(error),
         }
-        thread::sleep(AGAIN); // not a guess: between two tries
+        thread::sleep(RETRY_PAUSE); // not a guess: between two tries
     }
     for lost in survivors.iter().filter(|one| one.silent.is_some()) {
         done.lines.extend(drop_lost(&mut door, lost)?);
@@ -111,19 +111,19 @@ pub(super) fn go_on_with(version: u64, client: &mut Client, password: Option<&st
     Ok(done)
 }
 
-/// The new commander first has to miss a node itself.
+/// Drops a lost node, retrying until the new commander has itself noticed that the node is down.
 fn drop_lost(commander: &mut Client, lost: &Survivor) -> Result<Vec<String>, ClientError> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match commander.json::<OrderDone>(&["MESH", "DROP", &lost.id]) {
             Ok(done) => return Ok(done.lines),
-            Err(ClientError::Refused(_)) if begun.elapsed() < PATIENCE => thread::sleep(LOOK), // not a guess: between two tries
+            Err(ClientError::Refused(_)) if started.elapsed() < ORDER_TIMEOUT => thread::sleep(POLL_INTERVAL), // not a guess: between two tries
             Err(error) => return Err(error),
         }
     }
 }
 
-/// For people.
+/// Formats the survivors for a terminal.
 pub(super) fn render(survivors: &[Survivor]) -> String {
     let mut rows = vec![["node", "version", "term", ""].map(str::to_owned).to_vec()];
     let number = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());

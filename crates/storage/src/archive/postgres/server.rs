@@ -1,4 +1,4 @@
-//! A PostgreSQL server for tests, of the machine's own packages, in a directory of its own.
+//! Runs the locally installed PostgreSQL in a temporary directory, for tests.
 
 #![allow(dead_code, reason = "the unit tests and the process tests each use a part")]
 
@@ -17,14 +17,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// If this variable is set, tests fail without PostgreSQL instead of being skipped.
-const NEEDED: &str = "KEYVAL_POSTGRES";
+const REQUIRED_VARIABLE: &str = "KEYVAL_POSTGRES";
 
 const HOST: &str = "127.0.0.1";
 
-/// How long it may take to start.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long the server may take to start.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A server that ends with its owner.
+/// A server that is stopped on drop.
 pub struct Server {
     directory: TempDir,
     programs: PathBuf,
@@ -35,7 +35,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// None where PostgreSQL is not installed.
+    /// Starts a server. `None` if PostgreSQL is not installed.
     pub fn start() -> Option<Self> {
         let Some(programs) = programs() else {
             skip("postgresql");
@@ -44,7 +44,7 @@ impl Server {
         let directory = tempfile::tempdir().expect("a directory");
         let user = number("postgres", "-u").zip(number("postgres", "-g")).filter(|_| number("", "-u") == Some(0));
         if let Some((id, group)) = user {
-            chown(directory.path(), Some(id), Some(group)).expect("root may");
+            chown(directory.path(), Some(id), Some(group)).expect("root can change the owner");
         }
         let mut server = Self { directory, programs, user, port: free_port(), process: None };
         let made = server
@@ -66,17 +66,17 @@ impl Server {
         format!("{HOST}:{}/postgres", self.port)
     }
 
-    /// Where it is.
+    /// The connection URL.
     pub fn url(&self) -> String {
         format!("postgres://keyval@{}", self.place())
     }
 
-    /// The same, for who wants to be sure of it.
+    /// A connection URL that requires TLS.
     pub fn encrypted_url(&self) -> String {
         format!("{}?sslmode=require", self.url())
     }
 
-    /// What says that it is itself: nobody trusts it who is not told to.
+    /// The server's self-signed certificate, which clients must be told to trust.
     pub fn certificate(&self) -> PathBuf {
         self.directory.path().join("data/server.crt")
     }
@@ -127,7 +127,7 @@ impl Server {
         fs::write(&path, text).expect("a writable directory");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("an own file");
         if let Some((id, group)) = self.user {
-            chown(&path, Some(id), Some(group)).expect("root may");
+            chown(&path, Some(id), Some(group)).expect("root can change the owner");
         }
         path
     }
@@ -173,15 +173,15 @@ impl Server {
         self.go_on();
     }
 
-    /// Ends it at once, as a power cut would.
+    /// Stops the server immediately, as a power loss would.
     pub fn stop(&mut self) {
         let Some(mut process) = self.process.take() else { return };
-        // It ends its own processes when it is told to, and not when it is killed.
+        // Use a signal that PostgreSQL handles: SIGKILL would leave its child processes running.
         let _ = kill_process(Pid::from_child(&process), Signal::QUIT);
-        process.wait().expect("it is ours");
+        process.wait().expect("the process is our child");
     }
 
-    /// Starts it again, with what it has.
+    /// Starts the stopped server on its existing data.
     pub fn go_on(&mut self) {
         let log = fs::File::create(self.directory.path().with_extension("log")).expect("room for a log");
         let port = self.port.to_string();
@@ -217,7 +217,7 @@ impl Drop for Server {
     }
 }
 
-/// A PgBouncer that ends with its owner.
+/// A PgBouncer that is stopped on drop.
 pub struct Bouncer {
     process: Child,
     pub url: String,
@@ -234,7 +234,7 @@ impl Drop for Bouncer {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
+        assert!(start.elapsed() < START_TIMEOUT, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(20)); // not a guess: the polling interval
     }
 }
@@ -250,13 +250,13 @@ pub fn free_port() -> u16 {
 }
 
 fn skip(package: &str) {
-    let is_needed = env::var_os(NEEDED).is_some() || env::var("CI").is_ok_and(|value| value == "true");
-    assert!(!is_needed, "{package} is not installed, but CI or {NEEDED} requires it");
+    let is_needed = env::var_os(REQUIRED_VARIABLE).is_some() || env::var("CI").is_ok_and(|value| value == "true");
+    assert!(!is_needed, "{package} is not installed, but CI or {REQUIRED_VARIABLE} requires it");
     // Unlike `eprintln!`, this is not captured by the test harness.
     let _ = writeln!(io::stderr(), "skipped: needs {package} (apt-get install {package})");
 }
 
-/// Where Debian's packages put what a server needs, the newest version first; or where the path has it.
+/// The directory of the server's programs: that of the newest Debian package, or else one on `PATH`.
 fn programs() -> Option<PathBuf> {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let mut places: Vec<PathBuf> = versions.map(|version| version.path().join("bin")).collect();
@@ -266,7 +266,7 @@ fn programs() -> Option<PathBuf> {
     places.into_iter().find(is_whole)
 }
 
-/// The number of a user, or of whoever runs this.
+/// Looks up a numeric id of the given user, or of the current one.
 fn number(user: &str, which: &str) -> Option<u32> {
     let arguments = [which, user];
     let told = Command::new("id").args(arguments.iter().filter(|it| !it.is_empty())).output().ok()?;

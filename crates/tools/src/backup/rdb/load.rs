@@ -9,7 +9,9 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use keyval_engine::rdb::{self, Value};
+use keyval_os::clock::wall_ms;
 use keyval_rdb_file::{Key, ReadError, Reader, Record, Unsupported};
+use keyval_types::{Database, Slot};
 use serde::Serialize;
 
 use super::convert::from_rdb;
@@ -18,8 +20,6 @@ use crate::backup::scalars::Blob;
 use crate::backup::spool::Spool;
 use crate::backup::writing::{Payload, Writer};
 use crate::backup::{Failure, value};
-use keyval_os::clock::wall_ms;
-use keyval_types::{Database, Slot};
 
 /// A larger collection is written in several commands, so that it does not hold up other clients.
 pub const MAX_PAYLOAD_BYTES: usize = 2 << 20;
@@ -44,9 +44,9 @@ pub struct LoadOptions<'a> {
     pub skip_unsupported: bool,
 }
 
-/// Receives the news of a load.
+/// Receives progress reports and notices during a load.
 pub trait Observer {
-    /// So many bytes are read, and so many keys written.
+    /// Reports the bytes read and the keys written so far.
     fn progress(&mut self, offset: u64, keys: u64);
     /// Something that the user should know, such as a key that is left out.
     fn notice(&mut self, message: &str);
@@ -61,7 +61,7 @@ pub trait Observer {
 pub struct Counts {
     /// Keys that were written.
     pub keys: u64,
-    /// The same by the name of their type.
+    /// The written keys, counted by type name.
     pub types: BTreeMap<&'static str, u64>,
     pub libraries: u64,
     pub expired: u64,
