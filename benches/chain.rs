@@ -1,4 +1,4 @@
-//! What a step of a chain costs: a batch for a range that its head holds alone, from commands to outcomes.
+//! Benchmarks one step of the store: a batch of commands for ranges with a single replica, from requests to outcomes.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -19,15 +19,15 @@ use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, RangeId, Term};
 
 const RANGES: u16 = 16;
 
-/// Commands of a batch.
+/// Commands per batch.
 const BATCH: u32 = 16;
 
-/// Keys that are there.
+/// The number of preloaded keys.
 const KEYS: u32 = 10_000;
 
 const ME: NodeId = NodeId(1);
 
-/// A store that heads all ranges of a mesh of one, and holds its lease for long.
+/// A store that heads all ranges of a one-node mesh, with a lease that outlasts the benchmark.
 fn head(now: Now) -> Store {
     let incarnation = Incarnation(1);
     let config = Config { me: ME, incarnation, worker: 0, workers: 1, park: Duration::from_millis(1_500) };
@@ -68,7 +68,7 @@ fn request(write: bool, number: u32) -> Request {
 fn chain(criterion: &mut Criterion) {
     let now = Now { instant: Instant(1_000_000_000), wall_ms: 1_700_000_000_000 };
     let mut store = head(now);
-    // Past the time in which an earlier head might still be believed.
+    // Skip the period in which a previous head's lease could still be valid.
     let now = Now { instant: now.instant + Duration::from_secs(10), ..now };
     let mut effects: Vec<Effect> = Vec::new();
     store.step(now, Input::Timer, &mut effects);
@@ -76,7 +76,7 @@ fn chain(criterion: &mut Criterion) {
     effects.clear();
     store.step(now, Input::Batch { ticket: 0, from: ME, requests }, &mut effects);
     let held = (0..RANGES).map(|range| store.keys(RangeId(range))).sum::<usize>();
-    assert_eq!(held, KEYS as usize, "all was written: {:?}", effects.first());
+    assert_eq!(held, KEYS as usize, "all keys were written: {:?}", effects.first());
 
     let mut group = criterion.benchmark_group("chain");
     group.throughput(Throughput::Elements(u64::from(BATCH)));

@@ -1,4 +1,4 @@
-//! What a command costs as bytes: parsing a batch as a session does, and encoding its replies.
+//! Benchmarks RESP: parsing a batch of commands as a session does, and encoding replies.
 
 use std::hint::black_box;
 
@@ -7,7 +7,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use keyval_engine::resp::{Limits, Parser, Protocol, encode};
 use keyval_messages::client::Reply;
 
-/// Commands of a batch.
+/// Commands per batch.
 const BATCH: usize = 64;
 
 fn parse(criterion: &mut Criterion) {

@@ -1,4 +1,4 @@
-//! What a drone's memory costs: a key that is read, one that is overwritten, and one that is new.
+//! Benchmarks the keyspace: reading, overwriting and inserting keys.
 
 use std::hint::black_box;
 
@@ -20,7 +20,7 @@ fn put(number: u32) -> Change {
 fn keyspace(criterion: &mut Criterion) {
     let mut keyspace = Keyspace::new();
     (0..KEYS).for_each(|number| keyspace.apply(&put(number)));
-    // Far enough apart that the processor has forgotten the one before.
+    // A large stride, so that consecutive keys are not in the CPU cache.
     let mut number = 0;
     let mut next = move || {
         number = (number + 7_919) % KEYS;

@@ -1,4 +1,4 @@
-//! What a plan costs after a drone was lost: for 200 drones with 1,024 ranges, and for 1,000 with 4,096.
+//! Benchmarks planning the placement after a drone is lost: 200 drones with 1,024 ranges, and 1,000 with 4,096.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use keyval_machines::placement::{Drone, PlacementInput, Present, plan};
 use keyval_types::NodeId;
 
-/// As much as `replication.factor` is by default.
+/// The default `replication.factor`.
 const FACTOR: usize = 2;
 
-/// Where everything lies as planned, but for what one drone held.
+/// A fully balanced placement from which one drone was removed.
 fn after_a_loss(drones: u64, ranges: usize) -> PlacementInput {
     let drone = |id| Drone { node: NodeId(id), weight: 100, zone: String::new() };
     let present = vec![Present::default(); ranges];

@@ -1,61 +1,61 @@
-//! Workers choose a leader among themselves, and never have two: cargo run --example leader -- NAME HOST:PORT,HOST:PORT
+//! Leader election with never more than one leader: cargo run --example leader -- NAME HOST:PORT,HOST:PORT
 //!
-//! Who has written its name into a key that ends by itself leads until then, and writes it anew in time. It counts from before it asked, and
-//! stops a tenth earlier than the key ends. So nothing that happens on the way, to its words or to a node, makes two of them lead, as long as
-//! ranges have two copies (`replication.factor`) and the clocks of the nodes are no further apart than that tenth.
+//! A worker takes a lease by writing its name to a key with a TTL, and renews it before it expires. It measures the lease from
+//! before it sent the command, and gives it up a tenth of the TTL early. So no delayed message or failed node can produce two
+//! leaders, provided that ranges have two replicas (`replication.factor`) and the nodes' clocks differ by less than that tenth.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// One that would lead.
+/// A candidate for leadership.
 pub struct Worker {
     name: String,
-    /// Any node will do; when one does not answer the next is asked.
-    doors: Vec<String>,
+    /// The client ports of the nodes. Any node will do, and the next is tried when one fails.
+    addresses: Vec<String>,
     connection: Option<BufReader<TcpStream>>,
     term: Duration,
     until: Option<Instant>,
 }
 
 impl Worker {
-    /// With a name that no other has. A term is for how long one that has died is missed.
-    pub fn new(name: &str, doors: Vec<String>, term: Duration) -> Self {
-        Self { name: name.to_owned(), doors, connection: None, term, until: None }
+    /// `name` must be unique. `term` is the lease's TTL, which bounds the time without a leader after one dies.
+    pub fn new(name: &str, addresses: Vec<String>, term: Duration) -> Self {
+        Self { name: name.to_owned(), addresses, connection: None, term, until: None }
     }
 
-    /// Whether this worker leads at this instant. To be asked before each thing that only a leader may do.
+    /// Whether this worker is the leader now. Check this before each action that only a leader may take.
     pub fn leads(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Asks to lead, or to lead on. Until when that holds, if it was granted.
+    /// Tries to acquire or renew the lease. Returns when it ends, if it was granted.
     pub fn stand(&mut self) -> Option<Instant> {
-        let (asked, name, term) = (Instant::now(), self.name.clone(), self.term.as_millis());
-        let goes_on = self.ask(&format!("SET leader {name} IFEQ {name} PX {term}"));
-        // Without an answer nobody knows whether it was granted: then it was not.
-        let granted = goes_on.and_then(|yes| Ok(yes || self.ask(&format!("SET leader {name} NX PX {term}"))?));
-        let until = granted.unwrap_or(false).then(|| asked + self.term * 9 / 10);
+        let (sent_at, name, term) = (Instant::now(), self.name.clone(), self.term.as_millis());
+        let renewed = self.try_set(&format!("SET leader {name} IFEQ {name} PX {term}"));
+        // Without a reply the outcome is unknown, so assume that the lease was not granted.
+        let granted = renewed.and_then(|yes| Ok(yes || self.try_set(&format!("SET leader {name} NX PX {term}"))?));
+        let until = granted.unwrap_or(false).then(|| sent_at + self.term * 9 / 10);
         self.until = until.or(self.until);
         until
     }
 
-    /// Whether a command was carried out.
-    fn ask(&mut self, command: &str) -> io::Result<bool> {
-        let answer = self.answer(command);
+    /// Sends a conditional `SET`, and returns whether it took effect. After an error, the next call uses another node.
+    fn try_set(&mut self, command: &str) -> io::Result<bool> {
+        let answer = self.send(command);
         if answer.is_err() {
             self.connection = None;
-            self.doors.rotate_left(1);
+            self.addresses.rotate_left(1);
         }
         answer
     }
 
-    fn answer(&mut self, command: &str) -> io::Result<bool> {
+    fn send(&mut self, command: &str) -> io::Result<bool> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
             none => {
-                let stream = TcpStream::connect(&self.doors[0])?;
+                let stream = TcpStream::connect(&self.addresses[0])?;
                 stream.set_read_timeout(Some(self.term / 3))?;
                 none.insert(BufReader::new(stream))
             }
@@ -72,9 +72,9 @@ impl Worker {
 }
 
 fn main() -> io::Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let [name, doors] = words.as_slice() else { return Err(io::Error::other("NAME HOST:PORT,HOST:PORT")) };
-    let mut worker = Worker::new(name, doors.split(',').map(str::to_owned).collect(), Duration::from_secs(3));
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [name, addresses] = arguments.as_slice() else { return Err(io::Error::other("NAME HOST:PORT,HOST:PORT")) };
+    let mut worker = Worker::new(name, addresses.split(',').map(str::to_owned).collect(), Duration::from_secs(3));
     loop {
         worker.stand();
         writeln!(io::stdout(), "{name} {}", if worker.leads() { "leads" } else { "follows" })?;

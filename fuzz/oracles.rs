@@ -1,9 +1,9 @@
-//! What must hold for whatever bytes come from outside. Each function takes bytes and panics where a claim does not hold.
+//! The properties that must hold for any external input. Each function takes arbitrary bytes and panics if its property fails.
 //!
-//! `make fuzz` looks for such bytes for a while; `cargo test --test regress` plays some at random, and all that were ever found
-//! (tests/regress, a folder for each function).
+//! `make fuzz` searches for failing inputs. `cargo test --test regress` runs some random inputs, and every failing input ever
+//! found (tests/regress has a folder per function).
 
-// Each target is a program of its own and uses one of these.
+// Each fuzz target is a separate binary that uses only one of these functions.
 #![allow(dead_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use keyval_storage::journal::{FILE, Journal, JournalError};
 use keyval_types::{Epoch, Generation, Instant, NodeId, Now, RangeId, Sequence, Stamp, Term};
 use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
-/// Clients' bytes give the same commands and the same error in whatever pieces they come, and never more than was sent.
+/// Parsing gives the same commands and error however the input is split, and never yields more bytes than were sent.
 pub fn resp_commands(data: &[u8]) {
     let Some((step, input)) = data.split_first() else { return };
     for limits in [Limits::CLIENT, Limits::STRANGER] {
@@ -57,15 +57,15 @@ fn read_commands(limits: Limits, input: &[u8], step: usize) -> (Vec<Vec<Bytes>>,
     (commands, None)
 }
 
-/// A reply that can be read can be written, and is read as the same again; the end of the input is no reply.
+/// A decoded reply survives a round trip through the encoder, and a truncated reply is never taken for a complete one.
 pub fn resp_replies(data: &[u8]) {
     let mut input = BytesMut::from(data);
     let Ok(Some(reply)) = decode(&mut input) else { return };
     let used = data.len() - input.len();
     assert!(used > 0 && used <= data.len());
-    assert!(!matches!(decode(&mut BytesMut::from(&data[..used - 1])), Ok(Some(_))), "a part is taken for the whole");
+    assert!(!matches!(decode(&mut BytesMut::from(&data[..used - 1])), Ok(Some(_))), "a truncated reply was decoded");
     let written = written(&reply);
-    let again = decode(&mut written.clone()).expect("what was written is a reply").expect("a whole one");
+    let again = decode(&mut written.clone()).expect("an encoded reply is valid").expect("an encoded reply is complete");
     assert_eq!(self::written(&again), written);
 }
 
@@ -75,15 +75,15 @@ fn written(reply: &Reply) -> BytesMut {
     output
 }
 
-/// What peers send is refused or understood, never more than that; and what is understood is said again in the same way.
+/// Peer input is rejected or decoded without a panic, and a decoded message survives a round trip through the encoder.
 pub fn peer_frames(data: &[u8]) {
     let Some((kind, input)) = data.split_first() else { return };
     let lane = [Lane::Control, Lane::Data, Lane::Bulk][usize::from(*kind) % 3];
-    // As a message by itself, and as what comes out of a connection.
-    said_again(input, lane);
+    // Try the input both as a single message and as a stream of frames.
+    check_round_trip(input, lane);
     let mut buffer = BytesMut::from(input);
     while let Ok(Some(frame)) = Frames::of(lane).next(&mut buffer) {
-        said_again(&frame, lane);
+        check_round_trip(&frame, lane);
     }
     let mut buffer = BytesMut::from(input);
     while let Ok(Some(frame)) = Frames::new(HANDSHAKE_LIMIT).next(&mut buffer) {
@@ -94,12 +94,12 @@ pub fn peer_frames(data: &[u8]) {
     }
 }
 
-fn said_again(bytes: &[u8], lane: Lane) {
+fn check_round_trip(bytes: &[u8], lane: Lane) {
     let Ok(message) = frame::message(&Bytes::copy_from_slice(bytes), lane) else { return };
     let mut buffer = BytesMut::new();
-    frame::push_message(&message, &mut buffer).expect("what came in a frame fits into one");
+    frame::push_message(&message, &mut buffer).expect("a decoded message fits into a frame");
     let frame = Frames::of(lane).next(&mut buffer).expect("well formed").expect("whole");
-    let again = frame::message(&frame, lane).expect("what was said is understood");
+    let again = frame::message(&frame, lane).expect("an encoded message decodes");
     assert_eq!(again, message);
 }
 
@@ -107,7 +107,7 @@ fn said_again(bytes: &[u8], lane: Lane) {
 pub fn dump_payloads(data: &[u8]) {
     const MAX_BYTES: usize = 16 << 20;
     let Some((selector, body)) = data.split_first() else { return };
-    // The version matters only in that it tells Redis from Valkey.
+    // The version matters only in that it distinguishes Redis from Valkey.
     let payload = rdb::add_footer(body.to_vec(), if selector % 2 == 0 { 14 } else { 80 });
     let Ok(value) = rdb::decode_payload(&payload, MAX_BYTES) else { return };
     assert_eq!(rdb::decode_payload(&rdb::encode_payload(&value), usize::MAX), Ok(value));
@@ -149,7 +149,7 @@ fn rewrite_rdb_key(key: rdb_file::Key, value: rdb::Value) {
     assert_eq!(reader.next_record().expect("the file is valid"), None);
 }
 
-/// Commands do to a keyspace what they do to a plain map.
+/// String commands behave the same on a keyspace as on a plain map.
 pub fn commands_model(data: &[u8]) {
     let (mut keyspace, mut model): (Keyspace, BTreeMap<u8, Vec<u8>>) = (Keyspace::new(), BTreeMap::new());
     let now = Now { instant: Instant(1), wall_ms: 1_700_000_000_000 };
@@ -177,21 +177,20 @@ pub fn commands_model(data: &[u8]) {
             7 => (vec!["STRLEN", &name], Reply::Integer(model.get(&key).map_or(0, Vec::len) as i64)),
             _ => (vec!["GETDEL", &name], model.remove(&key).map_or(Reply::Null, Reply::bulk)),
         };
-        let asked: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-        let executed = execute(&mut keyspace, now, &asked);
+        let arguments: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        let executed = execute(&mut keyspace, now, &arguments);
         executed.changes.iter().for_each(|change| keyspace.apply(change));
         assert_eq!(executed.reply, expected, "{words:?}");
         assert_eq!(keyspace.len(), model.len(), "{words:?}");
     }
-    // Whatever came and went on the way, equal contents are equal, and the memory of what is gone is given back.
+    // Equal contents have equal digests and sizes whatever their history, and deleted keys free their memory.
     let mut other = Keyspace::new();
     for (key, value) in &model {
         let words = [&b"SET"[..], format!("k{key}").as_bytes(), value].map(Bytes::copy_from_slice);
         execute(&mut other, now, &words).changes.iter().for_each(|change| other.apply(change));
     }
     assert_eq!((keyspace.digest(), keyspace.data_bytes()), (other.digest(), other.data_bytes()));
-    // Pages grow and shrink in steps, and a list that was used keeps a place or two, so how much is allocated depends a little on what
-    // was there before.
+    // Pages grow and shrink in steps, and an emptied list keeps a slot or two, so the allocated size depends a little on history.
     let (left, fresh) = (keyspace.bytes(), other.bytes());
     assert!(left <= fresh * 2 + 256, "{left} bytes are allocated, {fresh} would do");
 }
@@ -209,7 +208,7 @@ fn append(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, text: &str) -> Reply {
 
 fn add(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, by: i64) -> Reply {
     let text = model.get(&key).map_or("0", |value| std::str::from_utf8(value).expect("digits"));
-    // As Redis has it: no sign but a minus, no zero before another digit.
+    // As in Redis, a plus sign or a leading zero is not allowed.
     let number = text.parse::<i64>().ok().filter(|number| number.to_string() == text);
     match number.map(|number| number.checked_add(by)) {
         None => keyval_commands::errors::not_an_integer(),
@@ -221,22 +220,21 @@ fn add(model: &mut BTreeMap<u8, Vec<u8>>, key: u8, by: i64) -> Reply {
     }
 }
 
-/// A journal of which any bytes were changed, or that was cut off, is refused by name or gives what was written, never
-/// something else.
+/// A corrupted or truncated journal either fails with a specific error or recovers exactly what was written.
 pub fn journal(data: &[u8]) {
     let (file, expected) = written_journal();
     let directory = tempfile::tempdir().expect("a folder");
-    let bytes = harmed(file, data);
-    std::fs::write(directory.path().join(FILE), &bytes).expect("it can be written");
-    match quietly(|| Journal::open(directory.path()).and_then(|journal| journal.recover())) {
+    let bytes = corrupted(file, data);
+    std::fs::write(directory.path().join(FILE), &bytes).expect("the write succeeds");
+    match without_panic_hook(|| Journal::open(directory.path()).and_then(|journal| journal.recover())) {
         Ok(recovered) => assert!(recovered == *expected || bytes.is_empty(), "another log: {recovered:?}"),
         Err(JournalError::Damaged { .. } | JournalError::Newer { .. }) => {}
         Err(other) => panic!("{other:?}"),
     }
 }
 
-/// A file with up to four bytes changed, or its end cut off.
-fn harmed(file: &[u8], data: &[u8]) -> Vec<u8> {
+/// A copy of the file with up to four corruptions, each a changed byte or a truncation.
+fn corrupted(file: &[u8], data: &[u8]) -> Vec<u8> {
     let mut bytes = file.to_vec();
     for harm in data.chunks_exact(5).take(4) {
         let place = u32::from_le_bytes([harm[0], harm[1], harm[2], harm[3]]) as usize % bytes.len().max(1);
@@ -251,20 +249,20 @@ fn harmed(file: &[u8], data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Whatever befalls the notes beside an archive's store, each copy is refused, or what it was after one of the appends, never something else. (The
-/// store itself is a library's, which ends the process where it does not believe its file.)
+/// After any corruption of the archive's write-ahead log, each range is either rejected or in its state after one of the appends.
+/// The database file is left intact, because its library aborts the process on corruption.
 pub fn archive(data: &[u8]) {
-    let WrittenArchive { store, pad, states } = written_archive();
-    let noted = pad.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    let mut notes = harmed(&pad[..noted], data);
-    if notes.len() == noted {
-        notes.extend_from_slice(&pad[noted..]);
+    let WrittenArchive { store, wal, states } = written_archive();
+    let log_length = wal.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let mut log = corrupted(&wal[..log_length], data);
+    if log.len() == log_length {
+        log.extend_from_slice(&wal[log_length..]);
     }
     let directory = tempfile::tempdir().expect("a folder");
-    std::fs::write(directory.path().join(Embedded::FILE), store).expect("it can be written");
-    std::fs::write(directory.path().join(Embedded::PAD), notes).expect("it can be written");
+    std::fs::write(directory.path().join(Embedded::FILE), store).expect("the write succeeds");
+    std::fs::write(directory.path().join(Embedded::PAD), log).expect("the write succeeds");
     let read = |archive: &Embedded| [RangeId(0), RangeId(1)].map(|range| (range, content(archive, range)));
-    match quietly(|| Embedded::open(directory.path()).map(|archive| read(&archive))) {
+    match without_panic_hook(|| Embedded::open(directory.path()).map(|archive| read(&archive))) {
         Ok(copies) => copies.into_iter().for_each(|(range, copy)| match copy {
             Ok(content) => assert!(states.contains(&(range, content)), "range {range} was never like this"),
             Err(ArchiveError::Damaged { .. } | ArchiveError::Missing(_)) => {}
@@ -277,10 +275,10 @@ pub fn archive(data: &[u8]) {
 
 type Content = BTreeMap<Bytes, Value>;
 
-/// The files of an archive, and what each of its ranges was after each append.
+/// The files of an archive, and the contents of each range after each append.
 struct WrittenArchive {
     store: Vec<u8>,
-    pad: Vec<u8>,
+    wal: Vec<u8>,
     states: Vec<(RangeId, Content)>,
 }
 
@@ -295,12 +293,12 @@ fn apply(content: &mut Content, changes: Vec<Change>) {
         match change {
             Change::Put(key, value) => drop(content.insert(key, value)),
             Change::Delete(key) => drop(content.remove(&key)),
-            other => panic!("nobody wrote {other:?}"),
+            other => panic!("unexpected change: {other:?}"),
         }
     }
 }
 
-/// Some of it is folded, the rest is noted beside.
+/// An archive whose first appends are compacted, while the rest are still in the write-ahead log.
 fn written_archive() -> &'static WrittenArchive {
     static WRITTEN: OnceLock<WrittenArchive> = OnceLock::new();
     WRITTEN.get_or_init(|| {
@@ -323,17 +321,17 @@ fn written_archive() -> &'static WrittenArchive {
                 states.push((range, content));
                 Record { range, copy: Some(copy), changes: changes.into() }
             });
-            archive.append(&records).expect("it can be written");
-            while step < 3 && archive.compact(false).expect("it can be folded") {}
+            archive.append(&records).expect("the write succeeds");
+            while step < 3 && archive.compact(false).expect("compaction succeeds") {}
         }
         drop(archive);
-        let file = |name| std::fs::read(directory.path().join(name)).expect("it is there");
-        WrittenArchive { store: file(Embedded::FILE), pad: file(Embedded::PAD), states }
+        let file = |name| std::fs::read(directory.path().join(name)).expect("the file exists");
+        WrittenArchive { store: file(Embedded::FILE), wal: file(Embedded::PAD), states }
     })
 }
 
-/// What the library below asserts of a file is caught; a fuzzer's hook would end the process before that.
-fn quietly<T>(work: impl FnOnce() -> T) -> T {
+/// Runs `work` without the fuzzer's panic hook, which would abort on panics of the storage library that our code catches.
+fn without_panic_hook<T>(work: impl FnOnce() -> T) -> T {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let done = work();
@@ -354,14 +352,14 @@ fn written_journal() -> &'static (Vec<u8>, Recovered) {
             snapshot: Some(Snapshot { index: 1, term: Term(1), seats, data: vec![7; 100] }),
             entries: (2..=20).map(entry).collect(),
         };
-        journal.write(&[save]).expect("it can be written");
-        let recovered = journal.recover().expect("it can be read");
+        journal.write(&[save]).expect("the write succeeds");
+        let recovered = journal.recover().expect("the journal is readable");
         drop(journal);
-        (std::fs::read(directory.path().join(FILE)).expect("it is there"), recovered)
+        (std::fs::read(directory.path().join(FILE)).expect("the file exists"), recovered)
     })
 }
 
-/// No seed breaks a rule, in however short and small a world.
+/// No seed breaks a rule in a short simulation of a small mesh.
 pub fn worlds(data: &[u8]) {
     let mut seed = [0; 8];
     seed.iter_mut().zip(data).for_each(|(seed, byte)| *seed = *byte);
@@ -372,23 +370,23 @@ pub fn worlds(data: &[u8]) {
     assert_eq!(outcome.violation, None, "seed {}, {nodes:?} nodes, {copies:?} copies", outcome.seed);
 }
 
-/// Any text is refused as a story, or understood; what is understood can be printed, and is then understood as the same.
+/// Any text is rejected or parsed as a scenario, and a parsed scenario survives a round trip through printing.
 pub fn story_text(data: &[u8]) {
-    // A text without a line is a story, but not one that can be told.
-    let Some(lines) = understood(&String::from_utf8_lossy(data)).filter(|lines| !lines.is_empty()) else { return };
+    // A scenario without commands parses, but its printed form would not.
+    let Some(lines) = parse_scenario(&String::from_utf8_lossy(data)).filter(|lines| !lines.is_empty()) else { return };
     let printed: String = lines.iter().map(|line| line.printed.as_str()).collect();
-    assert_eq!(understood(&format!("{printed}---\n")).as_ref(), Some(&lines), "{printed}");
+    assert_eq!(parse_scenario(&format!("{printed}---\n")).as_ref(), Some(&lines), "{printed}");
 }
 
-fn understood(text: &str) -> Option<Vec<Line>> {
-    let mut listener = Listener(Vec::new());
-    goldenscript::generate(&mut listener, text).ok().map(|_| listener.0)
+fn parse_scenario(text: &str) -> Option<Vec<Line>> {
+    let mut recorder = Recorder(Vec::new());
+    goldenscript::generate(&mut recorder, text).ok().map(|_| recorder.0)
 }
 
-/// Hears a story, and does nothing of it.
-struct Listener(Vec<Line>);
+/// Records a scenario's commands without running them.
+struct Recorder(Vec<Line>);
 
-/// A line as who plays it gets it, and as text.
+/// A parsed scenario line, and its printed form.
 #[derive(Debug, PartialEq)]
 struct Line {
     words: (String, Vec<Argument>),
@@ -398,7 +396,7 @@ struct Line {
     printed: String,
 }
 
-impl Runner for Listener {
+impl Runner for Recorder {
     type Command = Command;
 
     fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn std::error::Error>> {
@@ -412,38 +410,38 @@ impl Runner for Listener {
         let printed = format!("{open}{node}{tagged}{mark}{command}{close}\n");
         let words = (command.name.clone(), command.args.clone());
         self.0.push(Line { words, prefix, tags, marks: (silent, fail), printed });
-        // What is said to fail must not succeed.
-        if fail { Err("as it says".into()) } else { Ok(String::new()) }
+        // A command marked as failing must return an error.
+        if fail { Err("expected failure".into()) } else { Ok(String::new()) }
     }
 }
 
-/// Whatever a story says to a mesh, it happens or is refused in words: its teller meets no panic, and waits for no line for long.
+/// Any scenario command runs or is refused with a message. None panics or takes long.
 pub fn stories(data: &[u8]) {
     static WORDS: OnceLock<[Vec<&str>; 2]> = OnceLock::new();
-    let [first, others] = WORDS.get_or_init(words_of_stories);
-    let mut story = ByHand::default();
-    // Most of what can be said needs a mesh. It is said to one or, now and then, before there is any.
+    let [first, others] = WORDS.get_or_init(scenario_vocabulary);
+    let mut scenario = ByHand::default();
+    // Most commands need a mesh, so start one in seven of eight cases.
     if data.first().is_some_and(|byte| byte % 8 > 0) {
-        story.say("mesh nodes=3 copies=2").output.expect("a mesh");
+        scenario.say("mesh nodes=3 copies=2").output.expect("a mesh");
     }
     for line in data.chunks(7).take(6) {
-        let mut said = first[usize::from(line[0]) % first.len()].to_owned();
+        let mut command_line = first[usize::from(line[0]) % first.len()].to_owned();
         for place in line[1..].chunks_exact(2) {
             let word = others[usize::from(u16::from_le_bytes([place[0], place[1]])) % others.len()];
-            // Large numbers are lawful, and take long.
+            // Large numbers are valid but slow, so keep them small.
             let number = word.split_once('=').filter(|(_, value)| value.parse::<u64>().is_ok());
             let word = number.map_or(word.into(), |(key, _)| format!("{key}={}", place[1] % 4));
-            said = format!("{said} {word}");
+            command_line = format!("{command_line} {word}");
         }
-        let _ = story.say(&said);
+        let _ = scenario.say(&command_line);
     }
 }
 
-/// What lines begin with, and every word that `help` knows.
-fn words_of_stories() -> [Vec<&'static str>; 2] {
+/// The command names, and all words, in the scenario language's `help`.
+fn scenario_vocabulary() -> [Vec<&'static str>; 2] {
     let lines = |tables: &[&'static [(&'static str, &'static str)]]| tables.concat().into_iter().map(|(line, _)| line);
     let first = lines(&[help::COMMANDS, help::SHOWS]).flat_map(|line| line.split(", "));
-    // Who tampers with a copy may make a machine believe what is false, which ends it as it should.
+    // `tamper` corrupts a replica, which may rightly fail an assertion.
     let first = first.filter_map(|part| part.split(' ').next()).filter(|word| *word != "tamper");
     let all = lines(&[help::COMMANDS, help::SHOWS, help::CONDITIONS]);
     let all = all.flat_map(|line| line.split([' ', ',', ';', '[', ']', '`']));

@@ -1,4 +1,4 @@
-//! The one binary. What it does is in `keyval::cli`.
+//! The `keyval` binary. The command line is implemented in `keyval::cli`.
 
 /// See docs/decisions/0002-dependencies.md.
 #[global_allocator]

@@ -1,4 +1,4 @@
-//! See oracles.rs.
+//! A fuzz target. The property that it checks is the function of the same name in oracles.rs.
 #![no_main]
 
 #[path = "../oracles.rs"]

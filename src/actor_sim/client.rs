@@ -7,6 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
+use keyval_sim::client::{Client, Habits};
+use keyval_sim::network::{Host, between};
+use keyval_sim::world::Told;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,16 +20,11 @@ use tokio::time::{sleep, timeout};
 use super::history::History;
 use super::network::Network;
 use crate::io::streams::Stream;
-use keyval_engine::resp::{self, Protocol};
-use keyval_messages::client::Reply;
-use keyval_sim::client::{Client, Habits};
-use keyval_sim::network::{Host, between};
-use keyval_sim::world::Told;
 
 const FIRST_CLIENT_HOST: usize = 1_000;
 
 /// Few keys, so that clients contend.
-const HABITS: Habits = Habits {
+const WORKLOAD: Habits = Habits {
     keys: 12,
     writes: 50,
     others: 25,
@@ -45,7 +45,7 @@ pub struct Connection {
 impl Connection {
     pub async fn to(network: &Arc<Network>, name: usize, address: SocketAddr) -> Option<Self> {
         let connecting = network.clone().connect(Host(FIRST_CLIENT_HOST + name), address);
-        let stream = timeout(HABITS.patience, connecting).await.ok()?.ok()?;
+        let stream = timeout(WORKLOAD.patience, connecting).await.ok()?.ok()?;
         Some(Self { stream, input: BytesMut::new() })
     }
 
@@ -86,7 +86,7 @@ impl Connection {
 /// Runs one client against these addresses until the clients are stopped.
 pub async fn run_client(history: Rc<History>, name: usize, addresses: Vec<SocketAddr>, seed: u64) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let mut client = Client::new(name as u64 + 1, Host(FIRST_CLIENT_HOST + name), HABITS);
+    let mut client = Client::new(name as u64 + 1, Host(FIRST_CLIENT_HOST + name), WORKLOAD);
     let mut connection = None;
     while history.are_clients_running() {
         let Some(mut open) = connection.take() else {
@@ -95,7 +95,7 @@ pub async fn run_client(history: Rc<History>, name: usize, addresses: Vec<Socket
             continue;
         };
         let commands = history.choose(&mut client, &mut random);
-        let results = open.ask(commands, HABITS.patience).await;
+        let results = open.ask(commands, WORKLOAD.patience).await;
         results.iter().enumerate().for_each(|(index, result)| history.record(&mut client, name, index, result));
         if results.iter().all(|result| matches!(result, Told::Reply(_))) && random.gen_ratio(49, 50) {
             connection = Some(open);

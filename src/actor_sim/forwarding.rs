@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use keyval_machines::forwarding::GRACE;
-use tokio::task::{JoinHandle, spawn_local};
-
-use super::client::Connection;
-use super::tests::{key_headed_by, replace, scenario};
-use super::world::{Plan, WELL_WITHIN, World, play};
-use crate::actors::runtime::faults::{Fault, Target};
 use keyval_messages::client::Reply;
 use keyval_messages::peer::PROTOCOL;
 use keyval_settings::OnTerm;
 use keyval_sim::network::Host;
 use keyval_sim::world::Told;
 use keyval_types::FeatureLevel;
+use tokio::task::{JoinHandle, spawn_local};
+
+use super::client::Connection;
+use super::tests::{key_headed_by, replace, scenario};
+use super::world::{Plan, RECOVERY_TIMEOUT, World, play};
+use crate::actors::runtime::faults::{Fault, Target};
 
 const IDLE: Plan = Plan { clients: 0, ..Plan::USUAL };
 
@@ -54,7 +54,7 @@ async fn send(world: &World, lines: &[String]) -> JoinHandle<Vec<String>> {
 }
 
 async fn replies(world: &mut World, pipeline: JoinHandle<Vec<String>>) -> Result<Vec<String>, String> {
-    world.until("the pipeline is answered", WELL_WITHIN, |_| pipeline.is_finished()).await?;
+    world.until("the pipeline is answered", RECOVERY_TIMEOUT, |_| pipeline.is_finished()).await?;
     pipeline.await.map_err(|error| error.to_string())
 }
 
@@ -92,11 +92,11 @@ fn batches_are_used_once_the_last_node_supports_them() {
     let older = (PROTOCOL.0, FeatureLevel::BATCHED_FORWARDING.protocol_version() - 1);
     let upgrade = async |world: &mut World| {
         world.servers.iter_mut().for_each(|server| server.versions = older);
-        world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await?;
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await?;
         for index in 0..3 {
             assert!(!bypasses_the_router(world).await?, "{index} of 3 nodes are upgraded");
             replace(world, index, PROTOCOL).await?;
-            world.until("the mesh is whole again", WELL_WITHIN, World::is_whole).await?;
+            world.until("the mesh is healthy again", RECOVERY_TIMEOUT, World::is_whole).await?;
         }
         assert!(bypasses_the_router(world).await?);
         world.recover().await
@@ -175,7 +175,7 @@ fn pipelines_keep_their_order_while_ranges_move() {
             counts.map(|count| count.to_string()).to_vec()
         });
         world.servers[3].terminate();
-        world.until("it has left", WELL_WITHIN, |world| !world.endings.is_empty()).await?;
+        world.until("it has left", RECOVERY_TIMEOUT, |world| !world.terminations.is_empty()).await?;
         is_done.set(true);
         assert_ne!(replies(world, client).await?[0], "0");
         Ok(())

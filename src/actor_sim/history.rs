@@ -5,10 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rand_chacha::ChaCha8Rng;
-
-use super::network::{EventKind, Network};
-use crate::actors::state::node::Node;
 use keyval_machines::election::Published;
 use keyval_sim::checker::{
     Checker, Complete, Counters, Fact, NeverBack, Objects, OneCommander, Registers, SameDictionary,
@@ -18,6 +14,10 @@ use keyval_sim::clock::Time;
 use keyval_sim::trace::fingerprint;
 use keyval_sim::world::Told;
 use keyval_types::{Generation, NodeId, RangeId};
+use rand_chacha::ChaCha8Rng;
+
+use super::network::{EventKind, Network};
+use crate::actors::state::node::Node;
 
 pub struct History {
     pub network: Arc<Network>,

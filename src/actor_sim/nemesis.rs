@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use keyval_sim::network::{Host, between};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::network::EventKind;
 use super::world::World;
 use crate::actors::runtime::faults::{Fault, Target};
-use keyval_sim::network::{Host, between};
 
 const FAULT_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_millis(3500));
 

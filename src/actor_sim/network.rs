@@ -9,6 +9,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use keyval_sim::clock::Time;
+use keyval_sim::network::{Host, between};
+use keyval_sim::trace::{Trace, fingerprint};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -18,9 +21,6 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::io::streams::{Listener, Pipe, Stream};
-use keyval_sim::clock::Time;
-use keyval_sim::network::{Host, between};
-use keyval_sim::trace::{Trace, fingerprint};
 
 /// The bytes in flight per direction at which the writer blocks.
 const BUFFER_BYTES: usize = 32 << 10;
@@ -99,7 +99,7 @@ impl Network {
     pub fn listen(&self, host: Host, at: SocketAddr) -> Listener {
         let (sender, callers) = unbounded_channel();
         self.lock().listeners.insert(at, (host, sender));
-        Listener::MadeUp(callers)
+        Listener::Simulated(callers)
     }
 
     pub async fn connect(self: Arc<Self>, from: Host, to: SocketAddr) -> io::Result<Stream> {

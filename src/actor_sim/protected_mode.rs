@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
+use keyval_sim::network::Host;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::world::{Plan, WELL_WITHIN, World, play};
-use keyval_sim::network::Host;
+use super::world::{Plan, RECOVERY_TIMEOUT, World, play};
 
 const LOCAL: [u8; 4] = [127, 0, 0, 1];
 const REMOTE: [u8; 4] = [192, 0, 2, 1];
@@ -21,7 +21,7 @@ async fn exchange(world: &World, source: [u8; 4], to: SocketAddr, request: &str)
 #[test]
 fn protected_mode_refuses_another_host_on_the_client_port_and_in_the_consoles_api() {
     let scenario = async |world: &mut World| {
-        world.until("the mesh is whole", WELL_WITHIN, World::is_whole).await.expect("the mesh starts");
+        world.until("the mesh is healthy", RECOVERY_TIMEOUT, World::is_whole).await.expect("the mesh starts");
         let (client, console) = (world.servers[0].settings.client.listen, world.servers[0].settings.console.listen);
         let http = async |source, line: &str| {
             let headers = "Content-Type: application/json\r\nContent-Length: 2\r\nX-Forwarded-For: 127.0.0.1";

@@ -13,6 +13,12 @@ use std::sync::{Arc, Mutex, Once};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use keyval_messages::peer::PROTOCOL;
+use keyval_settings::Settings;
+use keyval_sim::clock::Clock;
+use keyval_sim::network::{Host, between};
+use keyval_storage::journal::Journal;
+use keyval_types::{NodeId, Now};
 use rand::{Rng, RngCore, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::Notify;
@@ -26,12 +32,6 @@ use crate::actors::runtime::faults::PLANTED;
 use crate::actors::state::node::Node;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor};
 use crate::io::streams::Stream;
-use keyval_messages::peer::PROTOCOL;
-use keyval_settings::Settings;
-use keyval_sim::clock::Clock;
-use keyval_sim::network::{Host, between};
-use keyval_storage::journal::Journal;
-use keyval_types::{NodeId, Now};
 
 const SYNC_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
 

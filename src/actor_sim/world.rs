@@ -6,6 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use keyval_machines::election::Published;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::{Chain, Holder};
+use keyval_settings::{ArchiveMode, OnTerm, Settings};
+use keyval_sim::clock::Time;
+use keyval_sim::network::{Host, between};
+use keyval_sim::world::Told;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::{LocalSet, spawn_local};
@@ -17,13 +24,6 @@ use super::network::{EventKind, Network};
 use super::server::{Server, Termination};
 use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::faults::PLANTED;
-use keyval_machines::election::Published;
-use keyval_messages::client::Reply;
-use keyval_messages::ownership::{Chain, Holder};
-use keyval_settings::{ArchiveMode, OnTerm, Settings};
-use keyval_sim::clock::Time;
-use keyval_sim::network::{Host, between};
-use keyval_sim::world::Told;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -32,7 +32,7 @@ const RESTART_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration
 
 /// The time to recover after the last fault. Two nodes that were partitioned share no chain for 120 failure timeouts,
 /// which is a minute here.
-pub const WELL_WITHIN: Duration = Duration::from_secs(80);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(80);
 
 /// The number of keys written to check that every range accepts writes.
 const PROBES: usize = 40;
@@ -87,7 +87,7 @@ pub struct World {
     /// When each stopped process restarts.
     restart_at: Vec<Option<Time>>,
     /// How processes have ended.
-    pub endings: Vec<(Host, Termination)>,
+    pub terminations: Vec<(Host, Termination)>,
     /// Whether each server's process was given a fault that may make it fail.
     pub may_fail: Vec<bool>,
 }
@@ -117,7 +117,7 @@ impl World {
         let server = |index| Server::new(Host(index), settings(plan, index), plan.mailbox, &network, random.r#gen());
         let servers: Vec<Server> = (0..plan.servers).map(server).collect();
         let (restart_at, may_fail) = (vec![Some(Time(0)); plan.servers], vec![false; plan.servers]);
-        Self { plan, network, history, servers, random, restart_at, endings: Vec::new(), may_fail }
+        Self { plan, network, history, servers, random, restart_at, terminations: Vec::new(), may_fail }
     }
 
     /// Advances time and restarts stopped processes. Fails on a violation, or if a process fails without a fault.
@@ -187,7 +187,7 @@ impl World {
             }
             _ => {}
         }
-        self.endings.push((Host(index), termination));
+        self.terminations.push((Host(index), termination));
         Ok(())
     }
 
@@ -211,11 +211,11 @@ impl World {
             members().any(|member| member.node.name == server.settings.node.name)
         };
         let living = |chain: &Chain| {
-            let lives = |holder: &&Holder| {
-                let member = dictionary.roster.get(&holder.node);
-                holder.state.serves() && member.is_some_and(|member| member.node.incarnation == holder.incarnation)
+            let is_serving = |replica: &&Holder| {
+                let member = dictionary.roster.get(&replica.node);
+                replica.state.serves() && member.is_some_and(|member| member.node.incarnation == replica.incarnation)
             };
-            chain.holders.iter().filter(lives).count()
+            chain.holders.iter().filter(is_serving).count()
         };
         let thin = || dictionary.ranges().find(|(_, chain)| living(chain) != usize::from(self.plan.copies));
         match () {
@@ -244,7 +244,7 @@ impl World {
             server.pause(false);
             server.disk.set_full(false);
         }
-        let whole = self.until("the mesh is whole", WELL_WITHIN, Self::is_whole).await;
+        let whole = self.until("the mesh is healthy", RECOVERY_TIMEOUT, Self::is_whole).await;
         whole.map_err(|reason| format!("{reason}: {}", self.problem().unwrap_or_default()))?;
         for index in 0..self.servers.len() {
             self.takes_writes(index).await?;
@@ -258,12 +258,12 @@ impl World {
                 sleep(POLL_INTERVAL * 10).await; // between looks
             }
         };
-        timeout(WELL_WITHIN, same).await.map_err(|_| format!("{now}: copies differ"))?;
+        timeout(RECOVERY_TIMEOUT, same).await.map_err(|_| format!("{now}: copies differ"))?;
         self.history.check_all()
     }
 
     async fn takes_writes(&mut self, index: usize) -> Result<(), String> {
-        let until = self.history.now() + WELL_WITHIN;
+        let until = self.history.now() + RECOVERY_TIMEOUT;
         let mut left = PROBES;
         while left > 0 {
             if self.history.now() > until {

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use actix::System;
 use actix_rt::time::sleep;
+use keyval_os::files;
 use tokio::net::TcpListener;
 
 use crate::actors::runtime::accept::ACCEPT_RETRY_DELAY;
 use crate::actors::runtime::environment::Environment;
 use crate::io::sockets;
-use keyval_os::files;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

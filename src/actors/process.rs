@@ -6,6 +6,9 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use actix::System;
+use keyval_os::allocator;
+use keyval_settings::Settings;
+use keyval_storage::journal::{self, Journal};
 
 use crate::actors::archive::directory;
 use crate::actors::control::recovery;
@@ -19,9 +22,6 @@ use crate::actors::state::tls::Tls;
 use crate::actors::supervisor::{Listeners, Resources, Supervisor, own_drain};
 use crate::io::streams::Listener;
 use crate::io::{privacy, sockets};
-use keyval_os::allocator;
-use keyval_settings::Settings;
-use keyval_storage::journal::{self, Journal};
 
 /// Runs a node until it is stopped or fails.
 pub fn run(mut settings: Settings) -> ExitCode {

@@ -8,11 +8,12 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::actors::archive::directory::{self, ARCHIVE_DIR};
 use keyval_os::files;
 use keyval_settings::Settings;
 use keyval_storage::journal;
 use keyval_types::NodeId;
+
+use crate::actors::archive::directory::{self, ARCHIVE_DIR};
 
 /// Holds one peer address per line.
 const MARKER_FILE: &str = "rejoin";

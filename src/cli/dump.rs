@@ -1,17 +1,12 @@
-//! `keyval dump`: what a node that does not run keeps in its data directory, for people and as JSON; and the keys of its archive, for
-//! whoever has nothing else left.
+//! `keyval dump`: prints the contents of a stopped node's data directory as text or JSON. As a last resort for recovery, it
+//! also exports the keys in the node's archive.
 //!
-//! The journal is read from a copy, and stays as it is. The archive is opened as its node does when it starts.
+//! The journal is read from a copy and is not modified. The archive is opened in the same way as when the node starts.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use serde::Serialize;
-
-use crate::actors::archive::directory::ARCHIVE_DIR;
-use crate::actors::archive::reader;
-use crate::actors::control::recovery::committed_dictionary;
 use keyval_messages::election::{Entry, Payload};
 use keyval_messages::ownership::{Command, Member};
 use keyval_os::output::{complain, say, table};
@@ -20,9 +15,14 @@ use keyval_storage::journal::{self, Kept};
 use keyval_tools::backup::{Outlet, intents};
 use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
+use serde::Serialize;
 
-/// So much of a record is printed for people: one that gives many ranges to others says all of them.
-const WIDTH: usize = 160;
+use crate::actors::archive::directory::ARCHIVE_DIR;
+use crate::actors::archive::reader;
+use crate::actors::control::recovery::committed_dictionary;
+
+/// The most characters of a log entry in the text output. An entry that moves many ranges lists all of them.
+const MAX_ENTRY_CHARS: usize = 160;
 
 /// Arguments of `keyval dump`.
 #[derive(Debug, Args)]
@@ -37,25 +37,25 @@ pub(super) struct Arguments {
     keys: Option<PathBuf>,
 }
 
-/// All there is.
+/// The contents of a data directory. The field names are those of the JSON output.
 #[derive(Debug, Serialize)]
 struct Dump {
     node: String,
     incarnation: u64,
     mesh: Option<String>,
-    /// The newest term it has seen, who got its vote in it, and how far it knew the log to be committed.
+    /// With `vote` and `commit`, Raft's hard state: the latest term, the vote cast in it, and the known commit index.
     term: u64,
     vote: Option<String>,
     commit: u64,
-    /// The version of the dictionary that all committed records make.
+    /// The dictionary's version after applying all committed entries.
     version: Option<u64>,
-    roster: Vec<Listed>,
+    roster: Vec<RosterEntry>,
     log: Vec<Record>,
-    archive: Vec<Copy>,
+    archive: Vec<ArchivedRange>,
 }
 
 #[derive(Debug, Serialize)]
-struct Listed {
+struct RosterEntry {
     id: String,
     name: String,
     standing: String,
@@ -71,7 +71,7 @@ struct Record {
 }
 
 #[derive(Debug, Serialize)]
-struct Copy {
+struct ArchivedRange {
     range: u16,
     epoch: u64,
     generation: u64,
@@ -80,14 +80,14 @@ struct Copy {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let told = match &arguments.keys {
+    let result = match &arguments.keys {
         Some(file) => write_keys(arguments, file),
         None => read(arguments).map(|dump| match arguments.json {
             true => say(serde_json::to_string(&dump).expect("plain data always has an encoding")),
             false => say(dump.render()),
         }),
     };
-    match told {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             complain(why);
@@ -96,7 +96,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-/// Of each copy as of its last write that was kept. What cannot be read is named, and all else is written.
+/// Exports each range as of its last archived write. Unreadable ranges are reported, and the others are still exported.
 fn write_keys(arguments: &Arguments, file: &Path) -> Result<(), String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
     if !Embedded::is_in(&directory) {
@@ -141,7 +141,7 @@ fn report_intents(range: RangeId, intents::Resolution { applied, undecidable }: 
     }
 }
 
-/// The number of sharded ranges. Only the journal tells them from those of pinned databases.
+/// The number of sharded ranges. Only the journal distinguishes them from the ranges of pinned databases.
 fn sharded_ranges(directory: &Path) -> usize {
     let dictionary = journal::look(directory).ok().and_then(|kept| committed_dictionary(&kept.recovered).ok()?);
     dictionary.map(|dictionary| dictionary.sharded_ranges()).unwrap_or_else(|| {
@@ -153,7 +153,7 @@ fn sharded_ranges(directory: &Path) -> usize {
 fn read(arguments: &Arguments) -> Result<Dump, String> {
     let Kept { identity, mesh, recovered } = journal::look(&arguments.directory).map_err(|error| error.to_string())?;
     let dictionary = committed_dictionary(&recovered)?;
-    let roster = dictionary.iter().flat_map(|dictionary| dictionary.roster.values().map(Listed::of)).collect();
+    let roster = dictionary.iter().flat_map(|dictionary| dictionary.roster.values().map(RosterEntry::of)).collect();
     Ok(Dump {
         node: identity.node.to_string(),
         incarnation: identity.incarnation.0,
@@ -164,21 +164,21 @@ fn read(arguments: &Arguments) -> Result<Dump, String> {
         version: dictionary.as_ref().map(|dictionary| dictionary.version.0),
         roster,
         log: recovered.entries.iter().map(Record::of).collect(),
-        // Votes and log are worth telling without it.
+        // The vote and the log are worth printing even if the archive cannot be read.
         archive: archived(arguments).map_err(complain).unwrap_or_default(),
     })
 }
 
-/// What its archive has, if there is one.
-fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
+/// The ranges in the node's embedded archive, if it has one.
+fn archived(arguments: &Arguments) -> Result<Vec<ArchivedRange>, String> {
     let directory = arguments.directory.join(ARCHIVE_DIR);
-    // What all nodes share is elsewhere.
+    // A shared archive is in a database, not in the data directory.
     if !Embedded::is_in(&directory) {
         return Ok(Vec::new());
     }
     let ranges =
         Embedded::reopen(&directory).and_then(|archive| archive.ranges()).map_err(|error| error.to_string())?;
-    let copy = |(range, copy): (RangeId, keyval_messages::archive::Archived)| Copy {
+    let copy = |(range, copy): (RangeId, keyval_messages::archive::Archived)| ArchivedRange {
         range: range.0,
         epoch: copy.epoch.0,
         generation: copy.generation.0,
@@ -188,7 +188,7 @@ fn archived(arguments: &Arguments) -> Result<Vec<Copy>, String> {
     Ok(ranges.into_iter().map(copy).collect())
 }
 
-impl Listed {
+impl RosterEntry {
     fn of(member: &Member) -> Self {
         Self {
             id: member.node.id.to_string(),
@@ -217,21 +217,21 @@ impl Record {
 impl Dump {
     fn render(&self) -> String {
         let or_none = |text: &Option<String>| text.clone().unwrap_or("none".into());
-        let who = format!("node    {}, incarnation {}", self.node, self.incarnation);
+        let node_line = format!("node    {}, incarnation {}", self.node, self.incarnation);
         let mesh = format!("mesh    {}, dictionary version {}", or_none(&self.mesh), self.version.unwrap_or_default());
         let vote =
             format!("vote    {} in term {}, log committed up to {}", or_none(&self.vote), self.term, self.commit);
-        let roster = self.roster.iter().map(|Listed { id, name, standing, incarnation, peer }| {
+        let roster = self.roster.iter().map(|RosterEntry { id, name, standing, incarnation, peer }| {
             vec![name.clone(), id.clone(), standing.clone(), incarnation.to_string(), peer.clone()]
         });
         let log = self.log.iter().map(|Record { index, term, says }| {
-            vec![index.to_string(), term.to_string(), says.chars().take(WIDTH).collect()]
+            vec![index.to_string(), term.to_string(), says.chars().take(MAX_ENTRY_CHARS).collect()]
         });
-        let archive = self.archive.iter().map(|Copy { range, epoch, generation, applied, whole }| {
+        let archive = self.archive.iter().map(|ArchivedRange { range, epoch, generation, applied, whole }| {
             vec![range.to_string(), epoch.to_string(), generation.to_string(), applied.clone(), whole.to_string()]
         });
         let parts = [
-            [who, mesh, vote].join("\n"),
+            [node_line, mesh, vote].join("\n"),
             listing(&["node", "id", "standing", "incarnation", "peer address"], roster),
             listing(&["record", "term", "content"], log),
             listing(&["range", "epoch", "generation", "last write", "complete"], archive),

@@ -1,9 +1,8 @@
-//! `keyval local`: a mesh of several nodes on this machine, each a process of its own.
+//! `keyval local`: runs a mesh on this machine, with one process per node.
 //!
-//! Starts them, waits until the mesh is healthy and its ranges are spread evenly, says `mesh ready`, and waits for Ctrl-C or SIGTERM
-//! to stop them. It looks after nobody: a node that is killed stays dead, so that people and tests can see what the mesh makes
-//! of it, until SIGUSR1 asks for all that have ended to be started again; when none is left, this ends too. A folder that was
-//! used before holds the same mesh, which goes on.
+//! It starts the nodes, prints `mesh ready` once the mesh is healthy and its ranges are spread evenly, and stops them on Ctrl-C
+//! or SIGTERM. A killed node stays down, so that users and tests can watch the mesh react, until SIGUSR1 restarts all stopped
+//! nodes. The command exits when no node is left. Reusing a directory resumes the mesh stored in it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,18 +13,17 @@ use keyval_client::TlsArguments;
 use keyval_local::layout::{self, NodeInfo, lay_out};
 use keyval_local::nodes::{self, Ended, Running};
 use keyval_local::ready::{self, News};
+use keyval_os::output::{complain, say};
 use keyval_os::signals::Signals;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use keyval_os::output::{complain, say};
-
 /// How long nodes may take to hand over before they are killed; longer than `node.grace` at its default.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// How often it is looked whether a child has ended.
-const LOOK: Duration = Duration::from_millis(50);
+/// How often to check whether a child process has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const ABOUT: &str = "\
 Prints the URL of the web console and \"mesh ready\" once `keyval ctl status` passes on every node and the ranges are spread evenly. \
@@ -55,10 +53,11 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    // One thread: the children are tied to the one that starts them, and it must not end before the process does.
+    // Single-threaded, because a child process is tied to the thread that spawned it, which must live as long as this process.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ran =
-        runtime.map_err(|error| format!("cannot start: {error}")).and_then(|runtime| runtime.block_on(play(arguments)));
+    let ran = runtime
+        .map_err(|error| format!("cannot start: {error}"))
+        .and_then(|runtime| runtime.block_on(run_mesh(arguments)));
     match ran {
         Ok(code) => code,
         Err(why) => {
@@ -68,7 +67,7 @@ pub(super) fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
+async fn run_mesh(arguments: &Arguments) -> Result<ExitCode, String> {
     let mut nodes = lay_out(arguments.nodes, arguments.port, &arguments.dir)?;
     let tls_settings = arguments.tls.node_settings()?;
     nodes.iter_mut().for_each(|node| node.settings.extend_from_slice(&tls_settings));
@@ -81,44 +80,44 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
         nodes.iter_mut().for_each(|node| node.settings.push(("node.rejoin_after_drop".into(), "true".into())));
     }
     let mut stop = Signals::new().map_err(|error| format!("cannot wait for signals: {error}"))?;
-    let mut wanted_back =
+    let mut restart_signal =
         signal(SignalKind::user_defined1()).map_err(|error| format!("cannot wait for signals: {error}"))?;
     let mut running = nodes::start(&nodes, arguments.copies)?;
     let mut news = watch(&running);
     let mut is_ready = false;
     let mut known: Vec<NodeInfo> = Vec::new();
-    let mut look = tokio::time::interval(LOOK);
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
             () = stop.recv() => break,
-            _ = look.tick() => {
+            _ = poll.tick() => {
                 for ended in running.ended() {
                     say(&ended);
                     if !is_ready && ended.by_itself {
-                        finish(running, &mut stop).await;
-                        return Err(format!("{} could not be started; its log ends with: {}", ended.name, last_words(&ended)));
+                        stop_nodes(running, &mut stop).await;
+                        return Err(format!("{} could not be started; its log ends with: {}", ended.name, last_log_line(&ended)));
                     }
                 }
                 if running.is_empty() {
                     return Err("every node has exited".to_owned());
                 }
             }
-            _ = wanted_back.recv() => {
+            _ = restart_signal.recv() => {
                 running.ended().iter().for_each(say);
                 for name in running.start_again(&nodes, arguments.copies)? {
                     say(format_args!("{name} was restarted"));
                 }
-                tell_where(&arguments.dir, &running, &mut known)?;
+                write_nodes_file(&arguments.dir, &running, &mut known)?;
                 // The certificate may have been renewed, and a restarted node may have a new id.
                 arguments.tls.connect_locally().unwrap_or_else(complain);
                 news = watch(&running);
             }
-            Some(heard) = news.recv() => match heard {
+            Some(update) = news.recv() => match update {
                 News::Known(described) if described.iter().all(|node| known.contains(node)) => {}
                 News::Known(described) => {
                     known = described;
                     known.sort_by_key(|known| nodes.iter().position(|node| node.name == known.name));
-                    tell_where(&arguments.dir, &running, &mut known)?;
+                    write_nodes_file(&arguments.dir, &running, &mut known)?;
                     say(layout::table_of(&known));
                 }
                 News::Ready | News::Late(_) if is_ready => {}
@@ -132,7 +131,7 @@ async fn play(arguments: &Arguments) -> Result<ExitCode, String> {
             },
         }
     }
-    finish(running, &mut stop).await;
+    stop_nodes(running, &mut stop).await;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -144,21 +143,21 @@ fn watch(running: &Running) -> mpsc::UnboundedReceiver<News> {
 }
 
 /// Writes nodes.json, once there is something to write.
-fn tell_where(dir: &Path, running: &Running, known: &mut [NodeInfo]) -> Result<(), String> {
+fn write_nodes_file(dir: &Path, running: &Running, known: &mut [NodeInfo]) -> Result<(), String> {
     running.number(known);
     if known.is_empty() { Ok(()) } else { layout::write(dir, known) }
 }
 
-/// Asks all to end, and kills who has not when the time is over, or when asked a second time.
-async fn finish(mut running: Running, stop: &mut Signals) {
+/// Asks all nodes to stop, and kills those still running after [`GRACE`] or on a second signal.
+async fn stop_nodes(mut running: Running, stop: &mut Signals) {
     running.ask_to_end();
     let deadline = Instant::now() + GRACE;
-    let mut look = tokio::time::interval(LOOK);
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
     loop {
         tokio::select! {
             () = stop.recv() => break,
             () = tokio::time::sleep_until(deadline) => break,
-            _ = look.tick() => {
+            _ = poll.tick() => {
                 running.ended();
                 if running.is_empty() {
                     return;
@@ -169,7 +168,7 @@ async fn finish(mut running: Running, stop: &mut Signals) {
     running.kill();
 }
 
-fn last_words(ended: &Ended) -> String {
+fn last_log_line(ended: &Ended) -> String {
     let text = std::fs::read_to_string(&ended.log).unwrap_or_default();
     let last = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("none").trim().to_owned();
     format!("{last} ({})", ended.log.display())
@@ -179,7 +178,6 @@ fn last_words(ended: &Ended) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
     use keyval_commands::mesh::{self, View};
     use keyval_machines::chronicle::Chronicle;
     use keyval_messages::ownership::{Addresses, Candidate, Role};
@@ -188,8 +186,10 @@ mod tests {
     use keyval_settings::{Settings, Sources};
     use keyval_types::{Incarnation, NodeId, Now};
 
+    use super::*;
+
     #[test]
-    fn a_node_is_told_all_that_is_its_own_whatever_the_environment_says() {
+    fn per_node_settings_override_the_environment() {
         let dir = tempfile::tempdir().unwrap();
         let node = lay_out(3, 6234, dir.path()).unwrap().remove(1);
         let flags = nodes::arguments(&node, Some(3))

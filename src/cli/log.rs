@@ -2,11 +2,10 @@
 
 use std::io::{self, IsTerminal};
 
-use tracing::{Dispatch, dispatcher};
-use tracing_subscriber::EnvFilter;
-
 use keyval_os::output::complain;
 use keyval_settings::{LogFormat, LogSettings};
+use tracing::{Dispatch, dispatcher};
+use tracing_subscriber::EnvFilter;
 
 pub(super) fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
     let wanted =
@@ -14,7 +13,7 @@ pub(super) fn filter(log: &LogSettings) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(&log.level).map_err(|error| format!("log.level = {:?}: {error}; {wanted}", log.level))
 }
 
-/// Sets the log of the process. Panics go there too.
+/// Installs the process-wide logger, which also receives panics.
 pub(super) fn install(format: LogFormat, filter: EnvFilter) {
     tracing_subscriber::util::SubscriberInitExt::init(subscriber(format, filter));
     std::panic::set_hook(Box::new(|panic| tracing::error!("internal error: {panic}")));

@@ -60,7 +60,7 @@ enum Command {
     Man(manual::ManArguments),
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs its subcommand.
 pub fn run() -> ExitCode {
     match Arguments::parse().command {
         Command::Node(arguments) => node::run(&arguments),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_understood_as_documented() {
+    fn documented_command_lines_parse_and_invalid_ones_do_not() {
         for line in [
             "node",
             "node --config my.toml --set node.name=a --set failure_timeout=1s",
@@ -129,8 +129,8 @@ mod tests {
             "bench run compare echo --quick --filter GET --rounds 7 --seconds 0.5 --out f.json",
             "bench report a.json b.json --into docs",
         ] {
-            let words = std::iter::once("keyval").chain(line.split(' '));
-            Arguments::try_parse_from(words).unwrap_or_else(|error| panic!("{line}: {error}"));
+            let arguments = std::iter::once("keyval").chain(line.split(' '));
+            Arguments::try_parse_from(arguments).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
         for line in [
             "ctl drop",
@@ -140,8 +140,8 @@ mod tests {
             "local --port x",
             "chaos --dir d --at h:1",
         ] {
-            let words = std::iter::once("keyval").chain(line.split(' '));
-            assert!(Arguments::try_parse_from(words).is_err(), "{line}");
+            let arguments = std::iter::once("keyval").chain(line.split(' '));
+            assert!(Arguments::try_parse_from(arguments).is_err(), "{line}");
         }
     }
 }

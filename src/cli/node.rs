@@ -1,17 +1,17 @@
 //! `keyval node`: one node of a mesh.
 //!
-//! Reads the settings, says what is wrong with them in one line, sets up the log, and hands over to the actors.
+//! Loads and validates the settings, sets up logging, and starts the actors. Invalid settings are reported in one line.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-
-use super::log::{self, StartupLog};
-use crate::actors;
 use keyval_os::output::say;
 use keyval_os::parent;
 use keyval_settings::{LogFormat, Settings, Sources};
+
+use super::log::{self, StartupLog};
+use crate::actors;
 
 /// Arguments of `keyval node`. Flags override the environment, which overrides the settings file and the defaults.
 #[derive(Debug, Args)]

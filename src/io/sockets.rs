@@ -1,8 +1,7 @@
-//! Listeners and connections, set up as the doors and the links want them.
+//! Creates listeners and sets the socket options of client and peer connections.
 //!
-//! Small messages must not wait for larger ones (no delay), a peer that vanished without a word must be noticed by the
-//! operating system too (keepalive, and between nodes a bound on unacknowledged bytes), and a node that is started again
-//! must get its port back at once (reuse of the address). Nothing here knows what the bytes mean.
+//! `TCP_NODELAY` sends small messages immediately. Keepalive, and between nodes `TCP_USER_TIMEOUT`, let the kernel detect a
+//! peer that vanished without closing. `SO_REUSEADDR` lets a restarted node bind its ports immediately.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
@@ -12,20 +11,20 @@ pub use keyval_os::limits::raise_open_file_limit as allow_many;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
-/// Connections that wait to be accepted while a storm of clients comes back.
+/// The accept queue's length, sized for many clients reconnecting together.
 const BACKLOG: i32 = 1024;
 
-/// After so long a silence the operating system asks whether a client is still there, and again so often.
+/// The idle time before the first keepalive probe to a client, and the interval between probes.
 const CLIENT_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(15));
 
-/// The same between nodes. Beacons notice sooner; this closes what nobody waits for any more.
+/// The keepalive times between nodes. Heartbeats detect a failure sooner, so this only cleans up abandoned connections.
 const PEER_KEEPALIVE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(2));
 
-/// A listener at `address` (`host:port`; the first address that a name stands for), ready for an asynchronous runtime. `[::]` accepts
+/// Opens a non-blocking listener at `address` (`host:port`), using the first resolved address that can be bound. `[::]` accepts
 /// both IPv4 and IPv6, or only IPv4 on a system without IPv6.
 ///
 /// # Errors
-/// When the address has no meaning, is in use, or may not be used.
+/// When the address does not resolve, is in use, or is not permitted.
 pub fn listen(address: &str) -> io::Result<TcpListener> {
     let mut last = io::Error::new(io::ErrorKind::InvalidInput, "the host name resolves to no address");
     for address in address.to_socket_addrs()? {
@@ -63,7 +62,7 @@ fn bind(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sets up a client's connection.
+/// Sets the socket options of a client connection.
 ///
 /// # Errors
 /// When the connection is already gone.
@@ -71,25 +70,25 @@ pub fn tune_client<'s>(stream: impl Into<SockRef<'s>>) -> io::Result<()> {
     tune(&stream.into(), CLIENT_KEEPALIVE)
 }
 
-/// Sets up a connection between nodes: what the other side does not acknowledge for `patience` breaks it.
+/// Sets the socket options of a peer connection. It breaks if sent bytes stay unacknowledged for `ack_timeout`.
 ///
 /// # Errors
 /// When the connection is already gone.
-pub fn tune_peer<'s>(stream: impl Into<SockRef<'s>>, patience: Duration) -> io::Result<()> {
+pub fn tune_peer<'s>(stream: impl Into<SockRef<'s>>, ack_timeout: Duration) -> io::Result<()> {
     let socket = stream.into();
-    // Without this bound a cut link that heals would wait for the kernel's last, doubled, retransmission timer.
+    // Without this timeout, a link would recover from a partition only after the kernel's exponential retransmission backoff.
     #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(patience))?;
+    socket.set_tcp_user_timeout(Some(ack_timeout))?;
     #[cfg(not(target_os = "linux"))]
-    let _ = patience;
+    let _ = ack_timeout;
     tune(&socket, PEER_KEEPALIVE)
 }
 
-/// Has the operating system acknowledge every second segment that comes, rather than each, until nothing has come for some tens of milliseconds.
-/// It does so by itself only where it sees replies go back by the same connection. An acknowledgement that leaves alone costs both ends about half of
-/// what a message does.
+/// Turns on delayed ACKs, so that the kernel acknowledges every second segment, until the connection idles for some tens of
+/// milliseconds. The kernel does this by itself only if replies go back over the same connection. A bare ACK costs both ends
+/// about half as much as a message.
 pub fn delay_acks<'s>(stream: impl Into<SockRef<'s>>) {
-    // Refused only where the connection is gone, which the next read tells.
+    // This fails only if the connection is gone, which the next read reports.
     #[cfg(target_os = "linux")]
     let _ = stream.into().set_tcp_quickack(false);
     #[cfg(not(target_os = "linux"))]
@@ -106,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_in_use_is_said_to_be_so() {
+    fn binding_a_port_in_use_fails_with_addr_in_use() {
         let first = listen("127.0.0.1:0").expect("any free port");
         let address = first.local_addr().expect("bound").to_string();
         let second = listen(&address).expect_err("taken");
@@ -114,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_free_again_at_once() {
+    fn a_closed_port_can_be_bound_again_immediately() {
         let first = listen("127.0.0.1:0").expect("any free port");
         let address = first.local_addr().expect("bound");
         let client = std::net::TcpStream::connect(address).expect("listening");

@@ -1,8 +1,7 @@
-//! Where bytes come from and go to: a socket, and in tests a pipe, behind one name.
+//! Listeners and connections that are either real sockets or, in tests, simulated ones.
 //!
-//! A build that anybody runs knows sockets alone, so that these types are the sockets under other names. In tests the nodes of a
-//! whole mesh live on one thread (`actor_sim`), where a pipe stands for a connection and whoever made the pipes decides what comes
-//! through them, and when.
+//! A production build has only the TCP and TLS variants. The tests in `actor_sim` run a whole mesh on one thread. There a
+//! connection is a pair of in-memory pipes, and the simulated network decides which bytes arrive and when.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -21,114 +20,114 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::sockets;
 use super::tls::{self, TlsReader, TlsStream, TlsWriter};
 
-/// Those who have called at a made-up door, each with its address.
+/// The accept queue of a simulated listener: each connection with its remote address.
 #[cfg(test)]
-pub type Callers = UnboundedReceiver<(Stream, SocketAddr)>;
+pub type AcceptQueue = UnboundedReceiver<(Stream, SocketAddr)>;
 
-/// A door at which nobody is heard yet. It may go to another thread.
+/// A bound port that is not registered with a runtime yet, so it can move to another thread.
 #[derive(Debug)]
 pub enum Listener {
-    /// Of the operating system.
+    /// A TCP listener.
     Socket(TcpListener),
-    /// Of a made-up network.
+    /// A simulated listener.
     #[cfg(test)]
-    MadeUp(Callers),
+    Simulated(AcceptQueue),
 }
 
-/// A door at which somebody listens.
+/// A listener that accepts connections on the current thread.
 #[derive(Debug)]
 pub enum Listening {
-    /// Of the operating system.
+    /// A TCP listener.
     Socket(tokio::net::TcpListener),
-    /// Of a made-up network.
+    /// A simulated listener.
     #[cfg(test)]
-    MadeUp(Callers),
+    Simulated(AcceptQueue),
 }
 
-/// A connection. Both directions at once, as handshakes want it.
+/// A connection that is not split into halves yet, as handshakes need it.
 #[derive(Debug)]
 pub enum Stream {
-    /// Of the operating system.
+    /// A plain TCP socket.
     Socket(TcpStream),
     /// A socket with TLS.
     Tls(Box<TlsStream>),
-    /// Of a made-up network.
+    /// A simulated connection.
     #[cfg(test)]
     Pipe(Pipe),
 }
 
-/// A connection on its way to another thread.
+/// A connection that is detached from its runtime, so that it can move to another thread.
 #[derive(Debug)]
 pub enum Parcel {
-    /// Of the operating system.
+    /// A plain TCP socket.
     Socket(std::net::TcpStream),
     /// A socket with TLS.
     Tls(Box<TlsStream<std::net::TcpStream>>),
-    /// Of a made-up network.
+    /// A simulated connection.
     #[cfg(test)]
     Pipe(Pipe),
 }
 
-/// One end of a made-up connection. Each direction is a pipe of its own, so that dropping one closes it as a socket's half does.
+/// One end of a simulated connection. Each direction is its own pipe, so that dropping one half-closes the connection.
 #[cfg(test)]
 #[derive(Debug)]
 pub struct Pipe {
-    /// What comes.
+    /// The inbound direction.
     pub reader: DuplexStream,
-    /// What goes.
+    /// The outbound direction.
     pub writer: DuplexStream,
-    /// The address at which it came, or from which it went out.
+    /// The address of this end.
     pub local: SocketAddr,
 }
 
-/// What comes by a connection.
+/// The reading half of a connection.
 #[derive(Debug)]
 pub enum Reader {
-    /// Of the operating system.
+    /// A plain TCP socket.
     Socket(OwnedReadHalf),
     /// A socket with TLS.
     Tls(TlsReader),
-    /// Of a made-up network.
+    /// A simulated connection.
     #[cfg(test)]
     Pipe(DuplexStream),
 }
 
-/// What goes by a connection. Dropping it tells the other side that nothing more will.
+/// The writing half of a connection. Dropping it closes that direction.
 #[derive(Debug)]
 pub enum Writer {
-    /// Of the operating system.
+    /// A plain TCP socket.
     Socket(OwnedWriteHalf),
     /// A socket with TLS.
     Tls(TlsWriter),
-    /// Of a made-up network.
+    /// A simulated connection.
     #[cfg(test)]
     Pipe(DuplexStream),
 }
 
 impl Listener {
-    /// Listens, on this thread.
+    /// Registers the listener with the current thread's runtime.
     ///
     /// # Errors
-    /// When the door cannot be watched.
+    /// When the runtime cannot register the socket.
     pub fn open(self) -> io::Result<Listening> {
         match self {
             Self::Socket(listener) => tokio::net::TcpListener::from_std(listener).map(Listening::Socket),
             #[cfg(test)]
-            Self::MadeUp(callers) => Ok(Listening::MadeUp(callers)),
+            Self::Simulated(callers) => Ok(Listening::Simulated(callers)),
         }
     }
 }
 
 impl Listening {
-    /// The next who calls, and from where.
+    /// Waits for the next connection, and returns it with its remote address.
     ///
     /// # Errors
-    /// When that one cannot be heard; another may be.
+    /// When accepting this connection failed. The listener remains usable.
     pub async fn accept(&mut self) -> io::Result<(Stream, SocketAddr)> {
         match self {
             Self::Socket(listener) => listener.accept().await.map(|(stream, from)| (Stream::Socket(stream), from)),
             #[cfg(test)]
-            Self::MadeUp(callers) => match callers.recv().await {
+            Self::Simulated(callers) => match callers.recv().await {
                 Some(caller) => Ok(caller),
                 None => std::future::pending().await,
             },
@@ -150,10 +149,10 @@ impl Stream {
         }
     }
 
-    /// Sets it up as a client's.
+    /// Sets the socket options of a client connection.
     ///
     /// # Errors
-    /// When it is already gone.
+    /// When the connection is already gone.
     pub fn tune_client(&self) -> io::Result<()> {
         match self {
             Self::Socket(stream) => sockets::tune_client(stream),
@@ -163,14 +162,14 @@ impl Stream {
         }
     }
 
-    /// Sets it up as one between nodes; see [`sockets::tune_peer`].
+    /// Sets the socket options of a peer connection; see [`sockets::tune_peer`].
     ///
     /// # Errors
-    /// When it is already gone.
-    pub fn tune_peer(&self, patience: Duration) -> io::Result<()> {
+    /// When the connection is already gone.
+    pub fn tune_peer(&self, ack_timeout: Duration) -> io::Result<()> {
         match self {
-            Self::Socket(stream) => sockets::tune_peer(stream, patience),
-            Self::Tls(stream) => sockets::tune_peer(stream.socket(), patience),
+            Self::Socket(stream) => sockets::tune_peer(stream, ack_timeout),
+            Self::Tls(stream) => sockets::tune_peer(stream.socket(), ack_timeout),
             #[cfg(test)]
             Self::Pipe(_) => Ok(()),
         }
@@ -196,7 +195,7 @@ impl Stream {
         TlsStream::handshake(stream, session).await.map(|stream| Self::Tls(Box::new(stream)))
     }
 
-    /// Its two directions.
+    /// Splits the connection into its reading and writing halves.
     pub fn split(self) -> (Reader, Writer) {
         match self {
             Self::Socket(stream) => {
@@ -212,10 +211,10 @@ impl Stream {
         }
     }
 
-    /// Takes leave of this thread.
+    /// Detaches the connection from the current thread's runtime.
     ///
     /// # Errors
-    /// When it is already gone.
+    /// When the connection is already gone.
     pub fn pack(self) -> io::Result<Parcel> {
         match self {
             Self::Socket(stream) => stream.into_std().map(Parcel::Socket),
@@ -227,10 +226,10 @@ impl Stream {
 }
 
 impl Parcel {
-    /// Arrives on this thread.
+    /// Registers the connection with the current thread's runtime.
     ///
     /// # Errors
-    /// When it is already gone.
+    /// When the connection is already gone.
     pub fn unpack(self) -> io::Result<Stream> {
         match self {
             Self::Socket(stream) => TcpStream::from_std(stream).map(Stream::Socket),
@@ -252,7 +251,7 @@ impl Reader {
         }
     }
 
-    /// Ready when something may have come: before that a buffer need not be had. A pipe says so always.
+    /// Ready when input may have arrived, so that an idle connection needs no buffer. A simulated connection is always ready.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Self::Socket(reader) => reader.as_ref().poll_read_ready(context),
@@ -282,7 +281,7 @@ impl Writer {
     /// Writes what can be written without waiting. After `WouldBlock`, the next write must start with the same bytes.
     ///
     /// # Errors
-    /// `WouldBlock` when nothing can, another when the connection is gone.
+    /// `WouldBlock` if the send buffer is full, and another error if the connection is gone.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Socket(writer) => writer.try_write(bytes),

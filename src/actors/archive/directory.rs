@@ -9,7 +9,6 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::actors::archive::reader;
 use keyval_messages::ownership::Role;
 use keyval_os::clock;
 use keyval_os::files;
@@ -17,6 +16,8 @@ use keyval_settings::{ArchiveMode, Settings};
 use keyval_storage::archive::{Archive, Embedded, Postgres};
 use keyval_storage::journal::Journal;
 use keyval_types::NodeId;
+
+use crate::actors::archive::reader;
 
 /// The archive's folder within the data directory.
 pub(crate) const ARCHIVE_DIR: &str = "archive";
@@ -190,8 +191,9 @@ fn move_aside(directory: &Path, reason: &str) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_settings::Secret;
+
+    use super::*;
 
     fn settings(data_dir: &Path, mode: ArchiveMode, url: &str) -> Settings {
         let mut settings = Settings::default();

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use keyval_messages::archive::Record;
 use tokio::sync::oneshot;
 
 use crate::actors::state::archive::WriterMessage;
-use keyval_messages::archive::Record;
 
 /// A group takes no further message at this size. Some backends accept at most 1 GiB at once.
 const MAX_GROUP_BYTES: usize = 64 << 20;
@@ -93,10 +93,10 @@ mod tests {
     use std::sync::mpsc::channel;
 
     use bytes::Bytes;
-
-    use super::*;
     use keyval_messages::chain::{Change, Value};
     use keyval_types::RangeId;
+
+    use super::*;
 
     #[test]
     fn a_sync_waits_for_the_clients_that_the_last_one_released() {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use keyval_storage::archive::Archive;
+use keyval_types::MeshId;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 
 use super::writer::{flush, rewrite_range, sync};
 use crate::actors::state::node::Node;
-use keyval_storage::archive::Archive;
-use keyval_types::MeshId;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 

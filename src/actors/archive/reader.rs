@@ -6,12 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
 
-use rustix::process::nice;
-use tokio::sync::oneshot;
-
-use super::writer::{RETRY_DELAY, rewrite_range};
-use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::node::Node;
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::store;
 use keyval_messages::archive::Archived;
@@ -19,6 +13,12 @@ use keyval_messages::chain::Change;
 use keyval_messages::status::{ArchiveChecked, ArchiveDamage};
 use keyval_storage::archive::{Archive, ArchiveError};
 use keyval_types::{Instant, RangeId};
+use rustix::process::nice;
+use tokio::sync::oneshot;
+
+use super::writer::{RETRY_DELAY, rewrite_range};
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
 
 /// How often [`with_retries`] retries an unavailable archive.
 const MAX_RETRIES: u32 = 20;
@@ -199,12 +199,12 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-
-    use super::*;
     use keyval_messages::archive::Record;
     use keyval_messages::chain::Value;
     use keyval_storage::archive::Memory;
     use keyval_types::Epoch;
+
+    use super::*;
 
     /// An archive whose first reads fail.
     #[derive(Debug, Default)]

@@ -9,6 +9,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use keyval_commands::statistics::LatencyEvent;
+use keyval_machines::store;
+use keyval_messages::archive::Record;
+use keyval_settings::ArchiveMode;
+use keyval_storage::archive::{Archive, ArchiveError};
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use super::group_commit::{Group, SyncDelay};
@@ -17,12 +23,6 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::archive::{ArchiveHandle, WriterMessage};
 use crate::actors::state::node::Node;
-use keyval_commands::statistics::LatencyEvent;
-use keyval_machines::store;
-use keyval_messages::archive::Record;
-use keyval_settings::ArchiveMode;
-use keyval_storage::archive::{Archive, ArchiveError};
-use keyval_types::RangeId;
 
 /// The pause between attempts on an unavailable archive.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -12,10 +12,6 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::file::{self, MAX_FILE_BYTES};
 use keyval_acl::{User, UserChange, UserEdit};
-
-use super::script_orders::{send_order, uncertain};
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::node::Node;
 use keyval_commands::acl::{AclAction, describe_log, find_name};
 use keyval_commands::client_control::Action;
 use keyval_commands::connection::{self, Ran};
@@ -24,6 +20,10 @@ use keyval_commands::{Spec, errors};
 use keyval_messages::client::{Reply, WordList};
 use keyval_messages::ownership::Order;
 use keyval_types::FeatureLevel;
+
+use super::script_orders::{send_order, uncertain};
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

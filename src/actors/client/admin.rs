@@ -8,6 +8,11 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use keyval_commands::mesh;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_messages::status::ArchiveChecked;
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::archive::reader;
@@ -18,11 +23,6 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{OrderRequest, VerifyRequest};
 use crate::actors::state::node::Node;
 use crate::actors::state::security;
-use keyval_commands::mesh;
-use keyval_messages::client::Reply;
-use keyval_messages::ownership::Order;
-use keyval_messages::status::ArchiveChecked;
-use keyval_types::RangeId;
 
 const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 

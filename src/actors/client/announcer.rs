@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use actix::Recipient;
 use actix_rt::time::timeout;
+use keyval_commands::topology::Announcer;
 
 use crate::actors::client::session::Announce;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use keyval_commands::topology::Announcer;
 
 pub(super) async fn run(node: Arc<Node>, gateways: Vec<Recipient<Announce>>) {
     let mut announcer = Announcer::default();

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Handler, Message, WrapFuture};
 use actix_rt::time::{sleep, timeout};
+use keyval_commands::errors;
+use keyval_commands::view::Door;
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::sync::Semaphore;
@@ -33,10 +37,6 @@ use crate::actors::state::node::Node;
 use crate::actors::state::tls::{Port, Tls};
 use crate::actors::store::worker::Worker;
 use crate::io::streams::{Listener, Parcel, Stream};
-use keyval_commands::errors;
-use keyval_commands::view::Door;
-use keyval_engine::resp::{self, Protocol};
-use keyval_messages::client::Reply;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 

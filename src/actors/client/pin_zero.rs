@@ -1,12 +1,12 @@
 //! Guards `databases.pin_zero`. Changing it moves database 0 to other ranges, so it must have no keys.
 
+use keyval_messages::ownership::Order;
+use keyval_types::Database;
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::state::messages::VerifyRequest;
 use crate::actors::state::node::Node;
-use keyval_messages::ownership::Order;
-use keyval_types::Database;
 
 const KEY: &str = "databases.pin_zero";
 

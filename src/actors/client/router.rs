@@ -9,8 +9,15 @@ use std::sync::Arc;
 
 use actix::{Addr, AsyncContext, Context, Handler, Message, Recipient};
 use bytes::Bytes;
+use keyval_commands::blocking::WaiterId;
 use keyval_machines::coordinator::{self, Coordinator};
+use keyval_machines::door::{self, Effect, Input};
+use keyval_machines::{heartbeat, ownership};
+use keyval_messages::client::{RelayMessage, Reply, Request};
 use keyval_messages::cross_range::Report;
+use keyval_messages::heartbeat::Silence;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{NodeId, Version};
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::actors::client::session::Session;
@@ -23,13 +30,6 @@ use crate::actors::store::addresses::Stores;
 use crate::actors::store::batches::{Runs, split};
 use crate::actors::store::waiting::{Requester, Run};
 use crate::actors::store::worker::Worker;
-use keyval_commands::blocking::WaiterId;
-use keyval_machines::door::{self, Effect, Input};
-use keyval_machines::{heartbeat, ownership};
-use keyval_messages::client::{RelayMessage, Reply, Request};
-use keyval_messages::heartbeat::Silence;
-use keyval_messages::peer::PeerMessage;
-use keyval_types::{NodeId, Version};
 
 /// A batch of commands from a session.
 #[derive(Debug, Message)]

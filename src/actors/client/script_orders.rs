@@ -6,15 +6,15 @@ use std::time::Duration;
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_engine::commands::scripting::Sha;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_messages::scripts::{ScriptChange, Scripts};
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::mailbox::offer;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::Node;
-use keyval_messages::client::Reply;
-use keyval_messages::ownership::Order;
-use keyval_messages::scripts::{ScriptChange, Scripts};
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

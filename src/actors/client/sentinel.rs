@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
+use keyval_commands::sentinel::{Roles, pending_record, switch_message};
+use keyval_messages::config::ConfigChange;
+use keyval_messages::ownership::Order;
 
 use super::script_orders::send_order;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
-use keyval_commands::sentinel::{Roles, pending_record, switch_message};
-use keyval_messages::config::ConfigChange;
-use keyval_messages::ownership::Order;
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

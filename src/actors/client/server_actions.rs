@@ -6,17 +6,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-
-use super::script_orders::{send_order, uncertain};
-use crate::actors::control::tasks;
-use crate::actors::state::info;
-use crate::actors::state::node::Node;
 use keyval_commands::server::ServerAction;
 use keyval_messages::client::Reply;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Order;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
+
+use super::script_orders::{send_order, uncertain};
+use crate::actors::control::tasks;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
 
 /// The ownership machine gives up on an order before this.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -9,9 +9,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
+use keyval_types::{Instant, NodeId};
 
 use crate::actors::state::node::Node;
-use keyval_types::{Instant, NodeId};
 
 /// Just under the one second after which clients give up on the reply.
 const MAX_DELAY: Duration = Duration::from_millis(900);

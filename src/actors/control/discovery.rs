@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_wire::handshake::Side;
 
 use crate::actors::peer::handshake::{ConnectError, connect_to_address, resolve};
 use crate::actors::state::node::Node;
-use keyval_messages::peer::{Lane, PeerRefusal};
-use keyval_wire::handshake::Side;
 
 /// The bounds of the backoff between probes while members are unreachable.
 const MIN_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,6 +6,12 @@
 use std::sync::Arc;
 
 use actix::{Addr, Context};
+use keyval_machines::election::{self, Effect, Input};
+use keyval_machines::{heartbeat, ownership};
+use keyval_messages::election::Save;
+use keyval_messages::monitoring::MonitoringMessage;
+use keyval_messages::peer::PeerMessage;
+use keyval_storage::journal::Journal;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::journal_writer::JournalWriter;
@@ -14,12 +20,6 @@ use crate::actors::runtime::macros::{critical_actor, machine_accessors, step_on_
 use crate::actors::runtime::mailbox::{deliver, offer};
 use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
-use keyval_machines::election::{self, Effect, Input};
-use keyval_machines::{heartbeat, ownership};
-use keyval_messages::election::Save;
-use keyval_messages::monitoring::MonitoringMessage;
-use keyval_messages::peer::PeerMessage;
-use keyval_storage::journal::Journal;
 
 pub struct Election {
     node: Arc<Node>,

@@ -8,6 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
+use keyval_machines::heartbeat::{self, Effect, Input};
+use keyval_machines::{door, election, ownership, store};
+use keyval_messages::heartbeat::ARCHIVE_FAILED;
+use keyval_messages::peer::PeerMessage;
+use keyval_types::Instant;
 
 use super::archive_outage::ArchiveOutage;
 use crate::actors::runtime::machine_actor::{Driver, MachineActor, Start};
@@ -17,11 +22,6 @@ use crate::actors::state::activity;
 use crate::actors::state::long_steps::StepWatch;
 use crate::actors::state::messages::{HealthCheck, Healthy};
 use crate::actors::state::node::Node;
-use keyval_machines::heartbeat::{self, Effect, Input};
-use keyval_machines::{door, election, ownership, store};
-use keyval_messages::heartbeat::ARCHIVE_FAILED;
-use keyval_messages::peer::PeerMessage;
-use keyval_types::Instant;
 
 pub struct Heartbeat {
     node: Arc<Node>,

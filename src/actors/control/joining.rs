@@ -10,6 +10,11 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context, Message, Recipient, WrapFuture};
 use actix_rt::time::timeout;
 use bytes::BytesMut;
+use keyval_machines::joining::{self, Effect, Input};
+use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::MeshId;
+use keyval_wire::frame::{self, Frames};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::peer::handshake::{ConnectError, Established, connect_to_address, resolve};
@@ -17,11 +22,6 @@ use crate::actors::runtime::machine_actor::{Driver, MachineActor};
 use crate::actors::runtime::macros::{machine_accessors, step_on_input};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use keyval_machines::joining::{self, Effect, Input};
-use keyval_messages::joining::{JoinAnswer, JoinMessage};
-use keyval_messages::peer::{Lane, PeerRefusal};
-use keyval_types::MeshId;
-use keyval_wire::frame::{self, Frames};
 
 /// Long enough for the commander to commit the admission before it replies.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(6);

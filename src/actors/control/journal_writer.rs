@@ -8,6 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use actix::Recipient;
+use keyval_commands::statistics::LatencyEvent;
+use keyval_machines::election::Input;
+use keyval_messages::election::Save;
+use keyval_storage::journal::{Journal, JournalError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::actors::runtime::environment::Environment;
@@ -15,10 +19,6 @@ use crate::actors::runtime::environment::Environment;
 use crate::actors::runtime::environment::Simulated;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
-use keyval_commands::statistics::LatencyEvent;
-use keyval_machines::election::Input;
-use keyval_messages::election::Save;
-use keyval_storage::journal::{Journal, JournalError};
 
 /// The pause between attempts on a full or read-only disk.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -8,6 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler};
+use keyval_machines::ownership::{self, Effect, Input};
+use keyval_machines::{election, heartbeat, store};
+use keyval_messages::joining::JoinAnswer;
+use keyval_messages::ownership::OwnershipMessage;
+use keyval_messages::peer::{PeerKey, PeerMessage};
+use keyval_messages::status::Verification;
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::control::{reports, tasks};
@@ -17,13 +24,6 @@ use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::{JoinRequest, OrderRequest, ReportWanted, VerifyRequest};
 use crate::actors::state::node::Node;
-use keyval_machines::ownership::{self, Effect, Input};
-use keyval_machines::{election, heartbeat, store};
-use keyval_messages::joining::JoinAnswer;
-use keyval_messages::ownership::OwnershipMessage;
-use keyval_messages::peer::{PeerKey, PeerMessage};
-use keyval_messages::status::Verification;
-use keyval_types::RangeId;
 
 pub struct Ownership {
     node: Arc<Node>,

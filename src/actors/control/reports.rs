@@ -5,13 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use tokio::sync::oneshot;
-
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::activity;
-use crate::actors::state::messages::ReportWanted;
-use crate::actors::state::node::Node;
-use crate::actors::store::large_keys;
 use keyval_commands::mesh::{self, MAX_REPORT_ENTRIES};
 use keyval_messages::activity::{KeyReport, SlowCommand};
 use keyval_messages::client::Reply;
@@ -19,6 +12,13 @@ use keyval_messages::monitoring::{MonitoringMessage, ReportRequest};
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::status::NodeName;
 use keyval_types::{FeatureLevel, NodeId};
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::activity;
+use crate::actors::state::messages::ReportWanted;
+use crate::actors::state::node::Node;
+use crate::actors::store::large_keys;
 
 /// How long a client waits for a node that is frozen or cut off.
 const TIMEOUT: Duration = Duration::from_millis(900);

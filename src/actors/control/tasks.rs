@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_rt::time::timeout;
-use tokio::sync::oneshot;
-
-use crate::actors::archive::writer;
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::node::Node;
 use keyval_machines::store;
 use keyval_messages::ownership::{Member, OwnershipMessage};
 use keyval_messages::peer::PeerMessage;
 use keyval_messages::tasks::Task;
 use keyval_types::{NodeId, Version};
+use tokio::sync::oneshot;
+
+use crate::actors::archive::writer;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::node::Node;
 
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 

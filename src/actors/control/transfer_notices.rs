@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
-
-use crate::actors::state::node::Node;
 use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_types::FeatureLevel;
+
+use crate::actors::state::node::Node;
 
 const NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::peer::{Lane, PeerMessage};
+use keyval_types::{Incarnation, NodeId};
+use keyval_wire::frame::{self, FrameError, Frames};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::actors::peer::dispatcher::Dispatcher;
@@ -17,10 +21,6 @@ use crate::actors::state::large_transfers::MAX_ALLOWANCE;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameBuffer, FrameKind, Outbox, Taken};
 use crate::io::streams::{Reader, Stream, Writer};
-use keyval_messages::chain::ChainFrame;
-use keyval_messages::peer::{Lane, PeerMessage};
-use keyval_types::{Incarnation, NodeId};
-use keyval_wire::frame::{self, FrameError, Frames};
 
 /// The read buffer returns to this size once it is empty.
 const INITIAL_BUFFER_BYTES: usize = 16 << 10;

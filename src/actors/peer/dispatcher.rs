@@ -8,6 +8,12 @@ use std::time::Duration;
 
 use actix::prelude::SendError;
 use actix_rt::time::sleep;
+use keyval_machines::{door, store};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Instant, NodeId};
 
 use crate::actors::peer::connection::Remote;
 use crate::actors::runtime::mailbox::{Mailbox, deliver};
@@ -20,12 +26,6 @@ use crate::actors::store::forwarded::{BatchEvent, sender_of};
 use crate::actors::store::peer_bundles;
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::Worker;
-use keyval_machines::{door, store};
-use keyval_messages::chain::ChainFrame;
-use keyval_messages::client::{NotApplied, Outcome, RelayMessage};
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch};
-use keyval_messages::peer::PeerMessage;
-use keyval_types::{Instant, NodeId};
 
 const MAILBOX_TIMEOUT: Duration = Duration::from_secs(1);
 

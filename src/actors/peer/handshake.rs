@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::BytesMut;
+use keyval_messages::peer::{Answer, Lane, MAGIC, PeerRefusal};
+use keyval_types::NodeId;
+use keyval_wire::frame;
+use keyval_wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::lookup_host;
 
 use crate::actors::state::node::Node;
 use crate::actors::state::tls::Port;
 use crate::io::streams::Stream;
-use keyval_messages::peer::{Answer, Lane, MAGIC, PeerRefusal};
-use keyval_types::NodeId;
-use keyval_wire::frame;
-use keyval_wire::handshake::{Called, Caller, Peer, Refused, Side, TIME_LIMIT};
 
 /// The time limit for the TCP connect, which precedes the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -13,6 +13,9 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::sleep;
 use keyval_machines::broker::Broker;
+use keyval_machines::{door, election, heartbeat, store};
+use keyval_messages::peer::Lane;
+use keyval_types::{FeatureLevel, NodeId};
 use tokio::sync::Notify;
 
 use crate::actors::peer::connection::{CloseReason, Connection, Remote};
@@ -24,9 +27,6 @@ use crate::actors::state::connections::LastReceived;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{FrameKind, LinkState, Outbox};
 use crate::actors::store::forwarded::{BatchEvent, sender_of};
-use keyval_machines::{door, election, heartbeat, store};
-use keyval_messages::peer::Lane;
-use keyval_types::{FeatureLevel, NodeId};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(25);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);

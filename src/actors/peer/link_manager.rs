@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actix::{Actor, Context, Handler};
+use keyval_messages::peer::Lane;
+use keyval_types::NodeId;
 use tokio::sync::Notify;
 
 use crate::actors::peer::dispatcher::Dispatcher;
@@ -16,8 +18,6 @@ use crate::actors::state::messages::RosterChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::addresses::Stores;
-use keyval_messages::peer::Lane;
-use keyval_types::NodeId;
 
 pub struct LinkManager {
     node: Arc<Node>,

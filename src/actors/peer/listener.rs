@@ -9,6 +9,11 @@ use std::time::Duration;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, WrapFuture};
 use actix_rt::time::timeout;
 use bytes::BytesMut;
+use keyval_machines::store;
+use keyval_messages::joining::{JoinAnswer, JoinMessage};
+use keyval_messages::peer::{Lane, PeerRefusal};
+use keyval_types::NodeId;
+use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
@@ -23,11 +28,6 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::addresses::Stores;
 use crate::io::streams::{Listener, Stream};
-use keyval_machines::store;
-use keyval_messages::joining::{JoinAnswer, JoinMessage};
-use keyval_messages::peer::{Lane, PeerRefusal};
-use keyval_types::NodeId;
-use keyval_wire::frame::{self, Frames, HANDSHAKE_LIMIT};
 
 /// The limit on concurrent handshakes.
 const MAX_HANDSHAKES: usize = 512;

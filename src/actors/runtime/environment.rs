@@ -15,6 +15,9 @@ use std::time::Duration;
 
 use actix::{Actor, Addr, Context, System};
 use actix_rt::{Arbiter, ArbiterHandle};
+use keyval_messages::peer::PROTOCOL;
+use keyval_os::clock;
+use keyval_types::{FeatureLevel, Instant, Now};
 use rand::RngCore;
 use rand::rngs::OsRng;
 use tokio::net::TcpStream;
@@ -26,11 +29,8 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::MAILBOX_CAPACITY;
 use crate::actors::runtime::read_batching;
 use crate::io::streams::Stream;
-use keyval_messages::peer::PROTOCOL;
-use keyval_os::clock;
-use keyval_types::{FeatureLevel, Instant, Now};
 
-/// The world in which a node runs.
+/// The real or simulated environment of a node.
 #[derive(Clone)]
 pub enum Environment {
     Real,

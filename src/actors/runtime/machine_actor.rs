@@ -12,11 +12,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use actix::{Actor, ActorFuture, AsyncContext, Context, Handler, Message, SpawnHandle, WrapFuture};
+use keyval_machines::Machine;
+use keyval_types::{Instant, Now};
 use tokio::task::yield_now;
 
 use crate::actors::runtime::mailbox::deliver;
-use keyval_machines::Machine;
-use keyval_types::{Instant, Now};
 
 /// After this many messages from other threads, an actor yields to the other tasks of its thread.
 const MAX_CONSECUTIVE_MESSAGES: u32 = 32;

@@ -9,10 +9,9 @@ use std::cell::Cell;
 use std::thread;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
-
 use keyval_os::clock;
 use keyval_types::Instant;
+use tokio::runtime::{Builder, Runtime};
 
 /// Active clients are counted per window of this length.
 const WINDOW: Duration = Duration::from_millis(1);

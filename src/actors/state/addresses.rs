@@ -4,13 +4,13 @@
 //! `store::addresses`.
 
 use actix::Recipient;
+use keyval_machines::{door, heartbeat, ownership, store};
 
 use crate::actors::runtime::environment::Thread;
 use crate::actors::state::messages::{
     Close, Evict, HealthCheck, Healthy, JoinRequest, OrderRequest, ReportWanted, RosterChanged, Unblock, UsersChanged,
     VerifyRequest,
 };
-use keyval_machines::{door, heartbeat, ownership, store};
 
 /// The actors that run for the whole life of the process.
 pub struct Actors {

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use tokio::sync::oneshot;
-
 use keyval_messages::archive::Record;
 use keyval_storage::archive::Archive;
+use tokio::sync::oneshot;
 
 /// A request to the archive writer.
 #[derive(Debug)]

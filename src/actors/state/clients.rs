@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use keyval_commands::statistics::error_code;
+use keyval_commands::view::{ClientInfo, ConnectionState, Door};
+use keyval_types::Instant;
+
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::client_memory::ClientMemory;
 use crate::actors::state::client_pause::ClientPause;
 use crate::actors::state::pushes::PushQueue;
-use keyval_commands::statistics::error_code;
-use keyval_commands::view::{ClientInfo, ConnectionState, Door};
-use keyval_types::Instant;
 
 /// Bounds the error statistics, because a script can make up error codes. Further codes count as `ERR`.
 const MAX_ERROR_CODES: usize = 128;

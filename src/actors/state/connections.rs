@@ -9,15 +9,15 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 
-use tokio::sync::Notify;
-
-use crate::actors::runtime::sync::{read, write};
-use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
 use keyval_messages::client::RelayMessage;
 use keyval_messages::forwarding::BatchMessage;
 use keyval_messages::peer::{Lane, PeerMessage};
 use keyval_types::{Incarnation, Instant, NodeId};
 use keyval_wire::frame;
+use tokio::sync::Notify;
+
+use crate::actors::runtime::sync::{read, write};
+use crate::actors::state::outbox::{FrameKind, LinkState, Outbox, SendError};
 
 /// The outboxes of one peer's three lanes.
 #[derive(Clone, Debug)]
@@ -207,11 +207,12 @@ fn kind(message: &PeerMessage) -> FrameKind {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::actors::state::outbox::FrameBuffer;
     use keyval_messages::chain::{ChainFrame, ChainMessage};
     use keyval_messages::election::{ElectionMessage, MessageKind};
     use keyval_types::{Epoch, RangeId, Term};
+
+    use super::*;
+    use crate::actors::state::outbox::FrameBuffer;
 
     fn entry(last_received: u64) -> Inbound {
         let replies = Outbox::for_lane(Lane::Control, LinkState::Up);

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::actors::runtime::sync::lock;
 use keyval_machines::heartbeat::{Clocks, Leases};
 use keyval_messages::heartbeat::{Full, Progress};
 use keyval_types::{Instant, MeshId, NodeId};
+
+use crate::actors::runtime::sync::lock;
 
 /// A value that one thread replaces and any thread reads.
 #[derive(Default)]

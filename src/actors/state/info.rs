@@ -4,15 +4,15 @@ use std::sync::LazyLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use keyval_commands::connection::Need;
+use keyval_commands::statistics::LogKind;
+use keyval_commands::view::Facts;
 use keyval_machines::availability::commander_lease_expired;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::command_stats;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
-use keyval_commands::connection::Need;
-use keyval_commands::statistics::LogKind;
-use keyval_commands::view::Facts;
 
 pub fn facts(node: &Node) -> Facts {
     let (commands, bytes_in, bytes_out) = node.clients.traffic();

@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use keyval_messages::activity::LargeKey;
+use keyval_types::Instant;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
-use keyval_messages::activity::LargeKey;
-use keyval_types::Instant;
 
 /// A result is reused for this many times as long as its scan took, so that a client that polls does not keep a node scanning.
 const REUSE_FACTOR: u32 = 10;

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use keyval_machines::large_transfers::{LARGE_TRANSFER_BYTES, LargeTransfers};
+use keyval_types::{Instant, NodeId};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::health::Latest;
-use keyval_types::{Instant, NodeId};
 
 /// A node counts as busy for at least this long after its last progress.
 const MIN_ALLOWANCE: Duration = Duration::from_secs(1);

@@ -5,8 +5,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::large_transfers::MAX_ALLOWANCE;
 use keyval_types::Instant;
+
+use super::large_transfers::MAX_ALLOWANCE;
 
 /// Counts the beginnings and ends of one worker's steps, so it is odd during a step. It has a cache line of its own.
 #[derive(Debug, Default)]

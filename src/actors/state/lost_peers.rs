@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
 
-use crate::actors::runtime::sync::lock;
 use keyval_types::{Instant, NodeId};
+
+use crate::actors::runtime::sync::lock;
 
 #[derive(Debug, Default)]
 pub struct LostPeers {

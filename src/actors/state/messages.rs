@@ -4,9 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use actix::Message;
-use tokio::sync::oneshot;
-
-use crate::actors::runtime::exit::Exit;
 use keyval_commands::blocking::Interruption;
 use keyval_machines::election::Published;
 use keyval_messages::joining::JoinAnswer;
@@ -14,6 +11,9 @@ use keyval_messages::monitoring::ReportRequest;
 use keyval_messages::ownership::{Candidate, Order};
 use keyval_messages::status::Verification;
 use keyval_types::NodeId;
+use tokio::sync::oneshot;
+
+use crate::actors::runtime::exit::Exit;
 
 /// Asks the supervisor to exit the process.
 #[derive(Clone, Debug, Message)]

@@ -14,11 +14,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 
 use bytes::BytesMut;
+use keyval_messages::peer::Lane;
+use keyval_wire::frame::FrameError;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
-use keyval_messages::peer::Lane;
-use keyval_wire::frame::FrameError;
 
 /// A larger buffer is freed if less than a quarter of it was used.
 const LARGE_BUFFER_BYTES: usize = 256 << 10;

@@ -11,6 +11,10 @@ use actix_rt::time::timeout;
 use bytes::Bytes;
 use keyval_engine::commands::Audience;
 use keyval_machines::broker::{Broker, Effect, Mesh};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::peer::PeerMessage;
+use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
+use keyval_types::{Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
@@ -18,10 +22,6 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::connections;
 use crate::actors::state::node::Node;
 use crate::actors::state::outbox::Outbox;
-use keyval_machines::dictionary::Dictionary;
-use keyval_messages::peer::PeerMessage;
-use keyval_messages::pubsub::{Announcement, PubSubMessage, Topic};
-use keyval_types::{Incarnation, Instant, NodeId};
 
 #[derive(Debug)]
 pub struct PubSub {

@@ -3,10 +3,9 @@
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
+use keyval_commands::scripting::EvalCache;
 use keyval_engine::commands::cross_range::Confinement;
 use tokio::sync::Semaphore;
-
-use keyval_commands::scripting::EvalCache;
 
 /// Leaves room for the orders of operators among those that the ownership machine sends at a time.
 const MAX_ORDERS: usize = 32;

@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use humantime::format_rfc3339_seconds;
-
-use crate::actors::state::node::Node;
-use crate::actors::state::tls::Tls;
 use keyval_messages::status::{Problem, TlsStatus};
 use keyval_settings::TlsMode;
 use keyval_types::FeatureLevel;
+
+use crate::actors::state::node::Node;
+use crate::actors::state::tls::Tls;
 
 /// Status warns this long before a certificate expires, or in the last fifth of its life if that is shorter.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use keyval_commands::sentinel::basis;
+use keyval_machines::election::Published;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use keyval_commands::sentinel::basis;
-use keyval_machines::election::Published;
 
 const MAX_NAMES: usize = 64;
 const MAX_NAME_BYTES: usize = 256;

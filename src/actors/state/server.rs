@@ -5,14 +5,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{Notify, oneshot};
-
-use crate::actors::runtime::sync::lock;
-use crate::io::sockets;
 use keyval_commands::view::Facts;
 use keyval_messages::config::RuntimeConfig;
 use keyval_settings::Settings;
 use keyval_types::{Instant, NodeId, Now};
+use tokio::sync::{Notify, oneshot};
+
+use crate::actors::runtime::sync::lock;
+use crate::io::sockets;
 
 /// The least number of file descriptors kept from clients, for the disk, the console and peers, which take six each.
 const MIN_RESERVED_FILES: u64 = 256;

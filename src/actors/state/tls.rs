@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use humantime::format_rfc3339_seconds;
+use keyval_os::clock;
+use keyval_settings::{TlsMode, TlsSettings};
 use keyval_tls::{FileError, HANDSHAKE_BYTE, NodeConfig, NodeFiles};
+use keyval_types::NodeId;
 use rustls::{ClientConnection, InvalidMessage, ServerConfig, ServerConnection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -18,9 +21,6 @@ use crate::actors::runtime::sync::{read, write};
 use crate::actors::state::health::Latest;
 use crate::io::handshake_thread::HandshakeThread;
 use crate::io::streams::Stream;
-use keyval_os::clock;
-use keyval_settings::{TlsMode, TlsSettings};
-use keyval_types::NodeId;
 
 /// How often the files are compared with their last contents.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);

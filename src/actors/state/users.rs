@@ -9,9 +9,9 @@ use std::time::Duration;
 use keyval_acl::User;
 use keyval_acl::log::Log;
 use keyval_engine::commands::permissions::FastPermissions;
+use keyval_types::Instant;
 
 use crate::actors::runtime::sync::lock;
-use keyval_types::Instant;
 
 /// The delay of the reply to a failed login.
 pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
@@ -22,12 +22,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How well a node knows the mesh's users. It only rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Knowledge {
-    /// It has not joined yet, or the mesh has not loaded its ACL file yet.
+    /// The node has not joined yet, or the mesh has not loaded its ACL file yet.
     #[default]
     Unknown,
-    /// It has restarted, and may have missed changes.
+    /// The node has restarted, and may have missed changes.
     Stored,
-    /// It has applied every change from before its start.
+    /// The node has applied every change from before its start.
     Current,
 }
 

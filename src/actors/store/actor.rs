@@ -7,6 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
+use keyval_machines::store::{self, Effect, Input};
+use keyval_messages::chain::ChainFrame;
+use keyval_messages::client::Request;
+use keyval_types::{Incarnation, NodeId};
 
 use crate::actors::runtime::machine_actor::{Driver, FlushOnIdle, MachineActor, Pause};
 use crate::actors::runtime::macros::{arm_timer_on_start, critical_actor, machine_accessors, step_on_input};
@@ -18,10 +22,6 @@ use crate::actors::store::bundle::Bundle;
 use crate::actors::store::forwarded::{BatchEvent, CHECK_INTERVAL, WatchForwarded};
 use crate::actors::store::waiting::Requester;
 use crate::actors::store::worker::{Shared, Worker};
-use keyval_machines::store::{self, Effect, Input};
-use keyval_messages::chain::ChainFrame;
-use keyval_messages::client::Request;
-use keyval_types::{Incarnation, NodeId};
 
 /// A batch of requests.
 #[derive(Debug, Message)]
@@ -31,11 +31,11 @@ pub struct Batch {
     pub asker: Requester,
     /// The commands, all of this store's ranges.
     pub requests: Vec<Request>,
-    /// Where they stood in the asker's batch, when that was split between several stores.
+    /// The commands' positions in the requester's batch, if that was split between several stores.
     pub places: Option<Vec<u32>>,
 }
 
-/// Direct writes left ranges to be settled.
+/// Asks the store actor for a step, because direct writes are waiting to be replicated or the timer must fire earlier.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Settle;
@@ -44,11 +44,11 @@ pub struct Settle;
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PeerFrames {
-    /// Who.
+    /// The sender.
     pub from: NodeId,
-    /// In which life.
+    /// The sender's incarnation.
     pub incarnation: Incarnation,
-    /// What, in this order.
+    /// The frames, in the order received.
     pub frames: Vec<ChainFrame>,
 }
 
@@ -62,7 +62,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// The one of this worker.
+    /// Creates the store actor of a worker.
     pub fn new(node: Arc<Node>, stores: Stores, worker: usize, machine: store::Store) -> Self {
         let shared = Worker::begin(&node, stores, worker, machine);
         let driver = Driver::new(Shared(shared.clone()));

@@ -1,10 +1,10 @@
 //! Splits a batch of requests between the stores of a node, and carries their outcomes back to a router.
 
 use actix::Message;
+use keyval_messages::client::Request;
 
 use crate::actors::store::actor::Batch;
 use crate::actors::store::waiting::{Requester, Run};
-use keyval_messages::client::Request;
 
 /// The outcomes that one store produced for a router's batch in one turn.
 #[derive(Debug, Message)]

@@ -11,18 +11,18 @@ use actix::{Message, Recipient};
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::ReplyWriter;
 use keyval_engine::commands::tally::Lookups;
-use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
-
-use crate::actors::runtime::mailbox::deliver;
-use crate::actors::state::node::Node;
-use crate::actors::store::peer_bundles::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerOrigin};
-use crate::actors::store::worker::Worker;
 use keyval_engine::resp::Protocol;
+use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead};
 use keyval_machines::store::{GROUP, Store};
 use keyval_messages::chain::COPIED;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::MAX_BATCH_COMMANDS;
 use keyval_types::{Database, Now};
+
+use crate::actors::runtime::mailbox::deliver;
+use crate::actors::state::node::Node;
+use crate::actors::store::peer_bundles::{MAX_ENCODED_BYTES, MAX_REPLY_BYTES, PeerOrigin};
+use crate::actors::store::worker::Worker;
 
 /// A session's commands for one worker or node, and their replies.
 #[derive(Debug, Message)]

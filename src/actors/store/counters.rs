@@ -6,10 +6,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::actors::store::worker::Worker;
 use keyval_engine::keyspace::Keyspace;
 use keyval_machines::store::{Gone, Store, Transfers};
 use keyval_types::{Database, Instant, RangeId};
+
+use crate::actors::store::worker::Worker;
 
 const MAX_AGE: Duration = Duration::from_secs(1);
 

@@ -14,16 +14,9 @@ use std::time::Duration;
 use actix::Message;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::commands::tally::Lookups;
-use keyval_machines::forwarding::{GRACE, life_ended, link_broke, unanswered};
-use rustc_hash::FxHashMap;
-
-use crate::actors::runtime::mailbox::{deliver, offer};
-use crate::actors::store::bundle::{Answer, Bundle, Cost, Loss};
-use crate::actors::store::peer_bundles::first_command;
-use crate::actors::store::routes::Peer;
-use crate::actors::store::worker::Worker;
 use keyval_engine::resp::Protocol;
 use keyval_machines::dictionary::Dictionary;
+use keyval_machines::forwarding::{GRACE, life_ended, link_broke, unanswered};
 use keyval_machines::heartbeat;
 use keyval_messages::client::Reply;
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
@@ -31,6 +24,13 @@ use keyval_messages::heartbeat::Silence;
 use keyval_messages::ownership::Standing;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{Instant, NodeId, Version};
+use rustc_hash::FxHashMap;
+
+use crate::actors::runtime::mailbox::{deliver, offer};
+use crate::actors::store::bundle::{Answer, Bundle, Cost, Loss};
+use crate::actors::store::peer_bundles::first_command;
+use crate::actors::store::routes::Peer;
+use crate::actors::store::worker::Worker;
 
 /// How often outstanding bundles are compared with the clock and the dictionary.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(10);

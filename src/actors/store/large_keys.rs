@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
+use keyval_commands::mesh::MAX_REPORT_ENTRIES;
 use keyval_engine::keyspace::{Entry, Keyspace, Kind};
 use keyval_engine::values::stream::Stream;
 use keyval_engine::values::string::Str;
+use keyval_messages::activity::{KeyName, LargeKey};
+use keyval_types::RangeId;
 use tokio::sync::oneshot;
 
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
-use keyval_commands::mesh::MAX_REPORT_ENTRIES;
-use keyval_messages::activity::{KeyName, LargeKey};
-use keyval_types::RangeId;
 
 const KEYS_PER_STEP: usize = 4096;
 

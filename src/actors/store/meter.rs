@@ -2,15 +2,15 @@
 
 use std::cell::{Cell, RefCell};
 
+use keyval_commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
 use keyval_engine::commands::CommandSpec;
 use keyval_engine::commands::tally::{Observation, Tally};
+use keyval_machines::store::Store;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::activity::WorkerActivity;
 use crate::actors::store::worker::Worker;
-use keyval_commands::statistics::{CommandId, max_cheap_arguments, monitor_line};
-use keyval_machines::store::Store;
 
 /// A command, as the statistics see it.
 #[derive(Clone, Copy, Debug, Default)]

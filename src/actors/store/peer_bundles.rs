@@ -7,7 +7,13 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
 use keyval_engine::resp::borrow_arguments;
+use keyval_engine::resp::{self, Protocol};
 use keyval_machines::direct::MAX_ARGUMENTS;
+use keyval_messages::client::Reply;
+use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Database, RangeId};
+use keyval_wire::frame::DATA_LIMIT;
 use smallvec::SmallVec;
 
 use crate::actors::state::connections;
@@ -15,12 +21,6 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::waiting::reply_too_long;
-use keyval_engine::resp::{self, Protocol};
-use keyval_messages::client::Reply;
-use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, MAX_BATCH_COMMANDS, ReplyInfo};
-use keyval_messages::peer::PeerMessage;
-use keyval_types::{Database, RangeId};
-use keyval_wire::frame::DATA_LIMIT;
 
 /// A longer string travels as a value, so that the client's node can write it in pieces.
 pub(super) const MAX_ENCODED_BYTES: usize = 16 << 10;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use actix_rt::time::timeout;
 use keyval_engine::commands::scripting::THREAD_STACK_BYTES;
 use keyval_machines::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_machines::store::{Input, ScriptJob};
 use tokio::sync::oneshot;
 
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::node::Node;
 use crate::actors::store::worker::Worker;
-use keyval_machines::store::{Input, ScriptJob};
 
 /// How often a running script renews the node's allowance, which lasts over a second.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

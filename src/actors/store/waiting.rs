@@ -1,4 +1,4 @@
-//! Tracks who waits for a store's outcomes, and delivers them.
+//! Tracks the requesters that wait for a store's outcomes, and delivers the outcomes to them.
 //!
 //! The outcomes of one turn are delivered together, so that a client that wrote to many ranges is woken once.
 
@@ -9,6 +9,12 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use actix::Recipient;
+use keyval_commands::errors;
+use keyval_machines::store::Outcomes;
+use keyval_messages::client::{Outcome, RelayMessage, Reply};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::NodeId;
+use keyval_wire::frame::DATA_LIMIT;
 use rustc_hash::FxHashMap;
 
 use crate::actors::runtime::mailbox::deliver;
@@ -17,30 +23,24 @@ use crate::actors::state::node::Node;
 use crate::actors::state::outbox::{Outbox, SendError};
 use crate::actors::store::batches::Runs;
 use crate::actors::store::bundle::{Answer, Bundle};
-use keyval_commands::errors;
-use keyval_machines::store::Outcomes;
-use keyval_messages::client::{Outcome, RelayMessage, Reply};
-use keyval_messages::peer::PeerMessage;
-use keyval_types::NodeId;
-use keyval_wire::frame::DATA_LIMIT;
 
 /// The sender of a batch, on any thread.
 #[derive(Clone, Debug)]
 pub enum Requester {
     /// A router of this node.
     Router {
-        /// Which.
+        /// The router's address.
         door: Arc<Recipient<Runs>>,
-        /// Its name for the batch.
+        /// The router's id for the batch.
         ticket: u64,
     },
     /// Another node, over the connection that brought the batch.
     Peer {
-        /// Which.
+        /// The peer's id.
         node: NodeId,
-        /// What leaves on that connection.
+        /// The outbox of that connection.
         back: Arc<Outbox>,
-        /// Its name for the batch.
+        /// The peer's id for the batch.
         id: u64,
     },
 }
@@ -52,30 +52,31 @@ pub struct ReplyInbox {
     session: RefCell<Option<Waker>>,
 }
 
-/// A batch that is not wholly answered.
+/// A batch that has unanswered commands.
 struct PendingBatch {
     waiter: Waiter,
-    /// How many of its commands are not answered.
+    /// The number of unanswered commands.
     left: usize,
 }
 
 enum Waiter {
     Session(Rc<ReplyInbox>),
     Bundle(Box<Bundle>),
-    /// With where its commands stood in the asker's batch, when that was split.
+    /// Includes the commands' positions in the requester's batch, if that was split between stores.
     Requester(Requester, Option<Vec<u32>>),
 }
 
-/// Outcomes that follow each other in a batch, the first of them at that place.
+/// Consecutive outcomes of a batch, with the position of the first.
 pub type Run = (u32, Outcomes);
 
-/// All who wait for one store.
+/// The unanswered batches of one store.
 #[derive(Default)]
 pub struct Waiting {
     /// Keyed by tickets that we choose, so the hash need not resist attacks.
     batches: RefCell<FxHashMap<u64, PendingBatch>>,
     /// Outcomes that are not delivered yet, with their tickets.
     runs: RefCell<Vec<(u64, Run)>>,
+    /// The last ticket issued.
     last: Cell<u64>,
 }
 
@@ -86,28 +87,28 @@ impl Waiting {
         self.last.get()
     }
 
-    /// Somebody waits for the outcomes of so many commands. `places`: where they stood in the asker's batch, when that was split.
-    pub fn enter(&self, ticket: u64, asker: Requester, places: Option<Vec<u32>>, count: usize) {
+    /// Registers a requester's batch of `count` commands. `places` are their positions in the original batch, if that was split.
+    pub fn enter(&self, ticket: u64, requester: Requester, places: Option<Vec<u32>>, count: usize) {
         self.batches
             .borrow_mut()
-            .insert(ticket, PendingBatch { waiter: Waiter::Requester(asker, places), left: count });
+            .insert(ticket, PendingBatch { waiter: Waiter::Requester(requester, places), left: count });
     }
 
-    /// A session of this thread waits for the outcomes of so many writes.
+    /// Registers `count` direct writes of a session on this thread.
     pub fn enter_session(&self, ticket: u64, reply_inbox: &Rc<ReplyInbox>, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Session(reply_inbox.clone()), left: count });
     }
 
-    /// The same for a bundle, which goes back with the last of them.
+    /// Registers `count` writes of a bundle. The bundle is sent back when the last of them has its outcome.
     pub fn enter_bundle(&self, ticket: u64, bundle: Bundle, count: usize) {
         self.batches
             .borrow_mut()
             .insert(ticket, PendingBatch { waiter: Waiter::Bundle(Box::new(bundle)), left: count });
     }
 
-    /// Keeps outcomes until all of a turn are there, beside those they follow.
+    /// Buffers outcomes until the end of the turn, merging consecutive ones into one run.
     pub fn keep(&self, ticket: u64, from: u32, outcomes: Outcomes) {
         let mut runs = self.runs.borrow_mut();
         match runs.last_mut() {
@@ -125,11 +126,11 @@ impl Waiting {
         for batch in runs.chunk_by_mut(|(one, _), (next, _)| one == next) {
             self.answer(node, batch);
         }
-        // Its memory is for the next turn.
+        // Keep the allocation for the next turn.
         runs.clear();
     }
 
-    /// All of them are of one batch.
+    /// Delivers runs that all belong to one batch.
     fn answer(&self, node: &Node, runs: &mut [(u64, Run)]) {
         let mut all = self.batches.borrow_mut();
         let Entry::Occupied(mut entry) = all.entry(runs[0].0) else { return };
@@ -145,9 +146,9 @@ impl Waiting {
             Waiter::Bundle(bundle) => {
                 deliver_write_replies(runs, |place, reply| bundle.answers[place].0 = Answer::Value(reply))
             }
-            Waiter::Requester(asker, None) => asker.answer(runs),
-            Waiter::Requester(asker, Some(places)) => {
-                asker.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
+            Waiter::Requester(requester, None) => requester.answer(runs),
+            Waiter::Requester(requester, Some(places)) => {
+                requester.answer(runs.flat_map(|(from, outcomes)| spread(places, from, outcomes)));
             }
         }
         if *left == 0
@@ -187,7 +188,7 @@ fn deliver_write_replies(runs: impl Iterator<Item = Run>, mut each: impl FnMut(u
     }
 }
 
-/// Outcomes of a part, as runs in the batch it was cut from.
+/// Maps the outcomes of one part of a split batch back to their positions in the original batch.
 fn spread(places: &[u32], from: u32, outcomes: Outcomes) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for (place, outcome) in places[from as usize..].iter().zip(outcomes) {
@@ -207,7 +208,7 @@ impl Requester {
                 deliver(&**door, Runs { ticket: *ticket, runs: runs.into_iter().collect() })
             }
             Self::Peer { back, id, .. } => {
-                runs.into_iter().for_each(|(from, outcomes)| pass_back(back, *id, from, outcomes.into_vec()));
+                runs.into_iter().for_each(|(from, outcomes)| send_to_peer(back, *id, from, outcomes.into_vec()));
             }
         }
     }
@@ -218,7 +219,7 @@ pub(super) fn reply_too_long() -> Reply {
 }
 
 /// Sends outcomes to a peer, split over several messages if they are too long for one.
-fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
+fn send_to_peer(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
     let weight = |outcome: &Outcome| if let Outcome::Replied(reply) = outcome { reply.weight() } else { 0 };
     let may_fit = outcomes.iter().map(weight).sum::<usize>() <= DATA_LIMIT;
     let message = PeerMessage::Relay(RelayMessage::Carried { id, from, outcomes });
@@ -232,9 +233,9 @@ fn pass_back(back: &Outbox, id: u64, from: u32, outcomes: Vec<Outcome>) {
         outcomes = vec![Outcome::Replied(reply_too_long())];
     }
     let rest = outcomes.split_off(half.max(1));
-    pass_back(back, id, from, outcomes);
+    send_to_peer(back, id, from, outcomes);
     if !rest.is_empty() {
-        pass_back(back, id, from + half as u32, rest);
+        send_to_peer(back, id, from + half as u32, rest);
     }
 }
 
@@ -243,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outcomes_of_a_part_find_their_places() {
+    fn outcomes_of_a_split_batch_map_to_their_original_positions() {
         let outcome = |n: i64| Outcome::Replied(Reply::Integer(n));
         let runs = spread(&[0, 2, 3, 7], 1, vec![outcome(2), outcome(3), outcome(7)].into());
         assert_eq!(runs, vec![(2, vec![outcome(2), outcome(3)].into()), (7, [outcome(7)].into())]);

@@ -13,6 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
+use keyval_machines::store::{Effect, GROUP, Input, Store, Way};
+use keyval_machines::{Machine, door, heartbeat, ownership};
+use keyval_messages::chain::{ChainFrame, ChainMessage};
+use keyval_messages::peer::PeerMessage;
+use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
 
 use crate::actors::archive::reader;
 use crate::actors::runtime::machine_actor::step_all;
@@ -31,11 +36,6 @@ use crate::actors::store::meter::CommandIds;
 use crate::actors::store::peer_bundles::first_command;
 use crate::actors::store::routes::Routes;
 use crate::actors::store::waiting::{Requester, Waiting};
-use keyval_machines::store::{Effect, GROUP, Input, Store, Way};
-use keyval_machines::{Machine, door, heartbeat, ownership};
-use keyval_messages::chain::{ChainFrame, ChainMessage};
-use keyval_messages::peer::PeerMessage;
-use keyval_types::{Database, Incarnation, Instant, NodeId, Now, RangeId};
 
 /// Identifies a worker: node, incarnation and number.
 type Name = (NodeId, Incarnation, usize);
@@ -46,31 +46,35 @@ thread_local! {
 
 /// What the actors of one worker share.
 pub struct Worker {
-    /// Its number at this node.
+    /// The worker's index on this node.
     pub number: usize,
-    /// Who waits for the store's outcomes.
+    /// The batches that wait for the store's outcomes.
     pub waiting: Waiting,
     /// The stores of all workers.
     pub stores: Stores,
     /// Where sessions send their bundles.
     pub routes: RefCell<Routes>,
+    /// The bundles that this worker's sessions have sent to other nodes.
     pub(super) forwarded: Forwarded,
     pub(super) node: Arc<Node>,
     store: RefCell<Store>,
     /// Kept between steps so that a step allocates nothing for them.
     effects: Cell<Vec<Effect>>,
-    /// Frames of chains, while effects are carried out.
-    unsaid: RefCell<Vec<(NodeId, PeerMessage)>>,
+    /// Chain frames collected while effects are performed, to be sent together.
+    unsent_frames: RefCell<Vec<(NodeId, PeerMessage)>>,
     /// A `Settle` message is in the store actor's mailbox.
-    called: Cell<bool>,
+    is_settle_pending: Cell<bool>,
     /// The machine's deadline as its actor saw it last: the timer fires no later.
-    wound: Cell<Option<Instant>>,
+    armed_deadline: Cell<Option<Instant>>,
     /// The keys that sessions have announced, to be prefetched together.
     expected: RefCell<Vec<Way>>,
     /// One input and one output buffer, lent to the session whose turn it is.
     buffers: [Cell<BytesMut>; 2],
+    /// When the worker last counted its keys and memory.
     pub(super) counted: Cell<Counted>,
+    /// Finds the statistics counters of a command.
     pub(super) command_ids: CommandIds,
+    /// The replication and archive lag.
     pub(super) lags: RefCell<Lags>,
     /// The version of the large transfers that the machine knows.
     transfers_version: Cell<u64>,
@@ -111,14 +115,14 @@ impl Drop for StoreGuard<'_> {
 /// What a buffer is borrowed for.
 #[derive(Clone, Copy, Debug)]
 pub enum Use {
-    /// For what comes in.
+    /// Input from a client.
     Input,
-    /// For what goes out.
+    /// Replies to a client.
     Output,
 }
 
 impl Worker {
-    /// The one of this thread that has this number, with its machine.
+    /// Creates a worker around its store machine, and registers it on the current thread.
     pub fn begin(node: &Arc<Node>, stores: Stores, number: usize, mut store: Store) -> Rc<Self> {
         store.allow_script_jobs(script_clock);
         store.set_listeners(node.pubsub.clone(), node.pubsub.has_trackers.clone());
@@ -132,9 +136,9 @@ impl Worker {
             node: node.clone(),
             store: RefCell::new(store),
             effects: Cell::default(),
-            unsaid: RefCell::default(),
-            called: Cell::new(false),
-            wound: Cell::default(),
+            unsent_frames: RefCell::default(),
+            is_settle_pending: Cell::new(false),
+            armed_deadline: Cell::default(),
             expected: RefCell::default(),
             buffers: Default::default(),
             counted: Cell::default(),
@@ -149,12 +153,12 @@ impl Worker {
         worker
     }
 
-    /// The one of this thread that has this number; none once its store has stopped.
+    /// Looks up a worker of the current thread. `None` once its store has stopped.
     pub fn find(node: &Node, number: usize) -> Option<Rc<Self>> {
         WORKERS.with_borrow(|workers| workers.get(&name(node, number))?.upgrade())
     }
 
-    /// The one that has a store, if it is that of this thread: `own`, where the thread is a worker's.
+    /// The worker with index `store`, if it runs on the current thread. `own` is this thread's worker index, if it has one.
     pub fn beside(node: &Node, own: Option<usize>, store: usize) -> Option<Rc<Self>> {
         if own == Some(store) { Self::find(node, store) } else { None }
     }
@@ -173,7 +177,7 @@ impl Worker {
         self.follow_up();
     }
 
-    /// The same for a run of chain frames from one peer.
+    /// Like [`Worker::tell`], for consecutive chain frames from one peer. Drains `frames`.
     pub fn hear(&self, from: NodeId, incarnation: Incarnation, frames: &mut Vec<ChainFrame>) {
         let mut frames = frames.drain(..);
         while !frames.as_slice().is_empty() {
@@ -202,7 +206,7 @@ impl Worker {
 
     fn follow_up(&self) {
         self.answer_all();
-        let (before, after) = (self.wound.get(), self.store().deadline());
+        let (before, after) = (self.armed_deadline.get(), self.store().deadline());
         if after.is_some_and(|after| before.is_none_or(|before| after < before)) {
             self.settle_soon();
         }
@@ -213,7 +217,7 @@ impl Worker {
         let tally = &self.node.stats[self.number];
         tally.unarchived.store(self.store().unarchived() as u64, Ordering::Relaxed);
         tally.unarchived_changes.store(self.store().unarchived_changes(), Ordering::Relaxed);
-        // Rates are taken of this, over spans of a few beats.
+        // Updated at every step, because transfer rates are computed from it over a few heartbeats.
         tally.bytes_streamed.store(self.store().transfers().bytes_streamed, Ordering::Relaxed);
         self.collect_tally(&mut self.store());
         self.waiting.answer_all(&self.node);
@@ -260,7 +264,7 @@ impl Worker {
 
     /// Asks the store actor for a step, unless that is already pending.
     pub fn settle_soon(&self) {
-        if !self.called.replace(true) {
+        if !self.is_settle_pending.replace(true) {
             deliver(&self.stores[self.number], Settle);
         }
     }
@@ -285,8 +289,8 @@ impl Worker {
     /// Performs effects. Their frames are sent together at the end.
     pub fn perform(&self, effects: impl IntoIterator<Item = Effect>) {
         effects.into_iter().for_each(|effect| self.perform_one(effect));
-        // Not taken: there is no connection, or it will be broken for this; the machine hears of both.
-        self.node.connections.send_frames(&mut self.unsaid.borrow_mut());
+        // A frame is refused only if there is no connection or it is about to be closed. The machine is notified of both.
+        self.node.connections.send_frames(&mut self.unsent_frames.borrow_mut());
         self.start_script_jobs();
     }
 
@@ -298,7 +302,7 @@ impl Worker {
                 if let ChainMessage::Forward { writes, .. } = &frame.message {
                     self.node.record_progress(writes.bytes());
                 }
-                self.unsaid.borrow_mut().push((to, PeerMessage::Chain(frame)));
+                self.unsent_frames.borrow_mut().push((to, PeerMessage::Chain(frame)));
             }
             Effect::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
                 let input = ownership::Input::CaughtUp { range, epoch, joiner, incarnation, bytes };
@@ -343,10 +347,10 @@ impl Worker {
 
     /// The store actor has received `Settle`.
     pub fn heard(&self) {
-        self.called.set(false);
+        self.is_settle_pending.set(false);
     }
 
-    /// An empty buffer with room for this much.
+    /// Lends an empty buffer with a capacity of at least `room` bytes.
     pub fn borrow(&self, usage: Use, room: usize) -> BytesMut {
         let mut buffer = self.buffers[usage as usize].take();
         buffer.clear();
@@ -354,7 +358,7 @@ impl Worker {
         buffer
     }
 
-    /// Gives a buffer back that is not needed any more.
+    /// Returns a borrowed buffer to the worker.
     pub fn give_back(&self, usage: Use, buffer: BytesMut) {
         self.buffers[usage as usize].set(buffer);
     }
@@ -376,7 +380,7 @@ impl Machine for Shared {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        self.0.wound.set(self.0.store.borrow().deadline());
-        self.0.wound.get()
+        self.0.armed_deadline.set(self.0.store.borrow().deadline());
+        self.0.armed_deadline.get()
     }
 }

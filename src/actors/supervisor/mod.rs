@@ -11,6 +11,14 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_rt::time::sleep;
+use keyval_machines::dictionary::Dictionary;
+use keyval_machines::election;
+use keyval_messages::ownership::Role;
+use keyval_messages::peer::PeerKey;
+use keyval_settings::Settings;
+use keyval_storage::archive::Archive;
+use keyval_storage::journal::Journal;
+use keyval_types::MeshId;
 
 use crate::actors::control::joining::{Joined, Joining};
 use crate::actors::control::{discovery, recovery, transfer_notices};
@@ -21,14 +29,6 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::state::security;
 use crate::actors::state::tls::Tls;
 use crate::io::streams::Listener;
-use keyval_machines::dictionary::Dictionary;
-use keyval_machines::election;
-use keyval_messages::ownership::Role;
-use keyval_messages::peer::PeerKey;
-use keyval_settings::Settings;
-use keyval_storage::archive::Archive;
-use keyval_storage::journal::Journal;
-use keyval_types::MeshId;
 
 /// Everything that is opened before the first actor starts.
 pub struct Resources {

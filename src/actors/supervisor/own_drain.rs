@@ -1,4 +1,4 @@
-//! Tells the drain that a stop signal began from the one that an operator ordered, on nodes with `node.drained_file`.
+//! Distinguishes a drain started by a stop signal from one ordered by an operator, on nodes with `node.drained_file`.
 //!
 //! The roster has one mark for both, so the node notes its own drain in its data directory. Only an operator's drain keeps the node
 //! away. A reboot interrupts the own drains of all nodes at once; they are cancelled at the next start, because finishing them would
@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::sleep;
+use keyval_messages::ownership::Order;
+use keyval_os::files;
 
 use super::shutdown::order;
 use crate::actors::state::node::Node;
-use keyval_messages::ownership::Order;
-use keyval_os::files;
 
 const NOTE_FILE: &str = "leaving";
 

@@ -8,6 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_rt::time::{sleep, timeout};
+use keyval_machines::election;
+use keyval_messages::ownership::Order;
+use keyval_messages::peer::Lane;
+use keyval_settings::OnTerm;
 use tokio::sync::oneshot;
 
 use super::own_drain;
@@ -16,10 +20,6 @@ use crate::actors::runtime::exit::Exit;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::OrderRequest;
 use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
-use keyval_machines::election;
-use keyval_messages::ownership::Order;
-use keyval_messages::peer::Lane;
-use keyval_settings::OnTerm;
 
 /// How long a commander waits for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(400);

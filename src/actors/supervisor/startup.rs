@@ -3,6 +3,11 @@
 use std::sync::Arc;
 
 use actix::{Actor, Addr, AsyncContext, Message, Recipient};
+use keyval_machines::{election, store};
+use keyval_messages::election::Recovered;
+use keyval_settings::ArchiveMode;
+use keyval_storage::archive::Archive;
+use keyval_storage::journal::Journal;
 
 use super::Listeners;
 use crate::actors::archive::{monitor, reader, writer};
@@ -24,11 +29,6 @@ use crate::actors::state::node::Node;
 use crate::actors::state::pubsub;
 use crate::actors::store::actor::Store;
 use crate::actors::store::addresses::Stores;
-use keyval_machines::{election, store};
-use keyval_messages::election::Recovered;
-use keyval_settings::ArchiveMode;
-use keyval_storage::archive::Archive;
-use keyval_storage::journal::Journal;
 
 /// Starts every actor that does not depend on the mesh. The ports are served last, once all addresses are known.
 pub fn start_actors(node: &Arc<Node>, control: &Thread, archive: Option<Arc<dyn Archive>>, listeners: Listeners) {

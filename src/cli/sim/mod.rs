@@ -1,14 +1,14 @@
-//! `keyval sim`: plays stories and swarms on the production machines, in a made-up world.
+//! `keyval sim`: runs scenarios and random seeds against the production state machines, in the deterministic simulator.
 //!
-//! `run` plays many seeds, `replay` one of them again, `shrink` looks for the least that still breaks the same rule, `story`
-//! tells a file, `shell` what is typed, `trace` draws what happened.
+//! `run` runs many seeds and `replay` repeats one. `shrink` minimises a failing run. `run_scenario` runs a scenario file, `shell` runs
+//! scenario commands interactively, and `trace` draws the messages of a run.
 
+#[cfg(feature = "planted")]
+mod planted_bugs;
 mod run;
 mod shell;
 mod shrink;
 mod tally;
-#[cfg(feature = "planted")]
-mod teeth;
 mod trace;
 
 use std::io::Write;
@@ -17,7 +17,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-
 use keyval_os::output::{self, hexadecimal};
 use keyval_sim::script;
 use keyval_sim::swarm::{Harm, Options, Outcome};
@@ -51,7 +50,7 @@ pub enum What {
     Plants,
     /// Plant each bug, run seeds until it is detected, and print a table; exits with 1 if a bug is not detected
     #[cfg(feature = "planted")]
-    Teeth(teeth::TeethArgs),
+    Teeth(planted_bugs::TeethArgs),
 }
 
 /// Arguments of `keyval sim story`.
@@ -104,7 +103,7 @@ pub struct MeshArgs {
 }
 
 impl MeshArgs {
-    /// What a seed is played with. A bug that is to be planted is planted from now on.
+    /// The simulator's options. As a side effect, this activates the planted bug, if one was requested.
     fn options(&self, keep: Keep) -> Options {
         #[cfg(feature = "planted")]
         keyval_faults::planted::plant(self.plant);
@@ -119,81 +118,81 @@ impl MeshArgs {
         }
     }
 
-    /// The same on a command line, as far as it is not as usual.
-    fn words(&self) -> Vec<String> {
-        let mut words = vec!["--minutes".into(), format!("{:?}", self.minutes)];
-        words.extend(["--clients".into(), self.clients.to_string()]);
-        words.extend(self.nodes.iter().flat_map(|nodes| ["--nodes".into(), nodes.to_string()]));
-        words.extend(self.copies.iter().flat_map(|copies| ["--copies".into(), copies.to_string()]));
+    /// The command-line arguments that reproduce these options.
+    fn to_args(&self) -> Vec<String> {
+        let mut args = vec!["--minutes".into(), format!("{:?}", self.minutes)];
+        args.extend(["--clients".into(), self.clients.to_string()]);
+        args.extend(self.nodes.iter().flat_map(|nodes| ["--nodes".into(), nodes.to_string()]));
+        args.extend(self.copies.iter().flat_map(|copies| ["--copies".into(), copies.to_string()]));
         if let Some(faults) = &self.faults {
             let names: Vec<String> = faults.iter().map(ToString::to_string).collect();
             let names = if names.is_empty() { vec![Harm::Peace.to_string()] } else { names };
-            words.extend(["--faults".into(), names.join(",")]);
+            args.extend(["--faults".into(), names.join(",")]);
         }
-        words.extend(self.no_sites.then(|| "--no-sites".into()));
+        args.extend(self.no_sites.then(|| "--no-sites".into()));
         #[cfg(feature = "planted")]
-        words.extend(self.plant.iter().flat_map(|bug| ["--plant".into(), bug.name().into()]));
-        words
+        args.extend(self.plant.iter().flat_map(|bug| ["--plant".into(), bug.name().into()]));
+        args
     }
 
-    /// The command that plays a seed again.
-    fn again(&self, seed: u64) -> String {
-        format!("keyval sim replay {seed} {}", self.words().join(" "))
+    /// The command that replays a seed with these options.
+    fn replay_command(&self, seed: u64) -> String {
+        format!("keyval sim replay {seed} {}", self.to_args().join(" "))
     }
 }
 
-/// Plays it.
+/// Runs a subcommand of `keyval sim`.
 pub fn run(arguments: Arguments) -> ExitCode {
     match arguments.what {
-        What::Run(arguments) => run::swarm(&arguments),
+        What::Run(arguments) => run::run(&arguments),
         What::Replay(arguments) => replay(&arguments),
         What::Shrink(arguments) => shrink::shrink(&arguments),
-        What::Story(arguments) => story(&arguments),
+        What::Story(arguments) => run_scenario(&arguments),
         What::Shell => shell::run(),
         What::Trace(arguments) => trace::draw(&arguments),
         #[cfg(feature = "planted")]
-        What::Plants => teeth::list(),
+        What::Plants => planted_bugs::list(),
         #[cfg(feature = "planted")]
-        What::Teeth(arguments) => teeth::bite(&arguments),
+        What::Teeth(arguments) => planted_bugs::run(&arguments),
     }
 }
 
-fn story(args: &StoryArgs) -> ExitCode {
-    let told = std::fs::read_to_string(&args.file).and_then(|text| script::tell(&text));
-    let done = told.and_then(|told| match args.record {
-        true => std::fs::write(&args.file, told),
-        false => write!(std::io::stdout(), "{told}"),
+fn run_scenario(args: &StoryArgs) -> ExitCode {
+    let transcript = std::fs::read_to_string(&args.file).and_then(|text| script::tell(&text));
+    let done = transcript.and_then(|transcript| match args.record {
+        true => std::fs::write(&args.file, transcript),
+        false => write!(std::io::stdout(), "{transcript}"),
     });
-    done.map_or_else(|error| not_done(&args.file, &error), |()| ExitCode::SUCCESS)
+    done.map_or_else(|error| report_file_error(&args.file, &error), |()| ExitCode::SUCCESS)
 }
 
-fn not_done(file: &Path, error: &std::io::Error) -> ExitCode {
+fn report_file_error(file: &Path, error: &std::io::Error) -> ExitCode {
     output::complain(format_args!("{}: {error}", file.display()));
     ExitCode::FAILURE
 }
 
 fn replay(args: &ReplayArgs) -> ExitCode {
     let keep = if args.trace { Keep::All } else { Keep::Told };
-    let outcome = run::play_one(args.seed, &args.mesh.options(keep), &args.mesh);
+    let outcome = run::run_single_seed(args.seed, &args.mesh.options(keep), &args.mesh);
     let mut out = std::io::stdout().lock();
-    let told = outcome.happenings.iter().try_for_each(|happening| writeln!(out, "{happening}"));
-    let told = told.and_then(|()| writeln!(out, "{}", verdict(&outcome)));
-    match (told, &outcome.violation) {
+    let result = outcome.happenings.iter().try_for_each(|happening| writeln!(out, "{happening}"));
+    let result = result.and_then(|()| writeln!(out, "{}", summary(&outcome)));
+    match (result, &outcome.violation) {
         (Ok(()), None) => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }
 }
 
-/// What came of a seed, in two lines. The digest is of everything that happened: two runs with one digest are the same run.
-fn verdict(outcome: &Outcome) -> String {
+/// Summarises a run in two lines. The digest covers every event, so two runs with the same digest are identical.
+fn summary(outcome: &Outcome) -> String {
     let digest = hexadecimal(&outcome.digest.to_be_bytes());
-    let came = match &outcome.violation {
+    let conclusion = match &outcome.violation {
         Some(violation) => format!("breaks a rule: {violation}"),
         None => "breaks no rule".into(),
     };
     let simulated = outcome.simulated.as_secs_f64();
     format!(
-        "{simulated:.1} simulated seconds, {} events, digest {digest}\nseed {} {came}",
+        "{simulated:.1} simulated seconds, {} events, digest {digest}\nseed {} {conclusion}",
         outcome.events, outcome.seed
     )
 }
@@ -201,28 +200,32 @@ fn verdict(outcome: &Outcome) -> String {
 #[cfg(test)]
 mod tests {
     use clap::{Command, FromArgMatches};
-
-    use super::*;
     use keyval_faults::planted::{Bug, plant_in_thread};
     use keyval_sim::swarm::play;
 
-    fn read(words: &[String]) -> MeshArgs {
+    use super::*;
+
+    fn read(args: &[String]) -> MeshArgs {
         let command = MeshArgs::augment_args(Command::new("sim").no_binary_name(true));
-        MeshArgs::from_arg_matches(&command.get_matches_from(words)).expect("all of it is understood")
+        MeshArgs::from_arg_matches(&command.get_matches_from(args)).expect("the arguments are valid")
     }
 
     #[test]
-    fn what_is_printed_plays_the_same_again() {
+    fn printed_arguments_parse_to_the_same_options() {
         let given = "--minutes 0.25 --clients 1 --nodes 9 --copies 2 --faults kill,power-off --no-sites";
         let given: Vec<String> = given.split(' ').map(str::to_owned).collect();
-        assert_eq!(read(&given).words(), given);
-        let usual = read(&[]);
-        assert_eq!(read(&usual.words()).words(), usual.words());
-        let none = MeshArgs { faults: Some(vec![]), ..usual };
-        assert_eq!(read(&none.words()).faults, Some(vec![Harm::Peace]), "without any harm there is peace");
+        assert_eq!(read(&given).to_args(), given);
+        let defaults = read(&[]);
+        assert_eq!(read(&defaults.to_args()).to_args(), defaults.to_args());
+        let none = MeshArgs { faults: Some(vec![]), ..defaults };
+        assert_eq!(
+            read(&none.to_args()).faults,
+            Some(vec![Harm::Peace]),
+            "an empty fault list is printed as the no-op fault"
+        );
     }
 
-    /// `make teeth` plays all bugs. That rules still bite is seen here, by some that the first seeds soon show.
+    /// A quick check of the checkers, with bugs that the first few seeds expose. `make teeth` covers all planted bugs.
     #[test]
     fn planted_bugs_break_rules() {
         let options = Options { harm: Duration::from_secs(45), ..Options::default() };

@@ -1,7 +1,7 @@
-//! `keyval sim run`: many seeds.
+//! `keyval sim run`: runs many seeds in parallel.
 //!
-//! They are played by as many threads as there are cores, and told in the order of the seeds, so that what is printed does not
-//! depend on the machine; how long it took is said on the standard error.
+//! Results are collected in seed order, so that standard output does not depend on the machine. The elapsed time goes to
+//! standard error.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use sha2::{Digest, Sha256};
-
-use super::MeshArgs;
-use super::shrink::shrunk;
-use super::tally::{Counts, Tally};
 use keyval_os::output;
 use keyval_os::output::hexadecimal;
 use keyval_sim::swarm::{Options, Outcome, play};
 use keyval_sim::trace::Keep;
+use sha2::{Digest, Sha256};
+
+use super::MeshArgs;
+use super::shrink::shrink_and_print;
+use super::tally::{Counts, Tally};
 
 /// Arguments of `keyval sim run`.
 #[derive(Debug, Args)]
@@ -53,15 +53,15 @@ pub(super) fn seeds(text: &str) -> Result<(u64, u64), String> {
 }
 
 thread_local! {
-    /// What this thread plays, for the panic of a machine that believed something false.
-    static PLAYING: Cell<Option<u64>> = const { Cell::new(None) };
+    /// The seed that this thread is running, so that the panic hook can name it when an assertion fails.
+    static CURRENT_SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-pub(super) fn swarm(args: &RunArgs) -> ExitCode {
-    tell_on_panic(&args.mesh, !args.no_shrink);
+pub(super) fn run(args: &RunArgs) -> ExitCode {
+    report_seed_on_panic(&args.mesh, !args.no_shrink);
     let options = args.mesh.options(Keep::Nothing);
     let opened =
-        args.tally.as_deref().map(|path| Ok((path, Tally::open(path, &args.mesh.words().join(" "), args.seeds)?)));
+        args.tally.as_deref().map(|path| Ok((path, Tally::open(path, &args.mesh.to_args().join(" "), args.seeds)?)));
     let tally = match opened.transpose() {
         Ok(tally) => tally,
         Err::<_, String>(why) => {
@@ -70,12 +70,12 @@ pub(super) fn swarm(args: &RunArgs) -> ExitCode {
         }
     };
     let began = Instant::now();
-    let total = play_many(args.seeds, args.threads, &options);
-    total.tell(began.elapsed(), args, tally)
+    let total = run_seeds(args.seeds, args.threads, &options);
+    total.report(began.elapsed(), args, tally)
 }
 
-/// Plays seeds, on all cores unless told otherwise, until one breaks a rule.
-pub(super) fn play_many((first, end): (u64, u64), threads: Option<usize>, options: &Options) -> Total {
+/// Runs seeds until one breaks a rule. Uses one thread per core unless `threads` is set.
+pub(super) fn run_seeds((first, end): (u64, u64), threads: Option<usize>, options: &Options) -> Total {
     let threads = threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let (sender, receiver) = channel();
     let next = AtomicU64::new(first);
@@ -83,38 +83,38 @@ pub(super) fn play_many((first, end): (u64, u64), threads: Option<usize>, option
     std::thread::scope(|scope| {
         for _ in 0..threads {
             let (sender, next, stop) = (sender.clone(), &next, &stop);
-            scope.spawn(move || play_all(next, stop, options, &sender));
+            scope.spawn(move || run_worker(next, stop, options, &sender));
         }
         drop(sender);
         in_order(&receiver, first, end, &stop)
     })
 }
 
-/// Plays one seed; should a machine believe something false where panics are not caught, it is said which seed it was.
-pub(super) fn play_one(seed: u64, options: &Options, mesh: &MeshArgs) -> Outcome {
-    tell_on_panic(mesh, false);
-    PLAYING.set(Some(seed));
+/// Runs one seed. In a build that aborts on panic, a failed assertion is reported with the seed.
+pub(super) fn run_single_seed(seed: u64, options: &Options, mesh: &MeshArgs) -> Outcome {
+    report_seed_on_panic(mesh, false);
+    CURRENT_SEED.set(Some(seed));
     let outcome = play(seed, options);
-    PLAYING.set(None);
+    CURRENT_SEED.set(None);
     outcome
 }
 
-fn play_all(next: &AtomicU64, stop: &AtomicU64, options: &Options, sender: &Sender<Outcome>) {
+fn run_worker(next: &AtomicU64, stop: &AtomicU64, options: &Options, sender: &Sender<Outcome>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         if seed >= stop.load(Ordering::Relaxed) {
             return;
         }
-        PLAYING.set(Some(seed));
+        CURRENT_SEED.set(Some(seed));
         let outcome = play(seed, options);
-        PLAYING.set(None);
+        CURRENT_SEED.set(None);
         if sender.send(outcome).is_err() {
             return;
         }
     }
 }
 
-/// What all seeds came to.
+/// The combined results of the seeds that have run.
 #[derive(Default)]
 pub(super) struct Total {
     pub counts: Counts,
@@ -122,7 +122,7 @@ pub(super) struct Total {
     pub broken: Option<Outcome>,
 }
 
-/// Takes outcomes in the order of seeds, whatever the order in which they are ready; ends at the first broken rule.
+/// Adds up outcomes in seed order, whatever the order in which they finish. Stops at the first violation.
 fn in_order(receiver: &Receiver<Outcome>, first: u64, end: u64, stop: &AtomicU64) -> Total {
     let bar = if std::io::stderr().is_terminal() { ProgressBar::new(end - first) } else { ProgressBar::hidden() };
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {eta} left");
@@ -163,30 +163,33 @@ impl Total {
         }
     }
 
-    /// Of all that happened.
+    /// The digest of all events of all seeds.
     pub fn digest(&self) -> String {
         hexadecimal(&self.digest.clone().finalize())
     }
 
-    fn tell(self, took: Duration, args: &RunArgs, tally: Option<(&Path, Tally)>) -> ExitCode {
-        let told = self.print(tally, &mut std::io::stdout().lock());
+    fn report(self, took: Duration, args: &RunArgs, tally: Option<(&Path, Tally)>) -> ExitCode {
+        let result = self.print(tally, &mut std::io::stdout().lock());
         let (simulated, took) = (self.counts.simulated.as_secs_f64(), took.as_secs_f64());
         eprintln!("took {took:.1} s: {:.0} times real time", simulated / took);
-        if let Err(error) = &told {
+        if let Err(error) = &result {
             output::complain(format_args!("cannot print the results or add them to the tally: {error}"));
         }
         let Some(Outcome { seed, violation: Some(violation), .. }) = &self.broken else {
-            return told.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+            return result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         };
-        output::say(format_args!("seed {seed} breaks a rule: {violation}\nreplay it with: {}", args.mesh.again(*seed)));
+        output::say(format_args!(
+            "seed {seed} breaks a rule: {violation}\nreplay it with: {}",
+            args.mesh.replay_command(*seed)
+        ));
         if !args.no_shrink {
-            shrunk(*seed, &args.mesh);
+            shrink_and_print(*seed, &args.mesh);
         }
         ExitCode::FAILURE
     }
 
     fn print(&self, tally: Option<(&Path, Tally)>, out: &mut impl Write) -> std::io::Result<()> {
-        // Kept first: whoever reads this may have gone.
+        // Save the tally first, because printing fails if standard output is closed.
         let tally = match tally {
             Some((path, mut tally)) => {
                 tally.add(path, self)?;
@@ -200,7 +203,7 @@ impl Total {
     }
 }
 
-/// Tells what happened in worlds.
+/// Prints the totals of simulation runs.
 pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Result<()> {
     let (answered, unanswered) = counts.operations;
     writeln!(out, "{} seeds, {:.1} simulated hours", counts.seeds, counts.simulated.as_secs_f64() / 3600.0)?;
@@ -212,27 +215,27 @@ pub(super) fn print_counts(counts: &Counts, out: &mut impl Write) -> std::io::Re
     writeln!(out, "faults: {}", faults.join(", "))
 }
 
-/// Where a panic ends the process, what came of the seed is told before that.
-fn tell_on_panic(mesh: &MeshArgs, shrink: bool) {
+/// In a build that aborts on panic, installs a hook that first reports the failing seed, and optionally shrinks it.
+fn report_seed_on_panic(mesh: &MeshArgs, shrink: bool) {
     static FIRST: Mutex<()> = Mutex::new(());
     if !cfg!(panic = "abort") {
         return;
     }
     let mesh = mesh.clone();
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let Some(seed) = PLAYING.get() else { return usual(panic) };
-        // Another thread may find something meanwhile: one is enough.
+        let Some(seed) = CURRENT_SEED.get() else { return default_hook(panic) };
+        // Other threads may panic meanwhile. Report only the first.
         let _first = FIRST.lock();
-        usual(panic);
-        let again = mesh.again(seed);
-        eprintln!("seed {seed} breaks a rule: beliefs: {panic}\nreplay it with: {again}");
+        default_hook(panic);
+        let replay_command = mesh.replay_command(seed);
+        eprintln!("seed {seed} breaks a rule: beliefs: {panic}\nreplay it with: {replay_command}");
         eprintln!(
             "to see the preceding events, use a build that survives the panic: cargo run --profile teeth -- {}",
-            again.trim_start_matches("keyval ")
+            replay_command.trim_start_matches("keyval ")
         );
         if shrink {
-            shrunk(seed, &mesh);
+            shrink_and_print(seed, &mesh);
         }
         std::process::exit(1);
     }));

@@ -1,4 +1,4 @@
-//! `keyval sim shell`: a story told by hand. What happens is printed with its time as it happens, then what the line outputs.
+//! `keyval sim shell`: runs scenario commands interactively. For each line it prints the timestamped events, then the output.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::process::ExitCode;
@@ -11,43 +11,43 @@ const GREETING: &str =
     "A simulated mesh. Start with `mesh nodes=3 copies=2`; `help` lists the commands, and `quit` exits.";
 
 pub(super) fn run() -> ExitCode {
-    let by_hand = std::io::stdin().is_terminal();
-    if by_hand {
+    let is_interactive = std::io::stdin().is_terminal();
+    if is_interactive {
         output::say(GREETING);
     }
-    match talk(&mut std::io::stdin().lock(), &mut std::io::stdout().lock(), by_hand) {
-        Ok(all) if all || by_hand => ExitCode::SUCCESS,
+    match run_lines(&mut std::io::stdin().lock(), &mut std::io::stdout().lock(), is_interactive) {
+        Ok(all_succeeded) if all_succeeded || is_interactive => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }
 }
 
-/// Goes on until the end of what is typed, or `quit`. Says whether all that was typed could be done.
-fn talk(input: &mut impl BufRead, output: &mut impl Write, by_hand: bool) -> std::io::Result<bool> {
-    let mut story = ByHand::new(Keep::Told);
-    let mut all = true;
+/// Runs lines until the end of the input or `quit`. Returns whether all of them succeeded.
+fn run_lines(input: &mut impl BufRead, output: &mut impl Write, is_interactive: bool) -> std::io::Result<bool> {
+    let mut scenario = ByHand::new(Keep::Told);
+    let mut all_succeeded = true;
     loop {
-        if by_hand {
+        if is_interactive {
             write!(output, "> ")?;
             output.flush()?;
         }
         let mut line = String::new();
         if input.read_line(&mut line)? == 0 || line.trim() == "quit" {
-            return Ok(all);
+            return Ok(all_succeeded);
         }
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        // Whoever reads what a script has typed wants to see what it was.
-        if !by_hand {
+        // Echo piped input, so that the output shows which command it belongs to.
+        if !is_interactive {
             writeln!(output, "> {line}")?;
         }
-        let said = story.say(line);
-        for happening in &said.happenings {
+        let result = scenario.say(line);
+        for happening in &result.happenings {
             writeln!(output, "  {happening}")?;
         }
-        all &= said.output.is_ok();
-        match said.output {
+        all_succeeded &= result.output.is_ok();
+        match result.output {
             Ok(text) => writeln!(output, "{text}")?,
             Err(why) => writeln!(output, "not done: {why}")?,
         }
@@ -59,11 +59,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typed_story_is_played() {
+    fn piped_commands_are_echoed_and_run_until_quit() {
         let mut output = Vec::new();
-        let all = talk(&mut "mesh nodes=2\n\n# so far\nn1: set a b\nquit\nn1: get a\n".as_bytes(), &mut output, false);
+        let all_succeeded =
+            run_lines(&mut "mesh nodes=2\n\n# so far\nn1: set a b\nquit\nn1: get a\n".as_bytes(), &mut output, false);
         let output = String::from_utf8(output).expect("text");
-        assert!(all.expect("memory does not fail"), "{output}");
+        assert!(all_succeeded.expect("writing to memory cannot fail"), "{output}");
         assert!(output.contains("> n1: set a b\nn1: OK\n"), "{output}");
         assert!(!output.contains("get a"), "{output}");
     }

@@ -1,17 +1,16 @@
-//! `keyval sim shrink`: the least that still breaks a rule.
+//! `keyval sim shrink`: finds the smallest run in which a seed still breaks the same rule.
 //!
-//! A run that breaks a rule after ten minutes of twenty kinds of harm tells little. So it is tried again: only as long as it
-//! took, then without one kind of harm after the other, without fault sites, with fewer clients, with fewer nodes; whatever still
-//! breaks the same rule is kept. Each try is a process of its own, since a belief that a machine finds broken may end the one it
-//! is in.
+//! A failure after ten minutes of twenty kinds of fault is hard to debug. So the search shortens the run, then removes fault
+//! kinds one by one, fault sites, clients and nodes. It keeps each reduction that still breaks the rule. Every attempt runs in a
+//! child process, because a failed assertion may abort it.
 
 use std::process::{Command, ExitCode, Stdio};
 
 use clap::Args;
-
-use super::MeshArgs;
 use keyval_os::output;
 use keyval_sim::swarm::{Harm, harms, most_nodes};
+
+use super::MeshArgs;
 
 /// Arguments of `keyval sim shrink`.
 #[derive(Debug, Args)]
@@ -23,7 +22,7 @@ pub struct ShrinkArgs {
 }
 
 pub(super) fn shrink(args: &ShrinkArgs) -> ExitCode {
-    match shrunk(args.seed, &args.mesh) {
+    match shrink_and_print(args.seed, &args.mesh) {
         true => ExitCode::FAILURE,
         false => {
             output::say(format_args!("seed {} breaks no rule", args.seed));
@@ -32,37 +31,39 @@ pub(super) fn shrink(args: &ShrinkArgs) -> ExitCode {
     }
 }
 
-/// Shrinks a seed and prints the smallest run. False: it breaks no rule at all.
-pub(super) fn shrunk(seed: u64, mesh: &MeshArgs) -> bool {
-    let Some(first) = Broken::by(seed, mesh) else { return false };
+/// Shrinks a seed and prints the smallest run. Returns false if the seed breaks no rule.
+pub(super) fn shrink_and_print(seed: u64, mesh: &MeshArgs) -> bool {
+    let Some(first) = Failure::reproduce(seed, mesh) else { return false };
     let mut search = Search { seed, rule: first.rule.clone(), mesh: mesh.clone(), tries: 1 };
     search.shorten(&first);
-    search.spare_harm();
-    search.spare_sites();
-    // What happens without it may happen sooner.
+    search.remove_faults();
+    search.remove_sites();
+    // With fewer faults, the violation may occur earlier.
     if let Some(broken) = search.broken() {
         search.shorten(&broken);
     }
-    search.spare_clients();
-    search.spare_nodes();
+    search.remove_clients();
+    search.remove_nodes();
     let Search { tries, rule, mesh, .. } = &search;
-    output::say(format_args!("smallest of {tries} tries that breaks {rule}: {}", mesh.again(seed)));
+    output::say(format_args!("smallest of {tries} tries that breaks {rule}: {}", mesh.replay_command(seed)));
     true
 }
 
-/// A rule was broken.
-struct Broken {
+/// The violation that an attempt reported.
+struct Failure {
     rule: String,
-    /// When, in seconds; none where the process ended before it could tell.
+    /// The simulated time in seconds, or `None` if the process aborted before reporting it.
     at: Option<f64>,
 }
 
-impl Broken {
-    /// By this seed under these conditions, if it is.
-    fn by(seed: u64, mesh: &MeshArgs) -> Option<Self> {
+impl Failure {
+    /// Runs the seed with these options in a child process, and parses its violation, if any.
+    fn reproduce(seed: u64, mesh: &MeshArgs) -> Option<Self> {
         let program = std::env::current_exe().ok()?;
         let mut command = Command::new(program);
-        command.args(["sim", "run", "--no-shrink", "--threads", "1", "--seeds", &seed.to_string()]).args(mesh.words());
+        command
+            .args(["sim", "run", "--no-shrink", "--threads", "1", "--seeds", &seed.to_string()])
+            .args(mesh.to_args());
         let output = command.stdin(Stdio::null()).output().ok()?;
         if output.status.success() {
             return None;
@@ -79,7 +80,7 @@ impl Broken {
     }
 }
 
-/// What is tried.
+/// The state of the search. `mesh` holds the smallest options so far that break `rule`.
 struct Search {
     seed: u64,
     rule: String,
@@ -88,50 +89,50 @@ struct Search {
 }
 
 impl Search {
-    fn broken(&mut self) -> Option<Broken> {
+    fn broken(&mut self) -> Option<Failure> {
         self.tries += 1;
-        Broken::by(self.seed, &self.mesh).filter(|broken| broken.rule == self.rule)
+        Failure::reproduce(self.seed, &self.mesh).filter(|broken| broken.rule == self.rule)
     }
 
-    /// Keeps what `change` makes of the mesh if it still breaks the rule.
+    /// Applies `change` to the options, and keeps it only if the rule still breaks. Returns whether it was kept.
     fn attempt(&mut self, change: impl FnOnce(&mut MeshArgs)) -> bool {
         let before = self.mesh.clone();
         change(&mut self.mesh);
-        let holds = self.broken().is_some();
-        if !holds {
+        let still_fails = self.broken().is_some();
+        if !still_fails {
             self.mesh = before;
         }
-        holds
+        still_fails
     }
 
-    /// No longer than until it broke.
-    fn shorten(&mut self, broken: &Broken) {
+    /// Cuts the run off at the time of the violation, then halves it for as long as the rule still breaks.
+    fn shorten(&mut self, broken: &Failure) {
         if let Some(minutes) = broken.at.map(|at| (at / 6.0).ceil() / 10.0).filter(|at| *at < self.mesh.minutes) {
             self.attempt(|mesh| mesh.minutes = minutes);
         }
         while self.mesh.minutes > 0.2 && self.attempt(|mesh| mesh.minutes = (mesh.minutes * 5.0).floor() / 10.0) {}
     }
 
-    fn spare_harm(&mut self) {
+    fn remove_faults(&mut self) {
         let mut known: Vec<Harm> = self.mesh.faults.clone().unwrap_or_else(|| harms().collect());
-        let mut place = 0;
-        while place < known.len() {
-            let spared: Vec<Harm> = known.iter().copied().filter(|harm| *harm != known[place]).collect();
-            if self.attempt(|mesh| mesh.faults = Some(spared.clone())) { known = spared } else { place += 1 }
+        let mut index = 0;
+        while index < known.len() {
+            let remaining: Vec<Harm> = known.iter().copied().filter(|harm| *harm != known[index]).collect();
+            if self.attempt(|mesh| mesh.faults = Some(remaining.clone())) { known = remaining } else { index += 1 }
         }
     }
 
-    fn spare_sites(&mut self) {
+    fn remove_sites(&mut self) {
         if !self.mesh.no_sites {
             self.attempt(|mesh| mesh.no_sites = true);
         }
     }
 
-    fn spare_clients(&mut self) {
+    fn remove_clients(&mut self) {
         while self.mesh.clients > 1 && self.attempt(|mesh| mesh.clients -= 1) {}
     }
 
-    fn spare_nodes(&mut self) {
+    fn remove_nodes(&mut self) {
         let most = self.mesh.nodes.unwrap_or_else(most_nodes);
         for nodes in 1..most {
             if self.attempt(|mesh| mesh.nodes = Some(nodes)) {

@@ -1,8 +1,8 @@
-//! What several runs of `keyval sim run` came to together, kept in a file (`--tally`).
+//! The file in which `keyval sim run --tally` accumulates the results of several runs.
 //!
-//! Hours add up only for one commit and one kind of world, and a seed counts once: so the file is named after the commit
-//! (`make sim-night`), a run with other options is refused, and so is one with a seed that has been counted. A run is noted
-//! when it begins: one that did not come to its end (a false belief ends a release build) is told as such for ever.
+//! Totals are meaningful only for one commit and one set of options, with each seed counted once. So `make sim-night` names the
+//! file after the commit, and a run with other options or overlapping seeds is refused. A run is recorded when it starts, so one
+//! that never finishes (a failed assertion aborts a release build) stays listed as unfinished.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,10 +18,10 @@ use super::run::{Total, print_counts};
 /// All runs so far.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Tally {
-    /// The options that all of them had.
+    /// The options that all runs share.
     options: String,
     runs: Vec<Run>,
-    /// All of them together.
+    /// The totals over all runs.
     together: Counts,
 }
 
@@ -30,31 +30,31 @@ pub(super) struct Tally {
 struct Run {
     /// The first seed, and the one after the last.
     seeds: (u64, u64),
-    /// Of all that happened; none until the run has come to its end.
+    /// The digest of all events, or `None` until the run has finished.
     digest: Option<String>,
     /// The first broken rule.
     violation: Option<String>,
 }
 
-/// What happened in worlds.
+/// Totals over simulation runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Counts {
-    /// How many were played.
+    /// The number of seeds run.
     pub seeds: u64,
-    /// How much time passed in them.
+    /// The simulated time.
     pub simulated: Duration,
-    /// How many things happened.
+    /// The number of simulator events.
     pub events: u64,
-    /// Operations of clients that were answered, and those that were not.
+    /// The numbers of answered and unanswered client operations.
     pub operations: (u64, u64),
-    /// Histories of objects that were too wide to be judged.
+    /// Key histories that had too many concurrent operations to check.
     pub unfinished: u64,
-    /// What was done to the meshes, by kind.
+    /// The number of injected faults, by kind.
     pub faults: BTreeMap<String, u64>,
 }
 
 impl Counts {
-    /// Adds those of others.
+    /// Adds `other` to these totals.
     pub fn add(&mut self, other: &Self) {
         self.seeds += other.seeds;
         self.simulated += other.simulated;
@@ -69,10 +69,10 @@ impl Counts {
 }
 
 impl Tally {
-    /// What a file holds, and a note in it that these seeds are being played.
+    /// Loads or creates the file, and records in it that a run of these seeds has started.
     ///
     /// # Errors
-    /// When it cannot be read or written, or these seeds with these options cannot be added to it.
+    /// When the file cannot be read or written, has other options, or already contains one of the seeds.
     pub fn open(path: &Path, options: &str, seeds: (u64, u64)) -> Result<Self, String> {
         let mut tally: Self = match fs::read(path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string())?,
@@ -88,32 +88,32 @@ impl Tally {
             Some(run) => Err(format!("it already contains seeds {}..{}", run.seeds.0, run.seeds.1)),
             None => {
                 tally.runs.push(Run { seeds, digest: None, violation: None });
-                tally.keep(path).map_err(|error| error.to_string())?;
+                tally.save(path).map_err(|error| error.to_string())?;
                 Ok(tally)
             }
         }
     }
 
-    /// Adds what came of the run that was noted last.
+    /// Records the results of the run that [`Tally::open`] started.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When the file cannot be written.
     pub fn add(&mut self, path: &Path, total: &Total) -> io::Result<()> {
         let violation = total.broken.as_ref().and_then(|outcome| outcome.violation.as_ref());
-        let run = self.runs.last_mut().expect("it was noted when it began");
+        let run = self.runs.last_mut().expect("open() recorded the run");
         // A broken rule ends a run before its last seed.
         run.seeds.1 = run.seeds.0 + total.counts.seeds;
         (run.digest, run.violation) = (Some(total.digest()), violation.map(ToString::to_string));
         self.together.add(&total.counts);
-        self.keep(path)
+        self.save(path)
     }
 
     /// Replaces the file.
-    fn keep(&self, path: &Path) -> io::Result<()> {
+    fn save(&self, path: &Path) -> io::Result<()> {
         files::replace(path, &serde_json::to_vec_pretty(self)?, files::USUAL)
     }
 
-    /// Tells what all runs came to.
+    /// Prints the totals of all runs.
     pub fn print(&self, out: &mut impl Write) -> io::Result<()> {
         let broken = self.runs.iter().filter(|run| run.violation.is_some()).count();
         let cut_short = self.runs.iter().filter(|run| run.digest.is_none()).count();
@@ -141,10 +141,10 @@ mod tests {
         assert!(Tally::open(&path, "fewer nodes", (31, 40)).unwrap_err().contains("different options"));
         let tally = Tally::open(&path, "usual", (31, 40)).unwrap();
         assert_eq!(tally.together, Counts { seeds: 30, faults: [("kill".into(), 90)].into(), ..Counts::default() });
-        let mut told = Vec::new();
-        tally.print(&mut told).unwrap();
+        let mut result = Vec::new();
+        tally.print(&mut result).unwrap();
         assert!(
-            String::from_utf8(told)
+            String::from_utf8(result)
                 .unwrap()
                 .starts_with("all 3 runs together: 0 broke a rule, 1 did not finish\n30 seeds")
         );

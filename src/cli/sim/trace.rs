@@ -1,4 +1,4 @@
-//! `keyval sim trace`: who said what to whom, as a sequence diagram in Mermaid's language.
+//! `keyval sim trace`: draws the messages between nodes as a Mermaid sequence diagram.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,8 +7,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-
-use super::{MeshArgs, not_done};
 use keyval_messages::chain::ChainMessage;
 use keyval_messages::election::MessageKind;
 use keyval_messages::heartbeat::HeartbeatMessage;
@@ -18,8 +16,10 @@ use keyval_sim::script::ByHand;
 use keyval_sim::swarm::play;
 use keyval_sim::trace::{Happening, Keep, What, first_word};
 
-/// More arrows than this nobody can read, and few programs draw.
-const ARROWS: usize = 400;
+use super::{MeshArgs, report_file_error};
+
+/// A diagram with more arrows is unreadable, and few renderers accept it.
+const MAX_ARROWS: usize = 400;
 
 /// Arguments of `keyval sim trace`.
 #[derive(Debug, Args)]
@@ -62,19 +62,19 @@ pub(super) fn draw(args: &TraceArgs) -> ExitCode {
         Ok(seed) => play(seed, &args.mesh.options(Keep::All)).happenings,
         Err(_) => {
             let path = Path::new(&args.what);
-            let told = std::fs::read_to_string(path)
+            let result = std::fs::read_to_string(path)
                 .and_then(|text| ByHand::new(Keep::All).tell(&text).map_err(std::io::Error::other));
-            match told {
+            match result {
                 Ok(happenings) => happenings,
-                Err(error) => return not_done(path, &error),
+                Err(error) => return report_file_error(path, &error),
             }
         }
     };
-    let suits = |happening: &&Happening| {
+    let is_selected = |happening: &&Happening| {
         let at = Duration::from_nanos(happening.at.0);
         at >= args.from && args.to.is_none_or(|to| at <= to) && is_between(happening, &args.between)
     };
-    let chosen: Vec<&Happening> = happenings.iter().filter(suits).collect();
+    let chosen: Vec<&Happening> = happenings.iter().filter(is_selected).collect();
     match args.language {
         Language::Lines if !args.mermaid => chosen.iter().for_each(output::say),
         _ => output::say(mermaid(&chosen, args.all).trim_end()),
@@ -106,11 +106,11 @@ fn mermaid(happenings: &[&Happening], all: bool) -> String {
             }
             What::Told { place: Some(place), text } => {
                 names.insert(place);
-                format!("Note over {place}: {at} {}", plain(text))
+                format!("Note over {place}: {at} {}", escape(text))
             }
             What::Told { .. } | What::Detail(_) => continue,
         };
-        if lines.len() < ARROWS { lines.push(line) } else { left_out += 1 }
+        if lines.len() < MAX_ARROWS { lines.push(line) } else { left_out += 1 }
     }
     let mut diagram = String::from("sequenceDiagram\n");
     if left_out > 0 {
@@ -128,7 +128,7 @@ fn mermaid(happenings: &[&Happening], all: bool) -> String {
     diagram
 }
 
-/// What a message is, in a few words; none for what is said all the time.
+/// A short label for a message. `None` for periodic messages, unless `all` is set.
 fn label(message: &PeerMessage, all: bool) -> Option<String> {
     let routine = match message {
         PeerMessage::Heartbeat(message) => matches!(message, HeartbeatMessage::Beacon(_) | HeartbeatMessage::Grant(_)),
@@ -176,8 +176,8 @@ fn label(message: &PeerMessage, all: bool) -> Option<String> {
     })
 }
 
-/// Without what would end a line of a diagram.
-fn plain(text: &str) -> String {
+/// Replaces the characters that would end a Mermaid line.
+fn escape(text: &str) -> String {
     text.replace([';', '#'], ",").replace('\n', " ")
 }
 
@@ -188,7 +188,7 @@ mod tests {
     #[test]
     fn a_write_is_drawn_on_its_way_along_the_chain() {
         let text = "mesh nodes=3 copies=3\nn1: set color blue\n---\n";
-        let happenings = ByHand::new(Keep::All).tell(text).expect("it is told");
+        let happenings = ByHand::new(Keep::All).tell(text).expect("the scenario runs");
         let diagram = mermaid(&happenings.iter().rev().take(60).rev().collect::<Vec<_>>(), false);
         assert!(diagram.starts_with("sequenceDiagram\n    participant n1\n"), "{diagram}");
         let forward = diagram.lines().position(|line| line.contains("Forward of"));

@@ -4,58 +4,59 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-
-use super::large_reply::LargeReply;
 use keyval_commands::key_walk::{KeyWalk, Step};
 use keyval_commands::{Merge, Spec, errors, transaction};
 use keyval_engine::resp::Protocol;
 use keyval_messages::client::{Reply, Request, WordList};
 use keyval_types::RangeId;
 
-/// Requests of so many words together are submitted at a time, or one that has more: a few milliseconds of work.
+use super::large_reply::LargeReply;
+
+/// The most arguments submitted at a time, which is a few milliseconds of work. A larger request is submitted alone.
 const MAX_SUBMITTED_ARGUMENTS: usize = 8192;
 
 /// The commands of one read that are not answered yet.
 #[derive(Debug, Default)]
 pub struct Batch {
+    /// One slot per command whose reply is not fully written, in command order.
     slots: VecDeque<Slot>,
-    /// How many slots have been written and are gone.
+    /// The number of slots already written and removed. A command's position is this plus its index in `slots`.
     written: usize,
-    /// What the ranges must carry out, in order, until it is submitted.
+    /// The requests for ranges that have not been submitted yet, in order.
     requests: Vec<Request>,
-    /// For each request: the command it belongs to, and its place among that command's.
+    /// For each request: the position of its command, and its index among that command's requests.
     places: Vec<(u32, u32)>,
-    /// Which of these were submitted last.
+    /// The part of `places` that was submitted last.
     submitted: Range<usize>,
-    /// How many of those are not answered.
+    /// The number of submitted requests that have no reply yet.
     out: usize,
     /// A filter of the ranges that have requests: one bit per range number, modulo 256.
     requested: [u64; 4],
-    /// The sum of what the slots hold.
+    /// The bytes of memory held by all slots.
     held: usize,
-    /// The rest of the first slot's reply, once that is begun.
+    /// The rest of the first slot's reply, once writing it has begun.
     large_reply: LargeReply,
     /// The last command takes several steps, which no later one may overtake.
     is_sealed: bool,
-    /// The places of the commands whose replies are dropped, in order.
+    /// The positions of the commands whose replies are dropped, in order.
     muted: VecDeque<u32>,
 }
 
 #[derive(Debug)]
 struct Slot {
-    /// As the connection spoke when the command came.
+    /// The connection's protocol when the command arrived.
     protocol: Protocol,
-    /// Whether an unknown outcome must be called so.
+    /// Whether the command may write, so that an unknown outcome must be reported as `UNCERTAIN`.
     write: bool,
     state: State,
-    /// Bytes of memory that its replies took when they came.
+    /// The bytes of memory that the command's replies took when last counted.
     held: usize,
 }
 
 #[derive(Debug)]
 enum State {
     Ready(Reply),
-    /// Bytes that were encoded before.
+    /// A reply that is already encoded.
     Encoded(Bytes),
     /// [`LargeReply`] has the rest.
     Begun,
@@ -63,9 +64,9 @@ enum State {
     Deferred(&'static Spec, Vec<Bytes>),
     /// The session finishes this command with the range's reply, once that has arrived.
     Intercepted(Box<transaction::Continuation>, Option<Reply>),
-    /// One range answers, or an actor.
+    /// Waits for the reply of one range or of an actor.
     Waiting,
-    /// Several ranges do.
+    /// Waits for the replies of several ranges.
     Many {
         then: Continuation,
         replies: Vec<Reply>,
@@ -81,7 +82,7 @@ pub enum Known<'a> {
     Encoded(usize),
 }
 
-/// What takes the replies of several ranges.
+/// What to do with the replies of several ranges once all have arrived.
 #[derive(Debug)]
 enum Continuation {
     Merge(Merge),
@@ -90,7 +91,7 @@ enum Continuation {
 }
 
 impl Slot {
-    /// Whether somebody has still to answer.
+    /// Whether the command still waits for its reply.
     fn is_open(&self) -> bool {
         matches!(self.state, State::Waiting | State::Many { .. } | State::Deferred(..) | State::Intercepted(..))
     }
@@ -141,7 +142,7 @@ impl Batch {
         self.requests.push(request);
     }
 
-    /// About how many bytes are known and not written.
+    /// The approximate size in bytes of the replies that have arrived and are not written yet.
     pub fn known(&self) -> usize {
         let known = self.slots.iter().map(|slot| match &slot.state {
             State::Ready(reply) => reply.weight(),
@@ -152,12 +153,12 @@ impl Batch {
         known.sum::<usize>() + self.large_reply.left()
     }
 
-    /// About how many bytes of memory replies take that are known and not wholly written.
+    /// The approximate bytes of memory held by replies that are not fully written.
     pub fn held(&self) -> usize {
         self.held + self.large_reply.held()
     }
 
-    /// Counts what replies take that are not begun: values that they shared with their keys may be theirs alone by now.
+    /// Recounts the memory of unwritten replies. A value that was shared with the keyspace may now be held only by its reply.
     pub fn count_anew(&mut self) {
         for slot in &mut self.slots {
             let State::Ready(reply) = &slot.state else { continue };
@@ -166,31 +167,31 @@ impl Batch {
         }
     }
 
-    /// A command that is answered at once.
+    /// Adds a command whose reply is already known.
     pub fn ready(&mut self, protocol: Protocol, reply: Reply) {
         let held = reply.footprint();
         self.held += held;
         self.slots.push_back(Slot { protocol, write: false, state: State::Ready(reply), held });
     }
 
-    /// A command that is answered at once, by bytes that were encoded before. So many of them are in memory for it alone.
+    /// Adds a command whose reply is already encoded. `held` is the memory that the bytes take for this client alone.
     pub fn encoded(&mut self, bytes: Bytes, held: usize) {
         self.held += held;
         self.slots.push_back(Slot { protocol: Protocol::Resp2, write: false, state: State::Encoded(bytes), held });
     }
 
-    /// A command that an actor answers later. Gives its place.
+    /// Adds a command that an actor answers later, and returns its position for [`Batch::answer_later`].
     pub fn later(&mut self, protocol: Protocol) -> usize {
         self.slots.push_back(Slot { protocol, write: true, state: State::Waiting, held: 0 });
         self.written + self.slots.len() - 1
     }
 
-    /// The place that the next command will have.
+    /// The position that the next command will have.
     pub fn next_place(&self) -> u32 {
         (self.written + self.slots.len()) as u32
     }
 
-    /// The reply of the command at a place, if it is complete and its writing has not begun.
+    /// The reply of the command at a position, if it is complete and its writing has not begun.
     #[inline]
     pub fn known_at(&self, place: u32) -> Option<Known<'_>> {
         match &self.slots.get((place as usize).checked_sub(self.written)?)?.state {
@@ -200,12 +201,12 @@ impl Batch {
         }
     }
 
-    /// Drops the replies of the commands from this place on, when they come.
+    /// Drops the replies of the commands from this position on, when they arrive.
     pub fn mute_from(&mut self, place: u32) {
         self.muted.extend(place..self.next_place());
     }
 
-    /// A command for one range.
+    /// Adds a command for one range.
     pub fn one(&mut self, protocol: Protocol, request: Request) {
         let write = request.write;
         self.places.push((self.next_place(), 0));
@@ -213,7 +214,7 @@ impl Batch {
         self.slots.push_back(Slot { protocol, write, state: State::Waiting, held: 0 });
     }
 
-    /// A command for several ranges, perhaps none.
+    /// Adds a command for any number of ranges, whose replies are merged.
     pub fn many(&mut self, protocol: Protocol, requests: Vec<Request>, merge: Merge) {
         if requests.is_empty() {
             return self.ready(protocol, merge.finish(Vec::new()));
@@ -223,14 +224,14 @@ impl Batch {
         self.slots.push_back(Slot { protocol, write, state, held: 0 });
     }
 
-    /// A command that scans ranges in rounds. It seals the batch.
+    /// Adds a command that scans ranges in rounds, and seals the batch.
     pub fn walk(&mut self, protocol: Protocol, mut walk: Box<KeyWalk>, seed: u64) {
         let state = self.follow(self.next_place(), walk.start(seed), walk);
         self.slots.push_back(Slot { protocol, write: false, state, held: 0 });
         self.is_sealed = true;
     }
 
-    /// A connection command that has to wait for the replies before it. It seals the batch.
+    /// Adds a connection command that has to wait for the replies before it, and seals the batch.
     pub fn defer(&mut self, protocol: Protocol, spec: &'static Spec, arguments: WordList) {
         self.slots.push_back(Slot {
             protocol,
@@ -241,13 +242,13 @@ impl Batch {
         self.is_sealed = true;
     }
 
-    /// The deferred command with its place, if it is next. The caller must answer it.
+    /// The deferred command with its position, if it is next. The caller must answer it.
     pub fn take_deferred(&mut self) -> Option<(usize, &'static Spec, Vec<Bytes>)> {
         let State::Deferred(spec, arguments) = &mut self.slots.front_mut()?.state else { return None };
         Some((self.written, *spec, std::mem::take(arguments)))
     }
 
-    /// A command for one range that the session finishes. It seals the batch.
+    /// Adds a command for one range that the session finishes, and seals the batch.
     pub fn intercept(&mut self, protocol: Protocol, request: Request, continuation: transaction::Continuation) {
         self.one(protocol, request);
         self.slots.back_mut().expect("it was just added").state = State::Intercepted(Box::new(continuation), None);
@@ -297,12 +298,12 @@ impl Batch {
         }
     }
 
-    /// Whether requests wait whose turn has come: all before them are answered.
+    /// Whether more requests can be submitted: some are queued, and all submitted ones have their replies.
     pub fn has_more(&self) -> bool {
         self.out == 0 && !self.requests.is_empty()
     }
 
-    /// What is to be submitted next, once.
+    /// Removes the next requests to submit, up to [`MAX_SUBMITTED_ARGUMENTS`].
     pub fn take_requests(&mut self) -> Option<Vec<Request>> {
         if !self.has_more() {
             return None;
@@ -318,16 +319,16 @@ impl Batch {
         Some(std::mem::replace(&mut self.requests, rest))
     }
 
-    /// The place of the command that a request belongs to, by the request's place among those submitted last.
+    /// The position of the command that a request belongs to. `place` is the request's index among those submitted last.
     pub fn command_of(&self, place: u32) -> Option<u32> {
         self.places[self.submitted.clone()].get(place as usize).map(|(command, _)| *command)
     }
 
-    /// The answer to a request, by its place among those submitted last.
+    /// Records the reply to a request. `place` is the request's index among those submitted last.
     pub fn answer(&mut self, place: u32, reply: Reply) {
         let Some(&(slot, part)) = self.places[self.submitted.clone()].get(place as usize) else { return };
         self.out -= 1;
-        // Each further part might wait as long, and be carried out when its client has long given up.
+        // After a timeout, refuse the unsent requests. Each might wait as long again, and run long after the client has given up.
         if !self.requests.is_empty() && errors::is_for_waiting(&reply) {
             for unsent in self.submitted.end..self.submitted.end + std::mem::take(&mut self.requests).len() {
                 self.enter(self.places[unsent], errors::behind_refused());
@@ -364,12 +365,12 @@ impl Batch {
         }
     }
 
-    /// The answer to a command that was to be answered later.
+    /// Records the reply to a command that was added with [`Batch::later`].
     pub fn answer_later(&mut self, place: usize, reply: Reply) {
         self.enter((place as u32, 0), reply);
     }
 
-    /// Writes what is known from the front on, until there is so much. Whether more is known.
+    /// Encodes the replies at the front that are complete, until `output` has `enough` bytes. Returns whether more are ready.
     pub fn write(&mut self, output: &mut BytesMut, enough: usize, mut on_error: impl FnMut(&str)) -> bool {
         while let Some(slot) = self.slots.front_mut() {
             let is_known = !slot.is_open();
@@ -404,16 +405,16 @@ impl Batch {
         (self.written, self.submitted, self.out, self.requested) = (0, 0..0, 0, [0; 4]);
         self.is_sealed = false;
         self.places.clear();
-        // A batch of very many parts is rare: its memory is not kept for the next.
+        // Batches with this many requests are rare, so free the memory.
         if self.places.capacity() > 4096 {
             self.places = Vec::new();
         }
         false
     }
 
-    /// The connection ends before these are answered: of a write nobody knows what becomes of it.
+    /// Fails every unanswered command because the connection is closing: writes with `UNCERTAIN`, reads with `TRYAGAIN`.
     pub fn give_up(&mut self) {
-        // What comes late must not take the place of an answer that is partly written.
+        // Ignore late replies, which must not replace an error that is already partly written.
         self.submitted = 0..0;
         self.requests.clear();
         for slot in &mut self.slots {
@@ -431,9 +432,10 @@ fn filter_position(range: RangeId) -> (usize, u64) {
 
 #[cfg(test)]
 mod tests {
+    use keyval_engine::resp;
+
     use super::super::large_value::PIECE;
     use super::*;
-    use keyval_engine::resp;
 
     fn request(write: bool) -> Request {
         Request { range: RangeId(1), words: vec!["word".into()].into(), write, session: 0 }
@@ -462,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_from_the_front_on_does_not_wait_for_the_rest() {
+    fn ready_replies_at_the_front_do_not_wait_for_later_ones() {
         let mut batch = Batch::default();
         batch.ready(Protocol::Resp2, Reply::Integer(1));
         batch.one(Protocol::Resp2, request(false));
@@ -474,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_written_than_somebody_reads() {
+    fn writing_stops_at_the_output_limit() {
         let mut batch = Batch::default();
         (1..=3).for_each(|number| batch.ready(Protocol::Resp2, Reply::Integer(number)));
         let mut output = BytesMut::new();
@@ -488,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn very_many_words_are_submitted_in_parts_each_when_the_last_is_answered() {
+    fn a_large_batch_is_submitted_in_parts_one_at_a_time() {
         let mut batch = Batch::default();
         for words in [MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS / 2, MAX_SUBMITTED_ARGUMENTS + 1, 1] {
             batch.one(Protocol::Resp2, Request { words: vec!["word".into(); words].into(), ..request(true) });
@@ -504,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn no_part_follows_one_that_has_waited_in_vain() {
+    fn unsent_requests_are_refused_after_a_timeout() {
         let mut batch = Batch::default();
         for _ in 0..3 {
             batch.one(
@@ -515,16 +517,16 @@ mod tests {
         batch.take_requests();
         batch.answer(0, errors::uncertain());
         assert_eq!(batch.take_requests(), None);
-        let told = written(&mut batch);
+        let encoded_replies = written(&mut batch);
         assert_eq!(
-            told.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>(),
+            encoded_replies.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>(),
             ["-UNCERTAIN", "-TRYAGAIN", "-TRYAGAIN"]
         );
         assert!(batch.is_done());
     }
 
     #[test]
-    fn an_array_is_written_as_far_as_somebody_reads() {
+    fn an_array_is_written_only_up_to_the_output_limit() {
         let (mut batch, mut output) = (Batch::default(), BytesMut::new());
         batch.ready(Protocol::Resp2, Reply::Array(vec![Reply::text("a"), Reply::text("bc"), Reply::Null]));
         assert!(batch.write(&mut output, 5, |_| {}));
@@ -533,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn long_values_are_written_in_pieces_and_come_to_the_same() {
+    fn writing_long_values_in_chunks_gives_the_same_bytes() {
         let value = |length: usize| Reply::bulk((0..length).map(|at| (at % 251) as u8).collect::<Vec<_>>());
         let list = Reply::Array(vec![value(PIECE + 1), Reply::Null, value(3 * PIECE), value(PIECE)]);
         let (mut batch, mut whole) = (Batch::default(), BytesMut::new());
@@ -541,18 +543,18 @@ mod tests {
             resp::encode(&reply, Protocol::Resp2, &mut whole);
             batch.ready(Protocol::Resp2, reply);
         }
-        let mut told = Vec::new();
+        let mut encoded_replies = Vec::new();
         while !batch.is_done() {
             let mut output = BytesMut::new();
             batch.write(&mut output, 100, |_| {});
             assert!(output.len() < PIECE + 200, "{}", output.len());
-            told.extend_from_slice(&output);
+            encoded_replies.extend_from_slice(&output);
         }
-        assert!(told == whole && (batch.known(), batch.held()) == (0, 0));
+        assert!(encoded_replies == whole && (batch.known(), batch.held()) == (0, 0));
     }
 
     #[test]
-    fn replies_count_for_the_memory_that_is_theirs_alone_also_behind_one_that_waits() {
+    fn queued_replies_count_only_their_unshared_memory() {
         let (mut batch, key) = (Batch::default(), Bytes::from(vec![7; 1 << 20]));
         let first = batch.later(Protocol::Resp2);
         batch.ready(Protocol::Resp2, Reply::Bulk(key.clone()));
@@ -569,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_ends_says_what_nobody_knows() {
+    fn closing_reports_writes_as_uncertain_and_reads_as_retryable() {
         let mut batch = Batch::default();
         batch.one(Protocol::Resp2, request(true));
         batch.one(Protocol::Resp2, request(false));

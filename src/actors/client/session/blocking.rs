@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message, SpawnHandle};
+use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
+use keyval_commands::{Flags, Plan, Reach, Spec, plan_in};
 use keyval_engine::commands::{Args, Call, DataCommand, arg_list};
+use keyval_machines::{Machine, door};
+use keyval_messages::client::{Reply, WordList, Words};
+use keyval_types::{FeatureLevel, Instant};
 
 use super::Session;
 use super::scripting::Suspension;
 use crate::actors::client::router::{BlockingAnswer, SubmitBlocking};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::Unblock;
-use keyval_commands::blocking::{BlockingCommand, Config, Effect, Input, Interruption, WaiterId};
-use keyval_commands::{Flags, Plan, Reach, Spec, plan_in};
-use keyval_machines::{Machine, door};
-use keyval_messages::client::{Reply, WordList, Words};
-use keyval_types::{FeatureLevel, Instant};
 
 /// A session's state for blocking commands.
 #[derive(Default)]

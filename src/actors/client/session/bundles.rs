@@ -10,9 +10,15 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler};
 use bytes::BytesMut;
+use keyval_commands::errors;
 use keyval_engine::commands::ArgList;
+use keyval_engine::resp;
 use keyval_engine::resp::borrow_arguments;
 use keyval_machines::forwarding::overtaken;
+use keyval_machines::store::GROUP;
+use keyval_messages::chain::COPIED;
+use keyval_messages::client::Reply;
+use keyval_types::{Instant, RangeId};
 
 use super::pipeline::Turn;
 use super::round::{Round, Share, Source};
@@ -22,12 +28,6 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::store::bundle::{Answer, Bundle, ClientState, Cost, Origin};
 use crate::actors::store::forwarded::Contents;
 use crate::actors::store::routes::Destination;
-use keyval_commands::errors;
-use keyval_engine::resp;
-use keyval_machines::store::GROUP;
-use keyval_messages::chain::COPIED;
-use keyval_messages::client::Reply;
-use keyval_types::{Instant, RangeId};
 
 /// How long a worker may take to return a bundle, beyond the longest time that a store lets a write wait.
 const GRACE: Duration = Duration::from_secs(1);

@@ -6,7 +6,10 @@ use std::time::Duration;
 use actix::{Addr, Context};
 use actix_rt::time::timeout;
 use bytes::Bytes;
+use keyval_commands::Spec;
+use keyval_commands::keyspace_census::{self, reports_keyspace};
 use keyval_machines::availability::commander_lease_expired;
+use keyval_messages::client::{Request, WordList};
 use tokio::sync::mpsc::unbounded_channel;
 
 use super::Session;
@@ -15,9 +18,6 @@ use crate::actors::client::router::{Query, Router};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
-use keyval_commands::Spec;
-use keyval_commands::keyspace_census::{self, reports_keyspace};
-use keyval_messages::client::{Request, WordList};
 
 /// How long `INFO` waits for a head that is believed to be up.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);

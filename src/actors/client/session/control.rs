@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message};
+use keyval_commands::client_control::{Action, ReplyMode};
+use keyval_commands::resolve;
+use keyval_messages::client::WordList;
+use keyval_types::Instant;
 
 use super::Session;
 use crate::actors::client::server_actions;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::Unblock;
-use keyval_commands::client_control::{Action, ReplyMode};
-use keyval_commands::resolve;
-use keyval_messages::client::WordList;
-use keyval_types::Instant;
 
 /// How often a session with a held command checks whether the pause is over.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);

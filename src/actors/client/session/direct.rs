@@ -1,16 +1,16 @@
 //! Executes data commands on this worker's store, straight from the input buffer into the output buffer.
 
 use keyval_engine::commands::{Args, Call, Join, ReplyWriter, Route};
+use keyval_engine::resp;
 use keyval_machines::direct::{Client, DirectCall, Execution, Lookahead, TransactionLookahead};
+use keyval_machines::store::{GROUP, Store, Way};
+use keyval_types::Instant;
 
 use super::Session;
 use super::large_value::PIECE;
 use super::pipeline::Turn;
 use super::statistics::{Run, Summary};
 use crate::actors::runtime::read_batching;
-use keyval_engine::resp;
-use keyval_machines::store::{GROUP, Store, Way};
-use keyval_types::Instant;
 
 /// A longer command is not copied just to prefetch its key together with those of other clients.
 const MAX_ANNOUNCED_BYTES: usize = 2 << 10;

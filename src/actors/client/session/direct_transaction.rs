@@ -4,11 +4,11 @@
 
 use keyval_engine::commands::ReplyWriter;
 use keyval_machines::direct::{Client, DirectTransaction, Execution, TransactionLookahead};
+use keyval_machines::store::{GROUP, Store};
+use keyval_messages::client::Reply;
 
 use super::Session;
 use super::pipeline::Turn;
-use keyval_machines::store::{GROUP, Store};
-use keyval_messages::client::Reply;
 
 impl Session {
     /// Executes a few transactions from the front of `input`. Returns their length in bytes.

@@ -4,8 +4,20 @@ use std::sync::Arc;
 
 use actix::{AsyncContext, Context};
 use bytes::Bytes;
+use keyval_commands::acl;
+use keyval_commands::connection::{self as connection_commands, Need};
+use keyval_commands::errors;
+use keyval_commands::sentinel;
+use keyval_commands::server::runs_alone;
+use keyval_commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
+use keyval_commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
 use keyval_engine::commands::cross_range::may_escape;
 use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_engine::resp::{self, Limits, Protocol};
+use keyval_machines::election::Published;
+use keyval_messages::client::{Reply, Request, WordList};
+use keyval_settings::Settings;
+use keyval_types::{Database, NodeId, RangeId, Version};
 
 use super::reply_cache::is_cached;
 use super::{Later, Session};
@@ -17,18 +29,6 @@ use crate::actors::state::clients::Client;
 use crate::actors::state::info;
 use crate::actors::state::node::Node;
 use crate::actors::state::sentinel::discovery_state;
-use keyval_commands::acl;
-use keyval_commands::connection::{self as connection_commands, Need};
-use keyval_commands::errors;
-use keyval_commands::sentinel;
-use keyval_commands::server::runs_alone;
-use keyval_commands::view::{ConnectionState, Door, Facts, Identity, View, headed};
-use keyval_commands::{Flags, KeyMap, Layout, Plan, Reach, Route, Spec, Work, admit, plan_in};
-use keyval_engine::resp::{self, Limits, Protocol};
-use keyval_machines::election::Published;
-use keyval_messages::client::{Reply, Request, WordList};
-use keyval_settings::Settings;
-use keyval_types::{Database, NodeId, RangeId, Version};
 
 /// The state of a connection that commands depend on.
 #[derive(Clone)]

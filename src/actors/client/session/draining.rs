@@ -11,18 +11,19 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::Session;
 
-/// So often what is held for a client that does not read is counted anew: a value may lose its key meanwhile.
-const COUNTING: Duration = Duration::from_secs(1);
+/// How often the unread replies' memory is recounted. A reply becomes the only owner of a value when its key is deleted.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A client that has read nothing for so long may not read before it has said all. One that merely reads slowly is heard as slowly.
-const STUCK: Duration = Duration::from_millis(100);
+/// A client that reads nothing for this long may be waiting to finish sending, so its input is buffered. A client that only
+/// reads slowly gets backpressure instead.
+const STUCK_AFTER: Duration = Duration::from_millis(100);
 
-/// Writes on until the output is empty.
+/// The future that writes until the output is empty.
 pub(super) struct Draining(Pin<Box<Sleep>>);
 
 impl Default for Draining {
     fn default() -> Self {
-        Self(Box::pin(sleep(STUCK))) // not a guess: a deadline, which each write puts off
+        Self(Box::pin(sleep(STUCK_AFTER))) // not a guess: a deadline, which each write puts off
     }
 }
 
@@ -36,11 +37,11 @@ impl ActorFuture<Session> for Draining {
         task: &mut Task<'_>,
     ) -> Poll<()> {
         while self.0.as_mut().poll(task).is_ready() {
-            self.0.as_mut().reset(Instant::now() + COUNTING);
+            self.0.as_mut().reset(Instant::now() + RECOUNT_INTERVAL);
             session.batch.count_anew();
             session.count_held(context);
             if !std::mem::replace(&mut session.stuck, true) {
-                // For reading, which may have had its turn.
+                // Wake the reading future, which may already have been polled in this turn.
                 task.waker().wake_by_ref();
             }
         }
@@ -49,16 +50,16 @@ impl ActorFuture<Session> for Draining {
             context.stop();
             return Poll::Ready(());
         };
-        self.0.as_mut().reset(Instant::now() + STUCK);
+        self.0.as_mut().reset(Instant::now() + STUCK_AFTER);
         session.wrote(count);
         session.settle(context);
         if session.output.is_empty() {
             session.draining = false;
-            // Reading may go on.
+            // Wake the reading future, which can continue now.
             task.waker().wake_by_ref();
             return Poll::Ready(());
         }
-        // Not before the thread has looked who else speaks.
+        // Yield until the runtime has polled for I/O, so that other clients get a turn.
         let _ = pin!(yield_now()).poll(task);
         Poll::Pending
     }

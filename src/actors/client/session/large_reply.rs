@@ -6,10 +6,10 @@ use std::vec::IntoIter;
 
 use bytes::BytesMut;
 use keyval_engine::resp::encode_aggregate_header;
-
-use super::large_value::LargeValue;
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
+
+use super::large_value::LargeValue;
 
 /// The part of a reply that is not encoded yet. Usually nothing.
 #[derive(Debug, Default)]

@@ -3,23 +3,22 @@
 //! Copying it into the output at once would stall the worker's other clients, and double its memory for each client that reads it.
 
 use bytes::{Buf, Bytes, BytesMut};
-
 use keyval_engine::resp::{self, Protocol};
 use keyval_messages::client::Reply;
 
-/// A value of more bytes is written in pieces of so many.
+/// A longer value is written in chunks of this size.
 pub const PIECE: usize = 256 << 10;
 
-/// What is not written yet of a value. Mostly nothing.
+/// The unwritten part of a value. Usually empty.
 #[derive(Debug, Default)]
 pub struct LargeValue {
     rest: Bytes,
-    /// How long all of it is, if it shared its memory with its key when it was begun.
+    /// The value's full length if it shared its memory with the keyspace when writing began, and otherwise zero.
     shared: usize,
 }
 
 impl LargeValue {
-    /// Appends a reply, or the beginning of a long value. Nothing is left of the one before.
+    /// Appends a reply, or only the header of a long value. The previous value must be fully written.
     pub fn begin(&mut self, reply: &Reply, protocol: Protocol, output: &mut BytesMut) {
         match reply {
             Reply::Bulk(value) if value.len() > PIECE => {
@@ -41,12 +40,12 @@ impl LargeValue {
         }
     }
 
-    /// How many bytes are not written.
+    /// The number of unwritten bytes.
     pub fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// Bytes that its reply was not counted for, and that nothing else keeps in memory by now: its key is gone, or has another value.
+    /// The memory that this reply alone now keeps alive, because its key was deleted or overwritten after the reply was counted.
     pub fn held(&self) -> usize {
         if self.shared > 0 && self.rest.is_unique() { self.shared } else { 0 }
     }

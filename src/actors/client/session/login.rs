@@ -12,9 +12,13 @@ use actix_rt::time::{sleep, timeout};
 use bytes::Bytes;
 use keyval_acl::User;
 use keyval_acl::log::Refusal;
+use keyval_commands::{Spec, Work, acl, connection, errors, mesh, resolve};
 use keyval_engine::commands::permissions::{Denial, FastPermissions};
 use keyval_engine::commands::scripting::caller_argument;
 use keyval_engine::commands::{Args, Call, arg_list};
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::pubsub::Topic;
+use keyval_types::{Database, Instant};
 
 use super::Session;
 use super::dispatch::Connection;
@@ -24,10 +28,6 @@ use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::node::Node;
 use crate::actors::state::users::{FAILED_LOGIN_DELAY, Knowledge};
-use keyval_commands::{Spec, Work, acl, connection, errors, mesh, resolve};
-use keyval_messages::client::{Reply, WordList};
-use keyval_messages::pubsub::Topic;
-use keyval_types::{Database, Instant};
 
 /// The delay of a failed login doubles this many times on one connection.
 const MAX_DELAY_DOUBLINGS: u32 = 4;

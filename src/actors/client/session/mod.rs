@@ -39,7 +39,20 @@ use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
+use batch::Batch;
+use blocking::Blocking;
+use bundles::Bundles;
 use bytes::{Buf, BytesMut};
+use dispatch::Connection;
+use draining::Draining;
+use keyval_commands::errors;
+use keyval_commands::transaction::Transaction;
+use keyval_engine::resp::{self, Parser};
+use keyval_messages::client::{Reply, Request, WordList};
+use login::Login;
+use pubsub::Listening;
+use read_ahead::ReadAhead;
+use reading::Reading;
 
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::{Answers, Router, Submit};
@@ -52,19 +65,6 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
-use batch::Batch;
-use blocking::Blocking;
-use bundles::Bundles;
-use dispatch::Connection;
-use draining::Draining;
-use keyval_commands::errors;
-use keyval_commands::transaction::Transaction;
-use keyval_engine::resp::{self, Parser};
-use keyval_messages::client::{Reply, Request, WordList};
-use login::Login;
-use pubsub::Listening;
-use read_ahead::ReadAhead;
-use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;
@@ -78,7 +78,7 @@ const MAX_BATCH_COMMANDS: usize = keyval_messages::forwarding::MAX_BATCH_COMMAND
 /// No more commands are executed while this much output waits.
 const MAX_UNREAD_BYTES: usize = 256 << 10;
 
-/// A turn writes at most this many times that much, however fast the client reads.
+/// A turn writes at most this multiple of that limit, however fast the client reads.
 const MAX_WRITES_PER_TURN: usize = 4;
 
 /// The output buffer is sized in steps of this many bytes.
@@ -96,7 +96,7 @@ const FIRST_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may make no progress in sending a command or in reading its replies.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The same while its unread replies exceed `client.output_limit`.
+/// The shorter timeout for a client whose unread replies exceed `client.output_limit`.
 const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the client to close its side.
@@ -173,7 +173,7 @@ pub struct Session {
     write_deferred: bool,
     /// The input is one command that waits to be prefetched with those of other clients.
     announced: bool,
-    /// A future waits for the client to read on.
+    /// A future is writing the output as the client reads it.
     draining: bool,
     /// The client has not read for a while. It may be waiting until it has sent everything.
     stuck: bool,
@@ -185,7 +185,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session for this connection.
+    /// Creates the session of a new connection.
     pub fn new(
         node: Arc<Node>,
         client: Arc<Client>,
@@ -243,12 +243,12 @@ impl Session {
         }
     }
 
-    /// Whether all replies are in the output, or beyond it.
+    /// Whether all replies are in the output buffer or already sent.
     fn is_answered(&self) -> bool {
         self.batch.is_done() && self.bundles.is_none() && self.suspension.is_none()
     }
 
-    /// Whether more commands may come in.
+    /// Whether the session can start more commands now.
     fn accepts_commands(&self) -> bool {
         !self.closing && self.is_answered() && self.held_command.is_none() && self.output.len() < MAX_UNREAD_BYTES
     }
@@ -306,7 +306,7 @@ impl Session {
             passes_on: self.connection.forwards(),
             reads_here: self.connection.accepts_replica_reads(),
         };
-        // Never more than one a client, and there are at most client.max_clients of them.
+        // Bounded: each client has at most one batch in flight, and there are at most `client.max_clients` clients.
         deliver(&self.router, submit);
     }
 
@@ -351,7 +351,7 @@ impl Session {
                 let unread = self.output.len() + self.batch.known();
                 Some(if unread > settings.output_limit { OVER_LIMIT_TIMEOUT } else { STALL_TIMEOUT })
             }
-            // It waits for us.
+            // The client waits for us, so it has no deadline.
             () if !self.batch.is_done() || self.held_command.is_some() || !self.suspension.is_none() => None,
             () if self.closing || !self.input.is_empty() => Some(STALL_TIMEOUT),
             () if self.connection.state.subscriptions.any() || self.connection.state.is_monitor => None,
@@ -359,15 +359,16 @@ impl Session {
         }
     }
 
-    fn wait_for(&self, patience: Option<Duration>) {
-        self.client.set_deadline(patience.map(|patience| self.node.now().instant + patience));
+    fn wait_for(&self, timeout: Option<Duration>) {
+        self.client.set_deadline(timeout.map(|timeout| self.node.now().instant + timeout));
     }
 
     /// Reports this client's memory, if it has changed much.
     fn count_held(&mut self, context: &mut Context<Self>) {
         let unanswered = if self.is_answered() && self.held_command.is_none() { 0 } else { self.parsed };
-        let said = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
-        let held = said + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
+        let input_bytes = self.read_ahead.held() + self.input.len() + self.parser.held() + unanswered;
+        let held =
+            input_bytes + self.transaction.memory() + self.batch.held() + self.longest + self.client.pushes.bytes();
         let held = if self.connection.state.no_evict { 0 } else { held - held % STEP };
         if std::mem::replace(&mut self.held, held) == held {
             return;
@@ -408,7 +409,7 @@ impl Session {
         }
     }
 
-    /// What is in the output is written later.
+    /// Starts the future that writes the remaining output as the client reads it.
     fn drain(&mut self, context: &mut Context<Self>) {
         if !std::mem::replace(&mut self.draining, true) {
             context.spawn(Draining::default());

@@ -4,12 +4,12 @@
 
 use actix::Context;
 use bytes::Bytes;
-use keyval_machines::broker::Scope;
-
-use super::Session;
 use keyval_commands::statistics::monitor_line;
 use keyval_commands::{Flags, Spec};
+use keyval_machines::broker::Scope;
 use keyval_types::FeatureLevel;
+
+use super::Session;
 
 impl Session {
     /// As in Valkey, a second `MONITOR` has no reply.

@@ -9,12 +9,12 @@
 
 use actix::Context;
 use bytes::{Buf, BytesMut};
-
-use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
-use crate::actors::runtime::read_batching;
 use keyval_engine::resp::ProtocolError;
 use keyval_machines::store::GROUP;
 use keyval_types::Now;
+
+use super::{MAX_BATCH_COMMANDS, MAX_UNREAD_BYTES, Session};
+use crate::actors::runtime::read_batching;
 
 /// After this much input, the buffer has grown for it, and is replaced.
 const LONG_INPUT_BYTES: usize = 128 << 10;

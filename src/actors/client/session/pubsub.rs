@@ -10,19 +10,19 @@ use std::time::Duration;
 use actix::{ActorContext, AsyncContext, Context, Handler, Message};
 use actix_rt::time::sleep;
 use bytes::Bytes;
+use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
+use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
+use keyval_commands::{Spec, errors};
 use keyval_machines::broker::{Push, Scope, TRACKING};
+use keyval_messages::client::{Reply, WordList};
+use keyval_messages::pubsub::{Publication, Topic};
+use keyval_types::FeatureLevel;
 
 use super::scripting::{Resume, Suspension};
 use super::{MAX_UNREAD_BYTES, Session};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::pubsub::confirmation;
 use crate::actors::state::pushes::Pushed;
-use keyval_commands::pubsub::tracking::{self, Mode, Tracking};
-use keyval_commands::pubsub::{Command, Subscriptions, encode_push, encode_redirect_broken};
-use keyval_commands::{Spec, errors};
-use keyval_messages::client::{Reply, WordList};
-use keyval_messages::pubsub::{Publication, Topic};
-use keyval_types::FeatureLevel;
 
 /// How often a held `PUBLISH` checks whether it can go.
 const PUBLISH_CHECK_INTERVAL: Duration = Duration::from_millis(2);

@@ -7,25 +7,25 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 
-/// Memory comes in pieces of so many bytes, so that nothing is moved however much is kept.
-const PIECE: usize = 64 << 10;
+/// The buffer grows in chunks of this size, so that growing never copies it.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// Bytes that were read and not looked at, oldest first. Mostly none.
+/// Input that was read but not parsed, oldest first. Usually empty.
 #[derive(Debug, Default)]
 pub struct ReadAhead(VecDeque<BytesMut>);
 
 impl ReadAhead {
-    /// Whether no byte is kept.
+    /// Whether no input is buffered.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Bytes of memory.
+    /// The allocated memory, in bytes.
     pub fn held(&self) -> usize {
-        self.0.len() * PIECE
+        self.0.len() * CHUNK_BYTES
     }
 
-    /// Keeps these behind all others.
+    /// Appends input.
     pub fn put(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             match self.0.back_mut().filter(|piece| piece.len() < piece.capacity()) {
@@ -34,12 +34,12 @@ impl ReadAhead {
                     piece.extend_from_slice(fitting);
                     bytes = rest;
                 }
-                None => self.0.push_back(BytesMut::with_capacity(PIECE)),
+                None => self.0.push_back(BytesMut::with_capacity(CHUNK_BYTES)),
             }
         }
     }
 
-    /// Moves some of the oldest into a buffer, no more than that has room for if it has any. Gives how many; none if none is kept.
+    /// Moves the oldest bytes into the spare capacity of `buffer`, at least one. Returns their number, or `None` if empty.
     pub fn take(&mut self, buffer: &mut BytesMut) -> Option<usize> {
         let piece = self.0.front_mut()?;
         let count = piece.len().min((buffer.capacity() - buffer.len()).max(1));
@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_put_is_taken_in_its_order(turns in vec((0..2 * PIECE, 0..2 * PIECE), 1..6)) {
+        fn bytes_are_taken_in_the_order_they_were_put(turns in vec((0..2 * CHUNK_BYTES, 0..2 * CHUNK_BYTES), 1..6)) {
             let all: Vec<u8> = (0..turns.iter().map(|(put, _)| put).sum()).map(|at: usize| (at % 251) as u8).collect();
             let (mut read_ahead, mut put, mut taken) = (ReadAhead::default(), 0, Vec::new());
             let mut take = |read_ahead: &mut ReadAhead, room: usize| {
@@ -76,9 +76,9 @@ mod tests {
                 read_ahead.put(&all[put..put + more]);
                 put += more;
                 let kept = put - take(&mut read_ahead, room);
-                prop_assert!((kept..kept + 2 * PIECE).contains(&read_ahead.held()) && read_ahead.is_empty() == (kept == 0));
+                prop_assert!((kept..kept + 2 * CHUNK_BYTES).contains(&read_ahead.held()) && read_ahead.is_empty() == (kept == 0));
             }
-            while take(&mut read_ahead, PIECE) < all.len() {}
+            while take(&mut read_ahead, CHUNK_BYTES) < all.len() {}
             prop_assert!(taken == all && read_ahead.held() == 0);
         }
     }

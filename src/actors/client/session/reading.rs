@@ -15,23 +15,24 @@ use crate::actors::runtime::read_buffer::reserve_for_read;
 use crate::actors::store::worker::Use;
 use crate::io::streams::Reader;
 
-/// A read takes at most so much.
-const READ: usize = 64 << 10;
+/// The most bytes taken from the socket in one read.
+const MAX_READ_BYTES: usize = 64 << 10;
 
-/// The beginning of a command is copied in front of the next read, up to so much; behind a longer one the rest is read where it lies.
-const BEGUN: usize = 20 << 10;
+/// An incomplete command up to this size is copied to the shared buffer before the next read. A longer one is completed in
+/// the session's own buffer.
+const MAX_COPIED_BYTES: usize = 20 << 10;
 
-/// So many reads are one turn at most.
-const READS: usize = 16;
+/// The most reads before the session yields to the other tasks of its thread.
+const MAX_READS_PER_TURN: usize = 16;
 
-/// Reads as long as the session hears.
+/// The future that reads from the socket while the session accepts input.
 pub(super) struct Reading(pub Reader);
 
-/// What came of one read.
+/// The result of one read.
 enum ReadResult {
-    /// At least one command is whole, or very many words were read.
+    /// The read completed a command, or a large part of a very long one. This uses up the session's turn.
     Commands,
-    /// Neither, or nobody listens any more.
+    /// The read completed no command, or the input is discarded because the session is closing.
     Bytes,
     /// The client has closed its side.
     End,
@@ -46,10 +47,10 @@ impl ActorFuture<Session> for Reading {
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<()> {
-        // The others of this thread have their turn after one buffer of commands, or some parts of a long one.
+        // Yield to the thread's other sessions after one buffer of commands, or a few parts of a long command.
         let mut had_turn = false;
-        for _ in 0..READS {
-            // It goes on when the others have been heard, and before more is read.
+        for _ in 0..MAX_READS_PER_TURN {
+            // Deferred work continues after the thread's other clients have been read, and before this one is read again.
             if session.write_deferred || session.announced && had_turn {
                 task.waker().wake_by_ref();
                 return Poll::Pending;
@@ -77,7 +78,7 @@ impl ActorFuture<Session> for Reading {
             ) {
                 Ok(ReadResult::Commands) => had_turn = true,
                 Ok(ReadResult::Bytes) => {}
-                // The client has said all it wanted; it may still read.
+                // The client has finished sending, but may still read its replies.
                 Ok(ReadResult::End) if session.writer.is_some() => {
                     (session.closing, session.input_closed) = (true, true);
                     session.settle(context);
@@ -89,37 +90,37 @@ impl ActorFuture<Session> for Reading {
                 }
             }
         }
-        // Not before the thread has looked who else speaks: of many who never stop each would have many turns until then.
+        // Yield until the runtime has polled for I/O. Otherwise clients that never pause would get many turns before others got one.
         let _ = pin!(yield_now()).poll(task);
         Poll::Pending
     }
 }
 
 impl Reading {
-    /// Reads once, and has the session see to what came.
+    /// Reads once, and passes the input to the session.
     fn read_once(
         &mut self,
         session: &mut Session,
         context: &mut Context<Session>,
         task: &mut Task<'_>,
     ) -> Poll<io::Result<ReadResult>> {
-        let came = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
-        let goodbye = session.writer.is_none();
-        if goodbye {
+        let result_of = |is_whole| if is_whole { ReadResult::Commands } else { ReadResult::Bytes };
+        let is_discarding = session.writer.is_none();
+        if is_discarding {
             session.input.clear();
         }
-        if session.input.len() > BEGUN {
+        if session.input.len() > MAX_COPIED_BYTES {
             let wanting = session.parser.wanting(&session.input);
             reserve_for_read(&mut session.input, wanting);
             let read = self.read(&mut session.read_ahead, &mut session.input, task);
             return read
-                .map_ok(|count| if count == 0 { ReadResult::End } else { came(session.process_input(context)) });
+                .map_ok(|count| if count == 0 { ReadResult::End } else { result_of(session.process_input(context)) });
         }
-        let mut buffer = session.worker.borrow(Use::Input, BEGUN + READ);
+        let mut buffer = session.worker.borrow(Use::Input, MAX_COPIED_BYTES + MAX_READ_BYTES);
         buffer.extend_from_slice(&session.input);
         let read = self.read(&mut session.read_ahead, &mut buffer, task).map_ok(|count| match count {
             0 => ReadResult::End,
-            _ => came(!goodbye && session.process_shared_input(&buffer, context)),
+            _ => result_of(!is_discarding && session.process_shared_input(&buffer, context)),
         });
         session.worker.give_back(Use::Input, buffer);
         read
@@ -128,9 +129,10 @@ impl Reading {
     /// Buffers a turn's worth of input, and returns whether there may be more. The end of the input ends a blocking command. Otherwise
     /// it is noticed again after the buffered commands, or by a write.
     fn buffer_input(&mut self, session: &mut Session, context: &mut Context<Session>, task: &mut Task<'_>) -> bool {
-        let (mut buffer, mut reads, before) = (session.worker.borrow(Use::Input, READ), 0, session.read_ahead.held());
+        let (mut buffer, mut reads, before) =
+            (session.worker.borrow(Use::Input, MAX_READ_BYTES), 0, session.read_ahead.held());
         let mut has_ended = false;
-        while reads < READS
+        while reads < MAX_READS_PER_TURN
             && let Poll::Ready(result) = self.receive(&mut buffer, task)
         {
             has_ended = !matches!(result, Ok(1..));
@@ -148,17 +150,17 @@ impl Reading {
             (session.closing, session.input_closed) = (true, has_ended);
             session.settle(context);
         }
-        // It gets on, and by more than a word now and then. That does not help one that has left too much unread.
+        // The client is making real progress in sending, so extend its deadline, unless its unread replies exceed the limit.
         if session.read_ahead.held() > before {
             session.count_held(context);
             if session.patience() == Some(STALL_TIMEOUT) {
                 session.wait_for(Some(STALL_TIMEOUT));
             }
         }
-        reads == READS
+        reads == MAX_READS_PER_TURN
     }
 
-    /// The next bytes that the client has said.
+    /// Reads the client's next bytes: first from `read_ahead`, then from the socket.
     fn read(
         &mut self,
         read_ahead: &mut ReadAhead,
@@ -169,6 +171,6 @@ impl Reading {
     }
 
     fn receive(&mut self, buffer: &mut BytesMut, task: &mut Task<'_>) -> Poll<io::Result<usize>> {
-        pin!(self.0.read_buf(&mut buffer.limit(READ))).poll(task)
+        pin!(self.0.read_buf(&mut buffer.limit(MAX_READ_BYTES))).poll(task)
     }
 }

@@ -7,41 +7,45 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
 use keyval_commands::view::Door;
 use keyval_engine::resp::Protocol;
 use keyval_machines::election::Published;
 
-/// Which reply: the command by its name in the table, for which listener, to one that only reads or not, in which protocol.
-type Label = (&'static str, Door, bool, Protocol);
+/// The cache key: the command's name in the table, the port, whether the client is read-only, and the protocol.
+type CacheKey = (&'static str, Door, bool, Protocol);
 
-/// The replies kept, each with the state of the dictionary that it tells.
+/// The encoded replies, each with the published state that it describes.
 #[derive(Debug, Default)]
 pub struct ReplyCache {
-    kept: HashMap<Label, (Option<Arc<Published>>, Bytes)>,
+    entries: HashMap<CacheKey, (Option<Arc<Published>>, Bytes)>,
 }
 
-/// Whether the reply to these words is worth keeping: the command by its name in the table, and how many words there are.
-pub fn is_cached(name: &str, words: usize) -> bool {
+/// Whether to cache the reply to a command, given its name in the table and its number of arguments including the name.
+pub fn is_cached(name: &str, argument_count: usize) -> bool {
     match name {
-        "command" => words == 1,
-        "command|docs" | "cluster|slots" | "cluster|shards" | "cluster|nodes" => words == 2,
+        "command" => argument_count == 1,
+        "command|docs" | "cluster|slots" | "cluster|shards" | "cluster|nodes" => argument_count == 2,
         _ => false,
     }
 }
 
 impl ReplyCache {
-    /// The reply, if it was encoded for this very state of the dictionary; else what `encode` gives, which is kept.
-    pub fn reply(&mut self, label: Label, published: Option<&Arc<Published>>, encode: impl FnOnce() -> Bytes) -> Bytes {
-        let is_of = |other: &Option<Arc<Published>>| match (published, other) {
+    /// Returns the cached reply if it was encoded for this `published` state. Otherwise calls `encode` and caches the result.
+    pub fn reply(
+        &mut self,
+        key: CacheKey,
+        published: Option<&Arc<Published>>,
+        encode: impl FnOnce() -> Bytes,
+    ) -> Bytes {
+        let is_current = |other: &Option<Arc<Published>>| match (published, other) {
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),
             (one, other) => one.is_none() && other.is_none(),
         };
-        if let Some((_, bytes)) = self.kept.get(&label).filter(|(of, _)| is_of(of)) {
+        if let Some((_, bytes)) = self.entries.get(&key).filter(|(of, _)| is_current(of)) {
             return bytes.clone();
         }
         let bytes = encode();
-        self.kept.insert(label, (published.cloned(), bytes.clone()));
+        self.entries.insert(key, (published.cloned(), bytes.clone()));
         bytes
     }
 }

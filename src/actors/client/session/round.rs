@@ -10,21 +10,21 @@ use bytes::BytesMut;
 use keyval_engine::commands::scripting::ScriptKind;
 use keyval_engine::commands::{ArgList, Args, Call, KeyMap};
 use keyval_engine::resp::borrow_arguments;
+use keyval_engine::resp::{self, Protocol};
+use keyval_machines::dictionary::Dictionary;
 use keyval_machines::direct::MAX_ARGUMENTS;
+use keyval_types::RangeId;
 use smallvec::SmallVec;
 
 use super::large_value::PIECE;
 use super::statistics::Sent;
 use super::{MAX_BATCH_COMMANDS, Session};
 use crate::actors::store::routes::{Destination, Routes};
-use keyval_engine::resp::{self, Protocol};
-use keyval_machines::dictionary::Dictionary;
-use keyval_types::RangeId;
 
 /// Connection commands that neither depend on nor affect the commands around them, so they need not end a round.
 const INDEPENDENT_COMMANDS: [&[u8]; 2] = [b"ping", b"echo"];
 
-/// Hardly any command is shorter.
+/// The size of a short command, for estimating how many commands an input holds.
 const SHORT_COMMAND_BYTES: usize = 24;
 
 /// Where a reply, or a part of one, comes from.

@@ -6,8 +6,13 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::{AsyncContext, Context, Handler, Message};
+use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
+use keyval_commands::{Spec, errors};
 use keyval_engine::commands::scripting::{ScriptKind, Sha};
 use keyval_engine::commands::{Call, DataCommand};
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::client::{Reply, WordList};
+use keyval_types::FeatureLevel;
 
 use super::Session;
 use crate::actors::client::script_orders;
@@ -15,11 +20,6 @@ use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::node::Node;
 use crate::actors::state::scripts::script_clock;
-use keyval_commands::scripting::{self, Catalog, Preparation, Step, kill_requests};
-use keyval_commands::{Spec, errors};
-use keyval_machines::dictionary::Dictionary;
-use keyval_messages::client::{Reply, WordList};
-use keyval_types::FeatureLevel;
 
 /// Whether a session may start commands, as far as scripts and blocking commands are concerned.
 #[derive(Debug, Default)]

@@ -1,14 +1,14 @@
 //! The session's part of the commands that [run alone](keyval_commands::server::runs_alone), such as `CONFIG SET` and `SAVE`.
 
 use actix::{Context, Handler, Message};
-
-use super::Session;
-use super::scripting::{Resume, Suspension};
-use crate::actors::client::server_actions;
 use keyval_commands::Spec;
 use keyval_commands::client_control::Action;
 use keyval_commands::connection::{self, Ran};
 use keyval_messages::client::WordList;
+
+use super::Session;
+use super::scripting::{Resume, Suspension};
+use crate::actors::client::server_actions;
 
 /// The idle timeout has changed, so the session must set its deadline again.
 #[derive(Clone, Copy, Debug, Message)]

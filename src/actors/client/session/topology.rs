@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use actix::{Context, Handler, Message};
-
-use super::{MAX_UNREAD_BYTES, Session};
 use keyval_commands::topology::Notice;
 use keyval_engine::resp::Protocol;
+
+use super::{MAX_UNREAD_BYTES, Session};
 
 /// A client that is further behind loses the oldest notices, and learns of those moves from `MOVED`.
 const MAX_QUEUED_NOTICES: usize = 16;

@@ -1,13 +1,13 @@
 //! Performs the steps of the connection's [`Transaction`](keyval_commands::transaction::Transaction).
 
 use bytes::Bytes;
+use keyval_commands::Spec;
+use keyval_commands::transaction::{Continuation, Routing, Step};
+use keyval_messages::client::{Reply, WordList};
 
 use super::Session;
 use crate::actors::client::router::Notify;
 use crate::actors::runtime::mailbox::deliver;
-use keyval_commands::Spec;
-use keyval_commands::transaction::{Continuation, Routing, Step};
-use keyval_messages::client::{Reply, WordList};
 
 impl Session {
     /// Runs a transaction command, or queues any other.

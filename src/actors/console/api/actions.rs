@@ -2,7 +2,11 @@
 
 use actix_web::HttpResponse;
 use actix_web::web::Json;
+use keyval_commands::mesh;
 use keyval_machines::preview;
+use keyval_messages::client::Reply;
+use keyval_messages::ownership::Order;
+use keyval_types::Database;
 use serde::Deserialize;
 
 use super::caller::Caller;
@@ -10,10 +14,6 @@ use super::error::{ApiError, ApiResult};
 use super::mesh::json_response;
 use super::session::{Command, command};
 use crate::actors::client::admin;
-use keyval_commands::mesh;
-use keyval_messages::client::Reply;
-use keyval_messages::ownership::Order;
-use keyval_types::Database;
 
 /// A node is given by name or id.
 #[derive(Deserialize)]

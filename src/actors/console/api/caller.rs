@@ -9,7 +9,10 @@ use actix_web::web::Data;
 use actix_web::{FromRequest, HttpMessage, HttpRequest};
 use bytes::Bytes;
 use keyval_acl::{DEFAULT_USER, User};
+use keyval_commands::{acl, errors, resolve};
 use keyval_engine::commands::{Args, arg_list};
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 
 use super::error::{ApiError, ApiResult};
 use super::session::{Command, Session, command};
@@ -18,9 +21,6 @@ use crate::actors::client::{admin, gateway};
 use crate::actors::console::login::Credentials;
 use crate::actors::console::site;
 use crate::actors::state::node::Node;
-use keyval_commands::{acl, errors, resolve};
-use keyval_messages::client::Reply;
-use keyval_types::Database;
 
 pub struct Caller {
     backend: Data<Backend>,

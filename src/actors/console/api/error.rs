@@ -5,9 +5,8 @@ use std::fmt::Display;
 use actix_web::error::JsonPayloadError;
 use actix_web::http::StatusCode;
 use actix_web::{HttpResponse, ResponseError};
-use serde_json::json;
-
 use keyval_messages::client::Reply;
+use serde_json::json;
 
 pub type ApiResult<T> = Result<T, ApiError>;
 

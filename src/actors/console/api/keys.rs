@@ -2,16 +2,16 @@
 
 use actix_web::web::{Json, Query};
 use bytes::Bytes;
+use keyval_commands::KeyMap;
+use keyval_messages::activity::{KeyName, escape};
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::caller::Caller;
 use super::error::{ApiError, ApiResult};
 use super::session::{self, Command, Session, command};
-use keyval_commands::KeyMap;
-use keyval_messages::activity::{KeyName, escape};
-use keyval_messages::client::Reply;
-use keyval_types::Database;
 
 /// A search returns once it has this many keys, or has taken this many steps.
 const KEYS_PER_SEARCH: usize = 100;

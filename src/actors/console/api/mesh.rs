@@ -2,15 +2,15 @@
 
 use actix_web::HttpResponse;
 use actix_web::web::Query;
+use keyval_messages::activity::escape;
+use keyval_messages::client::Reply;
+use keyval_types::Database;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::caller::Caller;
 use super::error::ApiResult;
 use super::session::{self, Command, command};
-use keyval_messages::activity::escape;
-use keyval_messages::client::Reply;
-use keyval_types::Database;
 
 #[derive(Deserialize)]
 pub struct Events {

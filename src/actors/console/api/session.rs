@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use actix_rt::time::timeout;
 use bytes::{Bytes, BytesMut};
+use keyval_engine::resp::{self, Protocol};
+use keyval_messages::client::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, ApiResult};
-use keyval_engine::resp::{self, Protocol};
-use keyval_messages::client::Reply;
 
 /// Longer than a command waits for a failover by default, and shorter than the limit for the HTTP response.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,13 +2,13 @@
 
 use actix_web::web::{Json, Query};
 use bytes::Bytes;
+use keyval_messages::activity::KeyName;
 use serde::{Deserialize, Serialize};
 
 use super::caller::Caller;
 use super::error::{ApiError, ApiResult};
 use super::keys::{KeyParameters, OpenKey, no_such_key};
 use super::session::{self, command};
-use keyval_messages::activity::KeyName;
 
 /// The size of a page of a string or of one cell.
 const PAGE_BYTES: usize = 16 << 10;

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
+use keyval_commands::statistics::CommandStats;
+use keyval_commands::view::Facts;
+
 use super::output::{Histogram, Output};
 use crate::actors::state::activity::command_stats;
 use crate::actors::state::node::Node;
-use keyval_commands::statistics::CommandStats;
-use keyval_commands::view::Facts;
 
 /// The latency buckets, from 4 µs to 4 s. Each is also a bound of the node's own, finer histogram, so the counts are exact.
 const BOUNDS_US: [u64; 15] =

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use keyval_commands::view::Facts;
 use keyval_machines::availability::Availability;
+use keyval_machines::election::Published;
 
 use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::stats::WorkerStats;
-use keyval_commands::view::Facts;
-use keyval_machines::election::Published;
 
 pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     let Some(published) = node.observed() else { return Ok(()) };

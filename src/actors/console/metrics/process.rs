@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
+use keyval_commands::view::{Facts, KEYVAL_VERSION};
+
 use super::output::Output;
 use crate::actors::state::node::Node;
 use crate::actors::state::security::tls_status;
-use keyval_commands::view::{Facts, KEYVAL_VERSION};
 
 pub fn encode(out: &mut Output<'_>, node: &Node, facts: &Facts) -> fmt::Result {
     out.info("node_info", "The node's name and version.", &[("name", &node.me.name), ("version", KEYVAL_VERSION)])?;

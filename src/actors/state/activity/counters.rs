@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
+use keyval_commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
 use keyval_engine::commands::tally::{Lookups, ScriptCalls};
 
 use super::hot_keys::HotKeys;
-use keyval_commands::statistics::{BUCKETS, CommandId, CommandStats, Histogram, Outcome};
 
 #[derive(Default)]
 struct Counter(AtomicU64);

@@ -6,9 +6,8 @@
 use std::hash::BuildHasher;
 
 use keyval_engine::commands::tally::MAX_SAMPLED_KEY_BYTES;
-use rustc_hash::FxBuildHasher;
-
 use keyval_types::Instant;
+use rustc_hash::FxBuildHasher;
 
 const SETS: usize = 32;
 const ENTRIES_PER_SET: usize = 8;

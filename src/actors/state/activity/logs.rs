@@ -3,9 +3,10 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::actors::runtime::sync::lock;
 use keyval_commands::statistics::{CommandLog, Config, LatencyEvent, LatencyEvents, LogEntry, LogKind};
 use keyval_types::{Instant, Now};
+
+use crate::actors::runtime::sync::lock;
 
 #[derive(Default)]
 pub struct Logs {

@@ -1,8 +1,9 @@
 //! Combines a node's own settings with the parameters of `CONFIG SET`.
 
-use super::Node;
 use keyval_messages::config::RuntimeConfig;
 use keyval_settings::Settings;
+
+use super::Node;
 
 impl Node {
     /// This node's settings, with the values of `CONFIG SET` in place of its own.

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::Node;
-use crate::actors::runtime::mailbox::offer;
-use crate::actors::runtime::sync::lock;
 use keyval_machines::chronicle::Unrecorded;
 use keyval_machines::election::{self, Published};
 use keyval_machines::history::{ChainChange, History};
 use keyval_messages::events::{Event, EventKind};
+
+use super::Node;
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::runtime::sync::lock;
 
 /// What has happened in the whole mesh while this process has been running. The counters never decrease.
 #[derive(Debug, Default)]
@@ -67,12 +68,13 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use keyval_machines::dictionary::Dictionary;
     use keyval_messages::ownership::HolderState::{Loading, Serving};
     use keyval_messages::ownership::{Cause, Command, Holder, MeshSettings};
     use keyval_settings::Settings;
     use keyval_types::{Incarnation, MeshId, NodeId, Term};
+
+    use super::*;
 
     #[test]
     fn copies_and_hand_overs_count_as_moves_and_a_lost_head_as_a_failover() {

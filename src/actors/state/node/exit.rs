@@ -4,15 +4,16 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use keyval_machines::dictionary::Dictionary;
+use keyval_messages::peer::PeerRefusal;
+use keyval_settings::OnTerm;
+use keyval_types::{Instant, NodeId, Version};
+
 use super::Node;
 use crate::actors::runtime::exit::{Exit, RESTARTED_IN_PLACE};
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::runtime::sync::lock;
 use crate::actors::state::messages::{Close, Shutdown};
-use keyval_machines::dictionary::Dictionary;
-use keyval_messages::peer::PeerRefusal;
-use keyval_settings::OnTerm;
-use keyval_types::{Instant, NodeId, Version};
 
 /// How long clients have to read their last replies after the client ports close.
 pub const CLIENT_DRAIN_TIME: Duration = Duration::from_millis(300);

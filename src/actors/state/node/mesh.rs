@@ -5,14 +5,14 @@
 
 use std::sync::{Arc, OnceLock, RwLock};
 
+use keyval_machines::election::Published;
+use keyval_machines::heartbeat::Adoption;
+use keyval_types::{MeshId, NodeId, Timing};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Node;
 use crate::actors::runtime::sync::{read, write};
-use keyval_machines::election::Published;
-use keyval_machines::heartbeat::Adoption;
-use keyval_types::{MeshId, NodeId, Timing};
 
 #[derive(Default)]
 pub(super) struct MeshView {

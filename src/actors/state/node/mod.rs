@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
+use events::MeshCounters;
 use tokio::sync::Notify;
 
 use crate::actors::runtime::environment::Environment;
@@ -38,7 +39,6 @@ use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::tls::Tls;
 use crate::actors::state::users::NodeUsers;
-use events::MeshCounters;
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
 use keyval_commands::view::Identity;

@@ -9,12 +9,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use actix_rt::time::sleep;
-
-use super::Node;
 use keyval_messages::peer::PeerKey;
 use keyval_settings::Settings;
 use keyval_types::FeatureLevel;
 use keyval_wire::handshake::{Peer, key_of_password};
+
+use super::Node;
 
 pub(super) struct PeerKeys {
     of_password: Option<PeerKey>,

@@ -2,17 +2,18 @@
 
 use std::time::Duration;
 
-use super::Node;
-use crate::actors::runtime::mailbox::offer;
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::messages::ReportWanted;
-use crate::actors::state::outbox::SendError;
 use keyval_machines::{election, heartbeat, ownership};
 use keyval_messages::heartbeat::HeartbeatMessage;
 use keyval_messages::monitoring::MonitoringMessage;
 use keyval_messages::peer::PeerMessage;
 use keyval_types::{Incarnation, NodeId, Version};
 use keyval_wire::handshake::Known;
+
+use super::Node;
+use crate::actors::runtime::mailbox::offer;
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::messages::ReportWanted;
+use crate::actors::state::outbox::SendError;
 
 impl Node {
     /// Sends a message to a node, which may be this one. After an error, no byte of the message will be sent.

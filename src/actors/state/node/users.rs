@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use keyval_acl::Users;
+use keyval_machines::dictionary::Dictionary;
+use keyval_types::FeatureLevel;
 
 use super::Node;
 use crate::actors::runtime::mailbox::deliver;
 use crate::actors::state::messages::UsersChanged;
 use crate::actors::state::users::Knowledge;
-use keyval_machines::dictionary::Dictionary;
-use keyval_types::FeatureLevel;
 
 impl Node {
     /// The users, as far as this node knows them.

@@ -1,6 +1,8 @@
 //! The validation of the replies that a peer sends.
 
 use bytes::Bytes;
+use keyval_messages::peer::Lane;
+use keyval_types::Database;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -9,8 +11,6 @@ use super::*;
 use crate::actors::state::outbox::{LinkState, Outbox};
 use crate::actors::store::bundle::{ClientState, Origin};
 use crate::actors::store::peer_bundles::PeerOrigin;
-use keyval_messages::peer::Lane;
-use keyval_types::Database;
 
 fn waiting(count: usize) -> Bundle {
     let outbox = Outbox::for_lane(Lane::Data, LinkState::Up);

@@ -3,14 +3,14 @@
 //! If some are not cheap, only those share it. `EXEC` itself is logged if it is slow and no share is.
 
 use bytes::Bytes;
+use keyval_commands::statistics::{Excerpt, request_bytes};
+use keyval_commands::transaction::Transaction;
 use keyval_machines::direct::DirectTransaction;
+use keyval_messages::client::Reply;
 
 use super::{Measurement, Session, Summary};
 use crate::actors::store::meter::Metered;
 use crate::actors::store::worker::Worker;
-use keyval_commands::statistics::{Excerpt, request_bytes};
-use keyval_commands::transaction::Transaction;
-use keyval_messages::client::Reply;
 
 pub(super) struct Queued {
     command: Metered,

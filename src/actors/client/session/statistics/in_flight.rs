@@ -10,8 +10,13 @@ use std::sync::LazyLock;
 
 use actix::{Context, Handler};
 use bytes::Bytes;
+use keyval_commands::connection::awaits_earlier_commands;
+use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
+use keyval_commands::{Spec, Work, lookup};
 use keyval_machines::direct::DirectTransaction;
+use keyval_messages::client::Reply;
 use keyval_messages::cross_range::Report;
+use keyval_types::Instant;
 
 use super::exec::Queued;
 use super::{Measurement, Session, Summary, nanos_between};
@@ -19,11 +24,6 @@ use crate::actors::client::router::Coordinated;
 use crate::actors::client::session::batch::Known;
 use crate::actors::client::session::scripting::Suspension;
 use crate::actors::store::meter::Metered;
-use keyval_commands::connection::awaits_earlier_commands;
-use keyval_commands::statistics::{Excerpt, Outcome, ReplyKind, request_bytes};
-use keyval_commands::{Spec, Work, lookup};
-use keyval_messages::client::Reply;
-use keyval_types::Instant;
 
 /// A thread keeps this many unused [`InFlight`], unless their excerpts took more than [`MAX_SPARE_BYTES`].
 const MAX_SPARES: usize = 128;

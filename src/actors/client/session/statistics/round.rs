@@ -3,14 +3,14 @@
 //! The rest of the round's time went into queues and replication. One command is blamed for it: the first write, or else the first.
 
 use bytes::BytesMut;
+use keyval_commands::statistics::Excerpt;
 use keyval_engine::commands::ArgList;
 use keyval_engine::resp::borrow_arguments;
+use keyval_types::Instant;
 
 use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::bundle::{Bundle, Cost};
 use crate::actors::store::meter::Metered;
-use keyval_commands::statistics::Excerpt;
-use keyval_types::Instant;
 
 /// A command of a round.
 #[derive(Clone, Copy, Debug)]

@@ -1,13 +1,13 @@
 //! Times direct commands. Consecutive cheap ones share one clock reading and its time. Any other is timed alone.
 
+use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
 use keyval_engine::commands::Call;
+use keyval_machines::store::GROUP;
+use keyval_types::Instant;
 use smallvec::SmallVec;
 
 use super::{Measurement, Session, Summary, nanos_between};
 use crate::actors::store::meter::Metered;
-use keyval_commands::statistics::{CommandId, Excerpt, Outcome, ReplyKind};
-use keyval_machines::store::GROUP;
-use keyval_types::Instant;
 
 type Arguments<'a> = &'a [&'a [u8]];
 

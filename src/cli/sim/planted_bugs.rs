@@ -1,17 +1,16 @@
-//! `keyval sim plants` and `keyval sim teeth`: which bugs can be planted, and how many seeds it takes to find each.
+//! `keyval sim plants` and `keyval sim teeth`: lists the bugs that can be planted, and measures how many seeds it takes to find each.
 //!
-//! A bug counts as found when a seed breaks a rule with it, and the same seed played again breaks the same rule in the same
-//! way, after the same run: by the digest of all that happened.
+//! A bug counts as found when a seed breaks a rule with it, and a replay of that seed gives the same violation and digest.
 
 use std::io::Write;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-
-use super::run::{play_many, seeds};
 use keyval_faults::planted::{Bug, plant};
 use keyval_sim::swarm::{Options, play};
+
+use super::run::{run_seeds, seeds};
 
 /// Arguments of `keyval sim teeth`.
 #[derive(Debug, Args)]
@@ -32,19 +31,19 @@ pub struct TeethArgs {
 /// Lists the bugs.
 pub fn list() -> ExitCode {
     let mut out = std::io::stdout().lock();
-    let told = Bug::ALL.iter().try_for_each(|bug| writeln!(out, "{:20} {}", bug.name(), bug.wrong()));
-    told.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    let result = Bug::ALL.iter().try_for_each(|bug| writeln!(out, "{:20} {}", bug.name(), bug.wrong()));
+    result.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-/// Plays each bug until it is found.
-pub fn bite(args: &TeethArgs) -> ExitCode {
+/// Plants each bug in turn, and runs seeds until it is found.
+pub fn run(args: &TeethArgs) -> ExitCode {
     if cfg!(panic = "abort") {
         eprintln!(
             "a failed assertion aborts this build; use `make teeth`, whose build reports it like any other violation"
         );
         return ExitCode::FAILURE;
     }
-    // What a machine believed is told in the table.
+    // Silence panics, because failed assertions are reported as violations in the table.
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = if args.bugs.is_empty() { Bug::ALL } else { &args.bugs };
     let found = table(bugs, args, &mut std::io::stdout());
@@ -54,13 +53,13 @@ pub fn bite(args: &TeethArgs) -> ExitCode {
     }
 }
 
-/// Prints a row for each bug. Whether all were found.
+/// Prints a row for each bug. Returns whether all were found.
 fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Result<bool> {
     let mut all = true;
     writeln!(out, "| bug | what is wrong | seeds until found | by | took |\n|---|---|---|---|---|")?;
     for bug in bugs {
         let began = Instant::now();
-        let row = hunt(*bug, args);
+        let row = find_bug(*bug, args);
         all &= row.is_ok();
         let row = row.unwrap_or_else(|why| format!("{why} |"));
         let took = began.elapsed().as_secs_f64();
@@ -70,16 +69,17 @@ fn table(bugs: &[Bug], args: &TeethArgs, out: &mut impl Write) -> std::io::Resul
     Ok(all)
 }
 
-/// Plays seeds with a bug until one breaks a rule, and that one again. How many it took, and which rule; or what is amiss.
-fn hunt(bug: Bug, args: &TeethArgs) -> Result<String, String> {
+/// Runs seeds with a bug until one breaks a rule, then replays that seed. Returns the table cells for the number of seeds and the
+/// checker, or the reason why the bug does not count as found.
+fn find_bug(bug: Bug, args: &TeethArgs) -> Result<String, String> {
     let options = Options { harm: Duration::from_secs_f64(args.minutes * 60.0), ..Options::default() };
     plant(Some(bug));
-    let total = play_many(args.seeds, args.threads, &options);
+    let total = run_seeds(args.seeds, args.threads, &options);
     let broken = total.broken.ok_or_else(|| format!("not in {}", total.counts.seeds))?;
-    let again = play(broken.seed, &options);
+    let replay = play(broken.seed, &options);
     let violation = broken.violation.ok_or("a seed breaks no rule")?;
     eprintln!("{}: seed {} breaks a rule: {violation}", bug.name(), broken.seed);
-    if again.violation.as_ref() != Some(&violation) || again.digest != broken.digest {
+    if replay.violation.as_ref() != Some(&violation) || replay.digest != broken.digest {
         return Err(format!("seed {} is not deterministic", broken.seed));
     }
     Ok(format!("{} | {}", total.counts.seeds, violation.checker))
