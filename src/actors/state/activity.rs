@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::actors::runtime::sync::lock;
-use crate::actors::state::info;
-use crate::actors::state::node::Node;
-pub use counters::WorkerActivity;
 use keyval_commands::keyspace_census::KeyCounts;
 use keyval_commands::statistics::{CommandId, CommandStats, Config, Histogram, LogEntry, LogKind};
 use keyval_messages::activity::{Activity, HotKey, KeyName, LatencyBucket, RangeActivity, SlowCommand, escape};
+
+use crate::actors::runtime::sync::lock;
+use crate::actors::state::info;
+use crate::actors::state::node::Node;
+
+pub use counters::WorkerActivity;
 pub use logs::Logs;
 pub use transactions::TransactionCounters;
 

@@ -39,20 +39,11 @@ use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, Addr, AsyncContext, Context, Handler, Message};
-use batch::Batch;
-use blocking::Blocking;
-use bundles::Bundles;
 use bytes::{Buf, BytesMut};
-use dispatch::Connection;
-use draining::Draining;
 use keyval_commands::errors;
 use keyval_commands::transaction::Transaction;
 use keyval_engine::resp::{self, Parser};
 use keyval_messages::client::{Reply, Request, WordList};
-use login::Login;
-use pubsub::Listening;
-use read_ahead::ReadAhead;
-use reading::Reading;
 
 use crate::actors::client::gateway::{Ended, Gateway};
 use crate::actors::client::router::{Answers, Router, Submit};
@@ -65,6 +56,16 @@ use crate::actors::state::node::{CLIENT_DRAIN_TIME, Node};
 use crate::actors::store::waiting::ReplyInbox;
 use crate::actors::store::worker::{Use, Worker};
 use crate::io::streams::{Reader, Stream, Writer};
+
+use batch::Batch;
+use blocking::Blocking;
+use bundles::Bundles;
+use dispatch::Connection;
+use draining::Draining;
+use login::Login;
+use pubsub::Listening;
+use read_ahead::ReadAhead;
+use reading::Reading;
 pub use reply_cache::ReplyCache;
 use scripting::Suspension;
 pub use server::IdleTimeoutChanged;

@@ -13,14 +13,15 @@ mod round;
 mod run;
 
 use bytes::Bytes;
-
-use super::Session;
-use crate::actors::store::meter::Metered;
-pub(super) use in_flight::InFlight;
 use keyval_commands::lookup;
 use keyval_commands::statistics::{LatencyEvent, LogEntry, Outcome, ReplyKind, reply_bytes};
 use keyval_messages::client::Reply;
 use keyval_types::Instant;
+
+use super::Session;
+use crate::actors::store::meter::Metered;
+
+pub(super) use in_flight::InFlight;
 pub(super) use round::{RoundTimes, Sent};
 pub(super) use run::Run;
 

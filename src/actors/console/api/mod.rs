@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use actix::Addr;
 use actix_web::web::{self, JsonConfig, QueryConfig, ServiceConfig};
-use error::ApiError;
 use tokio::sync::Semaphore;
 
 use super::routes::readable;
 use crate::actors::client::gateway::Gateway;
 use crate::actors::state::node::Node;
+
+use error::ApiError;
 
 /// The most sessions at once. Each may buffer a large reply.
 const MAX_SESSIONS: usize = 8;

@@ -14,7 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use actix::Recipient;
-use events::MeshCounters;
+use keyval_commands::view::Identity;
+use keyval_machines::chronicle::Chronicle;
+use keyval_machines::election;
+use keyval_messages::ownership::Candidate;
+use keyval_settings::Settings;
+use keyval_types::{Instant, Now};
 use tokio::sync::Notify;
 
 use crate::actors::runtime::environment::Environment;
@@ -39,14 +44,10 @@ use crate::actors::state::server::ServerState;
 use crate::actors::state::stats::WorkerStats;
 use crate::actors::state::tls::Tls;
 use crate::actors::state::users::NodeUsers;
+
+use events::MeshCounters;
 pub use exit::CLIENT_DRAIN_TIME;
 use exit::Lifecycle;
-use keyval_commands::view::Identity;
-use keyval_machines::chronicle::Chronicle;
-use keyval_machines::election;
-use keyval_messages::ownership::Candidate;
-use keyval_settings::Settings;
-use keyval_types::{Instant, Now};
 use mesh::MeshView;
 use peer_keys::PeerKeys;
 
