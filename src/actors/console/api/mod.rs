@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use super::routes::readable;
 use crate::actors::client::gateway::Gateway;
 use crate::actors::state::node::Node;
+
 use error::ApiError;
 
 /// The most sessions at once. Each may buffer a large reply.
