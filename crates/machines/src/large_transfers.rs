@@ -16,7 +16,7 @@ pub const LARGE_TRANSFER_BYTES: usize = 4 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LargeTransfers {
     until: BTreeMap<NodeId, Instant>,
-    /// The latest of those instants.
+    /// The latest instant in `until`.
     latest: Instant,
 }
 

@@ -1,12 +1,12 @@
-//! A worker's set of ranges. It hands each input to the ranges that it concerns, then settles each of them once.
+//! A worker's set of range replicas. The store hands each input to the ranges that it concerns, then *settles* each of them once.
 //!
-//! Settling sends the forwards, acknowledgements and replies of the whole step together, so batches form without a timer. An idle store has
-//! no deadline.
+//! Settling does the work that the input has unblocked, and sends the forwards, acknowledgements and replies of the whole step together. So
+//! batches form without a timer. An idle store has no deadline.
 //!
 //! `now` must be read after the input was taken from the mailbox. Nothing else changes the store, so a value read in a step is the value at
 //! that instant, and leases that are valid at `now` cover it however long the reply takes (G11).
 //!
-//! `direct` executes commands between steps, `approach` prefetches keys, `relief` evicts, and `recall` loads the archive.
+//! `direct` executes commands between steps, `prefetch` warms the CPU cache, `eviction` frees memory, and `recovery` loads the archive.
 
 mod approach;
 mod config;
@@ -51,37 +51,42 @@ pub use crate::chain::{
     Archiving, FULL, Gone, Inspect, Limits, Progress, RECEIPT_LIFETIME, ScriptJob, Transfers, kill_request,
 };
 
-/// Bytes of recent writes that a store keeps for members that come back, over all its ranges.
+/// The total backlog of all ranges of a store, in bytes. A returning replica catches up from the backlog.
 const BACKLOG_BYTES: usize = 256 << 20;
 
-/// Bytes of a piece of the memory in which the archive is told, at least.
+/// The smallest buffer for archive records, in bytes.
 const TOLD_PIECE: usize = 64 << 10;
 
-/// The same for writes that are sent: little enough to be near when it is used again.
+/// The smallest buffer for outgoing writes. It is small enough to still be in the CPU cache when it is reused.
 const SENT_PIECE: usize = 8 << 10;
 
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
 pub struct Store {
     config: Config,
-    /// By range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
+    /// Indexed by range. None where this node neither is a member nor keeps a copy, and for the ranges of other workers.
     replicas: Vec<Option<Box<RangeReplica>>>,
+    /// The newest dictionary adopted, with the leases that this node had granted by then.
     adoption: Option<Arc<Adoption>>,
     /// The number of sharded ranges, cached because every key needs it.
     ranges: Option<usize>,
+    /// The state that the ranges share.
     around: Around,
+    /// The node's own limits, without overrides by `CONFIG SET`.
     limits: Limits,
+    /// Chooses the ranges to evict from.
     relief: Relief,
-    /// Ranges touched in this step.
+    /// The ranges to settle at the end of this step.
     touched: Vec<RangeId>,
-    /// Ranges in which a command or an answer waits, by their numbers: each write that others hear of enters its range, and takes it out.
+    /// The ranges that new leases may unblock. A bit set, because every replicated write adds its range and removes it again.
     stalled: FixedBitSet,
+    /// The ranges' timers, earliest first.
     alarms: BTreeSet<(Instant, RangeId)>,
-    /// Ranges of which the archive has copies that are still to be read.
+    /// The ranges that are still to be loaded from the archive.
     unread: Unread,
-    /// Ranges that nobody holds any more, which a shared archive was asked for.
+    /// The lookups in a shared archive, for ranges that have lost all their replicas.
     salvages: BTreeMap<RangeId, Salvage>,
-    /// Memory for the changes that the archive is told next.
+    /// Buffers for the next batch of archive records.
     told: Pool,
     /// Inputs that wait for a keyspace that is lent to a script.
     deferred: Vec<Input>,
@@ -110,7 +115,7 @@ impl Machine for Store {
                 self.drop_waiters_of(now, node, effects);
             }
             Input::Park { range, epoch } => self.with(now, range, effects, |replica, _| {
-                // G20: an order for another epoch has been overtaken.
+                // G20: a request for another epoch is stale.
                 if replica.chain().epoch == epoch {
                     replica.park();
                 }
@@ -163,7 +168,7 @@ impl Store {
         Self::with_limits(config, Limits::default())
     }
 
-    /// The same, with other bounds.
+    /// Like [`Store::new`], with the given limits.
     pub fn with_limits(config: Config, limits: Limits) -> Self {
         assert!(config.worker < config.workers, "{config:?}");
         Self {
@@ -232,38 +237,38 @@ impl Store {
         }
     }
 
-    /// What decides of a range, for a search that has to know equal states.
+    /// The internal state of a range, for tests that compare states.
     #[cfg(test)]
     pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&RangeReplica>) {
         (&self.around, self.replica(range))
     }
 
-    /// What can be seen of a range; none where this node neither is a member nor keeps a copy.
+    /// A snapshot of a replica's state. None if this node neither is a member nor keeps a copy.
     pub fn inspect(&self, range: RangeId, now: Now) -> Option<Inspect> {
         self.replica(range).map(|replica| replica.inspect(now, &self.around))
     }
 
-    /// The chain of a range as this store knows it; none where this node neither is a member nor keeps a copy.
+    /// The chain of a range as this store knows it. None if this node neither is a member nor keeps a copy.
     pub fn chain(&self, range: RangeId) -> Option<&Arc<Chain>> {
         self.replica(range).map(RangeReplica::chain)
     }
 
-    /// How far the copy of a range has come; none where this node neither is a member nor keeps one.
+    /// A replica's replication progress. None if this node neither is a member nor keeps a copy.
     pub fn progress(&self, range: RangeId) -> Option<Progress> {
         self.replica(range).map(RangeReplica::progress)
     }
 
-    /// The bytes of recent writes that are kept for the range that keeps the most.
+    /// The size of the largest backlog among the ranges, in bytes.
     pub fn largest_backlog(&self) -> usize {
         self.replicas.iter().flatten().map(|replica| replica.progress().backlog).max().unwrap_or(0)
     }
 
-    /// Whether this node would answer for a range at this instant. At most one node of the mesh may say so.
+    /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
     pub fn answers(&self, range: RangeId, now: Now) -> bool {
         self.replica(range).is_some_and(|replica| replica.would_answer(now.instant, &self.around))
     }
 
-    /// Whether this node would be read for a range at this instant, though another heads it.
+    /// Whether this node may serve reads of a range at this instant without being its head.
     pub fn is_read(&self, range: RangeId, now: Now) -> bool {
         self.replica(range).is_some_and(|replica| replica.would_be_read(now.instant, &self.around))
     }
@@ -273,7 +278,7 @@ impl Store {
         self.replica(range).map(RangeReplica::digest)
     }
 
-    /// How many keys this node holds of a range, read or not.
+    /// The number of keys in this node's copy of a range, whether or not it serves.
     pub fn keys(&self, range: RangeId) -> usize {
         self.replica(range).map_or(0, RangeReplica::keys)
     }
@@ -287,17 +292,17 @@ impl Store {
             .map(|(range, _)| RangeId(range as u16))
     }
 
-    /// What a holder keeps of a range, key by key: for checkers.
+    /// The keys and values of a replica, for checkers.
     pub fn keyspace(&self, range: RangeId) -> Option<&Keyspace> {
         self.replica(range).map(RangeReplica::keyspace)
     }
 
-    /// Changes a copy behind everybody's back, as a flipped bit or a fault of ours would: for stories that show it found out.
+    /// Corrupts a copy without replicating the change, as a flipped bit or a bug would. For scenarios that test the detection of that.
     pub fn tamper(&mut self, range: RangeId, change: &Change) {
         self.replica_mut(range).into_iter().for_each(|replica| replica.tamper(change));
     }
 
-    /// Counters of what was sent to other members.
+    /// Counters of what was sent to other replicas.
     pub fn transfers(&self) -> Transfers {
         self.around.transfers
     }
@@ -327,17 +332,17 @@ impl Store {
         self.around.transactions.waits
     }
 
-    /// Keys that went by themselves.
+    /// The numbers of expired and evicted keys.
     pub fn gone(&self) -> Gone {
         self.around.memory.gone
     }
 
-    /// What counts toward the bound on memory: all keys and values that are held.
+    /// The bytes that count toward the memory limit: all keys and values in this store.
     pub fn held(&self) -> usize {
         self.around.memory.held()
     }
 
-    /// About how much memory keys and values take, without recent writes, with what is still to be freed.
+    /// The approximate memory of keys and values, including those still to be freed but excluding the backlogs.
     pub fn dataset(&self) -> usize {
         let held = self
             .replicas
@@ -349,7 +354,7 @@ impl Store {
         held + self.around.garbage.bytes()
     }
 
-    /// About how much memory all ranges take, with what is still to be freed.
+    /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
     pub fn memory(&self) -> usize {
         let held = self.replicas.iter().flatten().map(|replica| replica.bytes()).sum::<usize>();
         held + self.around.garbage.bytes()
@@ -360,7 +365,7 @@ impl Store {
         self.around.version
     }
 
-    /// How many commands and answers wait.
+    /// The number of waiting commands and replies.
     pub fn waiting(&self) -> usize {
         self.around.waiting.0
     }
@@ -414,14 +419,14 @@ impl Store {
 
     fn on_batch(&mut self, now: Now, (ticket, from): (u64, NodeId), requests: Vec<Request>, effects: &mut Vec<Effect>) {
         let count = requests.len();
-        // What a session asks of a range behind a command that was refused must not overtake it.
+        // Once a session's command for a range is refused, its later ones are too, so that they cannot overtake it.
         let mut refused: Vec<(u64, RangeId)> = Vec::new();
         let mut requests = requests.into_iter();
         for place in 0..count {
             if place % GROUP == 0 {
                 self.approach_requests(requests.as_slice());
             }
-            let request = requests.next().expect("they were counted");
+            let request = requests.next().expect("the loop runs once per request");
             let range = request.range;
             let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
             let pending = PendingRequest { ticket, place: place as u32, since: now.instant, from, request };
@@ -450,10 +455,10 @@ impl Store {
         }
     }
 
-    /// What changed since the version adopted before: ranges whose chain is the same record need no look.
+    /// Adopts a new dictionary. Ranges whose chain is the same allocation as before are skipped.
     fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let dictionary = Arc::clone(&adoption.published.dictionary);
-        // Stores hear adoptions in the order of versions; the same version comes again when only the commander changed.
+        // Adoptions arrive in version order. The same version is repeated when only the commander has changed.
         if dictionary.version < self.around.version {
             return;
         }
@@ -497,7 +502,7 @@ impl Store {
         promises: &BTreeMap<NodeId, Instant>,
         effects: &mut Vec<Effect>,
     ) {
-        // It is adopted with what the archive has of it.
+        // The chain is adopted once the range has been loaded from the archive.
         if self.unread.contains(range) {
             return;
         }
@@ -518,7 +523,7 @@ impl Store {
         }
     }
 
-    /// Gives up what this node holds of a range.
+    /// Drops this node's replica of a range.
     fn free(&mut self, now: Now, range: RangeId, effects: &mut Vec<Effect>) {
         let Some(replica) = self.replicas[usize::from(range.0)].take() else { return };
         if let Some(alarm) = replica.alarm {
@@ -534,12 +539,12 @@ impl Store {
         self.touch_stalled();
     }
 
-    /// What they wait for may have come.
+    /// Schedules the stalled ranges for settling, because their leases or settings may have changed.
     fn touch_stalled(&mut self) {
         self.touched.extend(self.stalled.ones().map(|range| RangeId(range as u16)));
     }
 
-    /// G19: which of these ranges this incarnation serves, in exactly the epoch asked for.
+    /// G19: confirms which of these ranges this incarnation serves, in exactly the given epoch.
     fn on_vouch(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
             self.replica(*range).is_some_and(|replica| replica.serves() && replica.chain().epoch == *epoch)
@@ -574,7 +579,7 @@ impl Store {
         }
     }
 
-    /// Hands over what the archive has to know, if it is time to.
+    /// Hands the unflushed changes to the archive, if a flush is due.
     fn tell_archive(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Some((gone, changed)) = self.around.keeping.take(now.instant) else { return };
         let mut records: Vec<Record> =
@@ -587,7 +592,7 @@ impl Store {
             ahead(3).into_iter().for_each(near::all);
             ahead(2).into_iter().for_each(RangeReplica::approach_tape);
             ahead(1).into_iter().for_each(RangeReplica::approach_untold);
-            // What was given up since is told of as gone.
+            // A replica that was dropped since it changed already has a deletion record.
             let Some(replica) = held(&mut self.replicas, range) else { continue };
             let (record, place, more) = replica.tell_archive(&self.limits, &mut self.told);
             summed += more;
@@ -598,7 +603,7 @@ impl Store {
         effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
     }
 
-    /// Ranges whose time has come.
+    /// Schedules the ranges whose timers have fired for settling.
     fn ring(&mut self, now: Now) {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
@@ -611,7 +616,7 @@ impl Store {
 
     fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.settle_touched(now, effects);
-        // Parts that were received make room for ranges that had to wait for it.
+        // Confirmed parts free room in the window for transfers that were waiting.
         while let Some(range) = self.around.window.call(&self.around.limits) {
             self.touched.push(range);
             self.settle_touched(now, effects);
@@ -630,7 +635,7 @@ impl Store {
             let Some(replica) = held(&mut self.replicas, range) else { continue };
             let next = replica.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
             mark(&mut self.stalled, range, replica.waits_for_right());
-            // An alarm that stands earlier is left: it rings once for nothing, which is cheaper than to move it each step.
+            // An earlier timer is left in place. Firing once for nothing is cheaper than moving it in every step.
             let Some(next) = next.filter(|next| replica.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
             if let Some(alarm) = replica.alarm.replace(next) {
                 self.alarms.remove(&(alarm, range));
@@ -641,7 +646,7 @@ impl Store {
     }
 }
 
-/// For who needs other parts of the store beside it.
+/// Looks up a replica without borrowing the rest of the store.
 #[inline]
 fn held(replicas: &mut [Option<Box<RangeReplica>>], range: RangeId) -> Option<&mut RangeReplica> {
     replicas.get_mut(usize::from(range.0))?.as_deref_mut()

@@ -1,4 +1,4 @@
-//! From one epoch to the next: what a member keeps, what it forgets, what it owes.
+//! Epoch changes: what a replica keeps, what it resets, and which leases it must wait out when it adopts a new chain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, HolderState};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, Sequence};
 
-/// Where a node stands in a chain in this life; with another incarnation it is no member (G1).
+/// A node's position in a chain. None if the chain does not list this incarnation of the node (G1).
 pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
     let same = |life| life == incarnation || planted::is(Bug::OtherLife);
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))
 }
 
-/// What this member was in the epoch adopted before.
+/// This replica's role in the previously adopted epoch.
 struct Before {
     chain: Arc<Chain>,
     role: Option<(usize, HolderState)>,
@@ -27,7 +27,7 @@ struct Before {
 }
 
 impl RangeReplica {
-    /// Takes a newer chain as agreed. Epochs may be skipped, never taken back (G3). Says whether the copy is still wanted.
+    /// Adopts a newer committed chain. Epochs may be skipped, but never go back (G3). Returns whether the copy is still needed.
     pub fn adopt(&mut self, chain: &Arc<Chain>, promises: &BTreeMap<NodeId, Instant>, ctx: &mut Context) -> bool {
         if chain.epoch <= self.epoch {
             return true;
@@ -55,7 +55,7 @@ impl RangeReplica {
         self.role.is_some() || former && self.whole || self.is_missed(ctx)
     }
 
-    /// G23: in a higher generation everything older is worth nothing, but to the one whose copy it began with.
+    /// G23: a higher generation means that the range was restarted. Older copies are discarded, except the one that it restarted from.
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
         let has_leapt = is_leap(before.chain.epoch, self.epoch);
         assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.words());
@@ -63,35 +63,35 @@ impl RangeReplica {
             return;
         }
         self.note(ctx);
-        // Who took over knows no later generation than this copy is of, and counts on it.
+        // After a forced takeover, the new commander knows no later generation than this copy's, and relies on the copy.
         let counts = has_leapt && self.serves() && self.whole;
         let revived = self.chain.revived == Some(ctx.around.me) && self.serves();
-        // To begin with nothing would lose what the commander has found here. Once this process has started anew, it is looked for again.
-        assert!(self.whole || !revived, "{}: goes on with a copy that is not here; {}", self.range, self.words());
-        // A copy of an earlier life is compared with the chain before it is worth anything (G6).
+        // Starting empty would lose the data that the commander found here. After this process restarts, the commander searches again.
+        assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.range, self.words());
+        // A copy loaded from the archive is kept, because its stamp is compared with the chain's before it is used (G6).
         if revived || counts || self.is_recalled && !self.serves() && self.counts() {
             self.forget_clean();
         } else {
-            // One that has given its copy up since cannot begin with nothing. Once this process has started anew, others are asked.
+            // A replica that has since dropped its copy must not start empty. After this process restarts, other nodes are asked.
             let begins = !self.serves() || !is_leap(self.chain.begun, self.epoch);
-            assert!(begins, "{}: was taken for a holder, and has nothing; {}", self.range, self.words());
+            assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.words());
             self.drop_copy(ctx);
             self.whole = self.serves();
         }
     }
 
-    /// Nobody else has the copy yet: what is clean must be found out anew.
+    /// Marks everything as dirty, because no other replica has this copy yet.
     fn forget_clean(&mut self) {
         self.clean = Sequence(0);
         self.dirty.clear();
         self.dirty.note_all(self.applied.sequence);
     }
 
-    /// G13, G14, G21: until when this node does not lead.
+    /// G13, G14, G21: computes how long this replica must wait for earlier leases to expire before it may reply.
     fn fall_quiet(&mut self, before: &Before, promises: &BTreeMap<NodeId, Instant>, ctx: &Context) {
         let follows = before.chain.epoch.next() == self.epoch;
         let same_generation = before.chain.generation == self.chain.generation;
-        // G13: what was promised to the head of the epoch adopted before is waited out.
+        // G13: the lease granted to the previous epoch's head must expire first.
         if let Some((place, _)) = before.role
             && place > 0
             && !planted::is(Bug::PromiseForgotten)
@@ -99,8 +99,8 @@ impl RangeReplica {
         {
             self.quiet_until = self.quiet_until.max(*until);
         }
-        // G14: who becomes Serving makes the same promise. Epochs that were skipped may have been without us: the worst
-        // is assumed, for comparing the two ends alone would miss it.
+        // G14: a replica that starts serving waits for a whole lease too. So does one that skipped epochs: it may have been out of the
+        // chain in between, which comparing the first and last chain would not show.
         let served = before.role.is_some_and(|(_, state)| state.serves());
         // The first chain of a pinned range has no earlier head to wait for.
         let owes = self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
@@ -109,7 +109,7 @@ impl RangeReplica {
             let lease = ctx.around.timing.lease();
             self.quiet_until = self.quiet_until.max(ctx.instant() + ctx.around.timing.giver(lease));
         }
-        // G21: the head before never answers again, and whoever it had promised anything has ended too.
+        // G21: if the previous head has released the range, it never replies again, and it has already waited out its own grants.
         self.awaited = None;
         if self.heads() && served && follows && same_generation {
             let head = before.chain.holders[0];
@@ -120,20 +120,20 @@ impl RangeReplica {
         }
     }
 
-    /// The head before has released the range.
+    /// Ends the lease wait early, because the previous head has released the range.
     fn begin_at_once(&mut self, ctx: &Context) {
         self.quiet_until = ctx.instant();
         self.awaited = None;
     }
 
-    /// The word of the head before that it has released: the dictionary may be here first, for they come by different ways.
+    /// Handles the previous head's `Released` message after the epoch has changed. The dictionary travels separately and may be faster.
     pub(super) fn on_late_release(&mut self, epoch: Epoch, node: NodeId, incarnation: Incarnation, ctx: &Context) {
         if self.awaited == Some((epoch, node, incarnation)) {
             self.begin_at_once(ctx);
         }
     }
 
-    /// What counts for one epoch only: acknowledgements, steps, gate (G16), parking (G20), and all that was known of leases.
+    /// Resets the state that is valid for one epoch only: the gate (G16), the handover (G20) and the cached lease expiry.
     fn forget_epoch(&mut self) {
         self.gate = None;
         self.parking = Parking::No;
@@ -146,9 +146,9 @@ impl RangeReplica {
         let place = self.role.map(|(place, _)| place);
         self.predecessor = self.neighbour(place.and_then(|place| place.checked_sub(1))).map(Predecessor::new);
         self.successor = self.neighbour(place.map(|place| place + 1)).map(Successor::new);
-        // G18: what was only half streamed is dropped, whoever the source is now.
+        // G18: a partly transferred copy is dropped, whichever node is the source now.
         if !self.whole {
-            assert!(!self.serves(), "{}: made to serve without a whole copy: {}", self.range, self.words());
+            assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.range, self.words());
             self.drop_half_copy(ctx);
         }
         self.say_hello(ctx);
@@ -167,8 +167,8 @@ impl RangeReplica {
         self.queue.dismiss_all(self.epoch, ctx);
     }
 
-    /// Who is no head any more, or not of this copy, lets its clients go: to the next head with what was not numbered;
-    /// what was numbered may be revived from any copy, so nobody knows what becomes of it (G25).
+    /// Ends the requests of a replica that is no longer the head, or whose generation has changed. Commands that have not run are
+    /// redirected to the next head. Executed writes may survive on any copy, so their outcome is uncertain (G25).
     fn keep_promises_to_clients(&mut self, before: &Before, ctx: &mut Context) {
         if !before.headed {
             return;

@@ -65,7 +65,7 @@ impl RangeReplica {
         self.hold_messages(outbox.take());
     }
 
-    /// Commits the deletion of expired hash fields, with its events. The changes of each hash end in one of its key.
+    /// Commits the deletion of expired hash fields, with its events. Each hash's changes end with a change of its key.
     pub(super) fn delete_fields(&mut self, changes: Vec<Change>, ctx: &mut Context) {
         let mut outbox = self.new_outbox(ctx);
         for change in changes.iter().map(ChangeRef::from).filter(|change| !change.is_element()) {
@@ -89,7 +89,7 @@ impl RangeReplica {
     /// Holds the invalidation of the keys that the last write has changed.
     #[inline(never)]
     pub(super) fn hold_invalidation(&mut self, write: WriteRef<'_>, writer: Option<(NodeId, u64)>) {
-        // A change of an element comes with one of its key.
+        // A write that changes an element also changes its collection's key, so elements can be skipped.
         let changes = write.changes().filter(|change| !ChangeRef::is_element(*change));
         let Some(mut keys) = changes.map(|change| change.key()).collect::<Option<Vec<&[u8]>>>() else {
             return self.hold(Announcement::Flushed);
@@ -121,7 +121,7 @@ impl RangeReplica {
         }
     }
 
-    /// Drops the announcements of writes whose fate this node will not learn. Tracking clients must assume that they happened.
+    /// Drops the announcements of writes whose outcome this node will not learn. Tracking clients must assume that they happened.
     pub(super) fn drop_announcements(&mut self, ctx: &mut Context) {
         if self.unannounced.take().is_some() && ctx.around.listening.has_trackers() {
             ctx.effects.push(Effect::Announce(self.range, vec![Announcement::Flushed]));

@@ -1,4 +1,4 @@
-//! What is the same for all ranges of a store, and what one step of a range is given.
+//! The state and limits that all ranges of a store share, and the context that a range gets for one step.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -23,35 +23,35 @@ use keyval_types::{
 /// A pinned range keeps this many times more recent writes than a sharded one, because it may take all writes of the mesh.
 const PINNED_BACKLOG_FACTOR: usize = 16;
 
-/// Bounds on what a store keeps for ranges whose commands or copies have to wait.
+/// A store's limits on memory, queues, transfers and the work done in one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of recent writes kept a range, for members that come back.
+    /// Bytes of recent writes that each range keeps, so that a returning replica can catch up without a full copy.
     pub backlog_bytes: usize,
-    /// Recent writes kept a range.
+    /// The number of recent writes that each range keeps.
     pub backlog_writes: usize,
-    /// Bytes of writes above clean, beyond which a head numbers no more for now.
+    /// Bytes of writes not yet on all replicas, beyond which a head holds back new writes.
     pub dirty_bytes: usize,
-    /// Bytes of writes kept for a joiner that is being streamed; beyond, it is streamed anew.
+    /// Bytes of writes buffered for a joiner during a full copy. Beyond this, the copy restarts.
     pub streaming_bytes: usize,
-    /// Bytes of a chunk, and of the writes in a forward. A single value may be larger.
+    /// Bytes of one chunk of a full copy, and of the writes in one `Forward` message. A single value may be larger.
     pub chunk_bytes: usize,
-    /// Parts of one range that are on their way to its joiner.
+    /// Unacknowledged messages (*parts*) of one range's full copy.
     pub parts_a_range: u32,
-    /// Parts of all ranges that move to one node; and as many again of those that lack a copy. Parts for which clients may wait go beyond
-    /// that, and so does one of each streaming that has begun.
+    /// Unacknowledged parts of all ranges that move to one node. Under-replicated ranges get the same number again. Parts that clients
+    /// may be waiting for are exempt, and so is one part of each transfer that has started.
     pub parts_a_joiner: u32,
-    /// Parts on their way to all joiners of a store.
+    /// Unacknowledged parts to all joiners of a store.
     pub parts_a_store: u32,
-    /// Bytes a second that are streamed of ranges that lack no copy; of others more. None: no bound.
+    /// Bytes per second for copying fully replicated ranges; under-replicated ones get more. None for no limit.
     pub moving: Option<u64>,
-    /// Commands, and answers, that wait in a range: a range that stands still does not stop its neighbours.
+    /// Commands, and replies, that may wait in one range, so that a stalled range cannot fill the store's queues.
     pub waiting_a_range: usize,
-    /// Commands and answers that wait in a store.
+    /// Commands and replies that may wait in the whole store.
     pub waiting: usize,
-    /// Bytes of the commands among them.
+    /// Bytes of commands that may wait in the whole store.
     pub waiting_bytes: usize,
-    /// Bytes of values that are read in one step, beyond which what would copy more of them has to be asked again.
+    /// Bytes of values read in one step, beyond which commands that would copy more are refused as busy and must be resent.
     pub read_a_step: usize,
     /// The number of expired keys, expired fields or orphaned elements that a range deletes in one step.
     pub keys_a_step: usize,
@@ -59,17 +59,17 @@ pub struct Limits {
     pub packed_bytes: usize,
     /// Bytes that keys and values may take, with the pages that hold them.
     pub memory: usize,
-    /// What gives way when they take more, here or at another member.
+    /// The eviction policy, which applies when this node or another replica of a range reaches its memory limit.
     pub eviction: Eviction,
-    /// Keys of dropped copies that are freed at a time.
+    /// Keys of dropped copies that are freed in one step.
     pub freed_a_step: usize,
-    /// Keys of a copy, and their bytes, that are digested in one step for who compares copies.
+    /// The keys, and bytes, that are hashed in one step when replicas are compared.
     pub counted_a_step: (usize, usize),
-    /// Whether there is an archive, and who waits for it.
+    /// Whether there is an archive, and whether replies wait for it.
     pub archiving: Archiving,
-    /// Whether all nodes share that archive, so that it may have what nobody holds any more.
+    /// Whether all nodes share that archive, so that it can restore a range that has lost all its replicas.
     pub shared: bool,
-    /// Bytes that the archive has not made stable, beyond which writes wait for it.
+    /// Bytes not yet durable in the archive, beyond which writes wait for it.
     pub unarchived_bytes: usize,
 }
 
@@ -102,63 +102,75 @@ impl Default for Limits {
     }
 }
 
-/// Counters of what was sent to other members, for tests and metrics. They only rise.
+/// Monotonic counters of what was sent to other replicas, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Transfers {
-    /// Keys sent in chunks.
+    /// Keys sent in full copies.
     pub entries_streamed: u64,
-    /// Bytes of keys and values among them.
+    /// Bytes of keys and values sent in full copies.
     pub bytes_streamed: u64,
-    /// Writes sent from the backlog to members that had missed them.
+    /// Writes sent from the backlog to replicas that had missed them.
     pub writes_repaired: u64,
-    /// Streamings begun.
+    /// Full copies started.
     pub streamings: u64,
-    /// Writes sent as commands in place of the values they made.
+    /// Writes replicated as commands instead of their resulting values.
     pub recipes_sent: u64,
-    /// Commands that were heard and would have made something else here: their values were asked for.
+    /// Replicated commands that gave a different result here, so that their values were requested instead.
     pub recipes_refused: u64,
 }
 
-/// What is the same for all ranges of a store, as one step sees it.
+/// The state that all ranges of a store share.
 #[derive(Clone, Debug)]
 pub struct Around {
+    /// This node.
     pub me: NodeId,
+    /// This node's incarnation.
     pub incarnation: Incarnation,
     /// How long a command is held before it is refused as not applied.
     pub park: Duration,
+    /// The limits in force, including overrides by `CONFIG SET`.
     pub limits: Limits,
+    /// The mesh's heartbeat, lease and failure timing.
     pub timing: Timing,
+    /// How many replicas must be serving for a write to be accepted.
     pub min_copies: usize,
-    /// How many holders each range should have.
+    /// The replication factor.
     pub factor: usize,
-    /// Nodes that are to leave.
+    /// The nodes that are leaving the mesh.
     pub leavers: BTreeSet<NodeId>,
+    /// Whether writes are replicated as values or as commands.
     pub mode: ReplicationMode,
-    /// Since which version any member that serves answers reads; none: heads alone do.
+    /// The dictionary version since which any serving replica may answer reads. None if only heads do.
     pub read_any: Option<Version>,
-    /// By which version that was over last.
+    /// The dictionary version that last switched replica reads off.
     pub read_any_until: Option<Version>,
-    /// Before this instant a member that has not heard that this is over may still be read.
+    /// Until this instant, a replica that does not know that replica reads are off may still serve them.
     pub read_until: Instant,
     /// Clients' writes are paused in the whole mesh.
     pub paused: Option<Pause>,
     /// The dictionary version adopted.
     pub version: Version,
+    /// The leases that this node holds.
     pub leases: Arc<Leases>,
+    /// The nodes that are busy with a large value.
     pub large_transfers: Arc<LargeTransfers>,
-    /// Rises whenever what was known of leases may not hold any more.
+    /// Incremented whenever the ranges' cached lease expiries become stale.
     pub round: u64,
+    /// Limits the unacknowledged parts of full copies.
     pub window: Window,
+    /// Limits the bandwidth of full copies.
     pub budget: Budget,
+    /// Spreads the deletion of expired keys over time.
     pub expiry: Expiry,
-    /// Commands and answers that wait, and the bytes of the commands.
+    /// The number of waiting commands and replies, and the bytes of the commands.
     pub waiting: (usize, usize),
-    /// Bytes of values that were read for replies, given or waiting, in this step.
+    /// Bytes of values read for replies in this step, whether those were sent or are waiting.
     pub read_bytes: usize,
     /// Bytes of memory that those replies do not share with the keyspace.
     pub copied_bytes: usize,
-    /// Of which sessions a command for which range was refused in this step because there was no room.
+    /// The sessions that had a command refused as busy in this step, each with the range. Their later commands must not overtake it.
     pub refused: BTreeSet<(Session, RangeId)>,
+    /// The store's memory use, and which other nodes are full.
     pub memory: Memory,
     /// The ranges from this number on are pinned.
     pub sharded_ranges: usize,
@@ -172,10 +184,11 @@ pub struct Around {
     pub unused_ranges: Range<u16>,
     /// Replaces [`Limits::backlog_bytes`] for a pinned range.
     pub pinned_backlog_bytes: usize,
-    /// What was adopted last.
+    /// The newest dictionary adopted.
     pub dictionary: Option<Arc<Dictionary>>,
+    /// Replication counters.
     pub transfers: Transfers,
-    /// Memory for writes that are sent: they are gone when the effects of their step are carried out.
+    /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
     pub sent: Pool,
     /// Copies to be freed.
     pub garbage: Garbage,
@@ -183,19 +196,23 @@ pub struct Around {
     pub change_log: Option<Box<ChangeLog>>,
     /// How many data commands each range has run, by the range's number.
     pub commands_by_range: Vec<u64>,
+    /// The keys under `WATCH`.
     pub watches: Watches,
-    /// The memory of the waiters in all ranges.
+    /// The memory taken by blocked clients in all ranges.
     pub waiter_bytes: usize,
+    /// The logical clock and counters of cross-range transactions.
     pub(crate) transactions: Counters,
-    /// The request that is running has found that it must wait.
+    /// Set by a running coordinator request that finds it must wait.
     pub is_declined: bool,
+    /// The subscribers and tracking clients that writes are announced to.
     pub(crate) listening: Listening,
+    /// The state of running scripts.
     pub scripts: ScriptState,
-    /// What the archive has still to be told.
+    /// The changes that are not yet durable in the archive.
     pub keeping: Keeping,
-    /// Until then copies of an earlier life are kept, whoever has the ranges by now; none when that is over.
+    /// Until this instant, copies loaded from the archive are retained even if other nodes now hold their ranges.
     pub recall_until: Option<Instant>,
-    /// When the step before this one was.
+    /// The instant of the previous step.
     #[cfg(feature = "planted")]
     pub step_before: Instant,
 }
@@ -244,7 +261,7 @@ impl Around {
         }
     }
 
-    /// The mesh says who answers reads. When this store hears that it is over, another may not have heard it yet.
+    /// Adopts the setting for replica reads. When they are switched off, other nodes may go on serving them for one more lease.
     pub fn read_by(&mut self, now: Instant, settings: &MeshSettings) {
         if self.read_any_until != settings.read_any_until {
             self.read_until = now + self.timing.giver(self.timing.lease());
@@ -252,28 +269,28 @@ impl Around {
         (self.read_any, self.read_any_until) = (settings.read_any, settings.read_any_until);
     }
 
-    /// Whether members other than heads may be read at this instant, by what anybody may know.
+    /// Whether any node may be serving replica reads at this instant, even one with an outdated dictionary.
     pub fn reads_anywhere(&self, now: Instant) -> bool {
         self.read_any.is_some() || now < self.read_until
     }
 
-    /// A node's name, for people.
+    /// A node's name, for error messages.
     pub fn name_of(&self, node: NodeId) -> String {
         self.dictionary.as_ref().map_or_else(|| node.to_string(), |dictionary| dictionary.name_of(node))
     }
 }
 
-/// One step: the instant, what is around, and what comes of it.
+/// What a range gets for one step: the time, the store's shared state, and the list of effects to append to.
 pub struct Context<'a> {
     pub now: Now,
     pub around: &'a mut Around,
     pub effects: &'a mut Vec<Effect>,
-    /// How many commands the batch in hand has still to be answered, this one included.
+    /// How many commands of the current batch are unanswered, including this one. A capacity hint.
     pub expected: usize,
 }
 
 impl Context<'_> {
-    /// What became of a command. Neighbours in a batch that are ready together leave together.
+    /// Emits a command's outcome. Consecutive outcomes of one batch share an effect.
     pub fn answer(&mut self, ticket: u64, place: u32, outcome: Outcome) {
         if let Some(Effect::Outcomes { ticket: last, from, outcomes }) = self.effects.last_mut()
             && *last == ticket

@@ -1,4 +1,4 @@
-//! Recent writes with their stamps: what can be sent again to who missed them, and which keys are dirty.
+//! The backlog of recent writes, from which a lagging replica catches up, and the set of keys with writes that are not yet clean.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -11,80 +11,82 @@ use keyval_messages::pool::Pool;
 use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
 use keyval_types::{Epoch, Sequence, Stamp, near};
 
-/// What a write costs over its bytes.
+/// The overhead of a write in the backlog, on top of its encoded bytes.
 const WRITE_BYTES: usize = size_of::<u32>();
 
-/// A piece has at least so much room, and at most, unless one write needs more.
+/// The smallest and largest capacity of a segment, unless a single write needs more.
 const ROOM: RangeInclusive<usize> = 512..=16 << 10;
 
-/// The list of more dirty keys than this is not kept for the next.
+/// A dirty-key list with more capacity than this is freed once it is empty.
 const MANY: usize = 1_024;
 
-/// So few dirty keys are looked through one by one.
+/// Up to this many dirty keys are searched linearly.
 const FEW: usize = 16;
 
-/// The newest writes of a range, in order and without a gap, from just after `base` on. They lie as they are sent: one behind the
-/// other as bytes, but for those that lie apart. Pieces of memory are filled and freed, never moved.
+/// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
+/// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
+    /// The stamp before the oldest write kept.
     base: Stamp,
-    /// What all writes up to `base` have cost.
+    /// The cumulative size of all writes up to `base`.
     gone: u64,
-    /// The newest, and what all up to it have cost: known here, for each look into a piece would wait for memory.
+    /// The newest stamp. It is cached here, like `total`, because reading it from a segment would be a cache miss.
     last: Stamp,
+    /// The cumulative size of all writes up to `last`.
     total: u64,
     pieces: VecDeque<Piece>,
 }
 
-/// Some writes of one epoch, at least one.
+/// One or more consecutive writes of one epoch.
 #[derive(Clone, Debug)]
 struct Piece {
     epoch: Epoch,
     first: Sequence,
-    /// What all writes before have cost.
+    /// The cumulative size of all earlier writes.
     before: u64,
     text: Vec<u8>,
-    /// Where each ends there.
+    /// The end offset of each write in `text`.
     ends: Vec<u32>,
-    /// The last, if it lies apart, behind what it costs there.
+    /// The size and content of the last write, if it is stored out of line.
     apart: Option<Box<(usize, Write)>>,
 }
 
-/// Writes that are sent together.
+/// A batch of writes for one message.
 #[derive(Debug)]
 pub(super) struct Run {
     pub writes: Writes,
-    /// The stamp of the last of them.
+    /// The stamp of the last write in the batch.
     pub last: Stamp,
-    /// What they cost here.
+    /// The size of the writes in the backlog.
     pub bytes: usize,
 }
 
 impl Piece {
-    /// The stamp of the last of its first writes, so many.
+    /// The stamp of this segment's `count`-th write, counted from 1.
     fn stamp(&self, count: usize) -> Stamp {
         Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
     }
 
-    /// What all writes have cost up to that one.
+    /// The cumulative size of all writes through this segment's `count`-th.
     fn cost(&self, count: usize) -> u64 {
         let apart = self.apart.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
         self.before + (self.end(count) + count * WRITE_BYTES + apart) as u64
     }
 
-    /// Where that one ends.
+    /// The end offset of this segment's `count`-th write.
     fn end(&self, count: usize) -> usize {
         count.checked_sub(1).map_or(0, |place| self.ends[place] as usize)
     }
 
-    /// How many writes it has up to this one.
+    /// The number of this segment's writes up to and including `sequence`.
     fn count_until(&self, sequence: Sequence) -> usize {
         (sequence.0 + 1 - self.first.0) as usize
     }
 }
 
 impl Backlog {
-    /// Forgets all; the next write follows `base`.
+    /// Empties the backlog. The next write must follow `base`.
     pub fn begin_after(&mut self, base: Stamp) {
         *self = Self { base, last: base, ..Self::default() };
     }
@@ -99,7 +101,7 @@ impl Backlog {
         self.last
     }
 
-    /// Keeps a write that follows the newest.
+    /// Appends the next write.
     pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
         let needed = write.most_bytes();
         let has_room = |piece: &Piece| {
@@ -116,7 +118,7 @@ impl Backlog {
                 apart: None,
             });
         }
-        let piece = self.pieces.back_mut().expect("there is one with room");
+        let piece = self.pieces.back_mut().expect("a segment with room was just ensured");
         put_write(&mut piece.text, stamp.epoch.0 - self.last.epoch.0, write);
         piece.ends.push(piece.text.len() as u32);
         if write.is_apart() {
@@ -124,14 +126,14 @@ impl Backlog {
             piece.apart = Some(Box::new((size(&write), write)));
         }
         (self.last, self.total) = (stamp, piece.cost(piece.ends.len()));
-        // Nothing more goes there: room that is not used would be kept, and not be counted.
+        // The segment is closed, and its spare capacity would be memory that is not accounted for.
         if piece.apart.is_some() || needed > *ROOM.end() {
             piece.text.shrink_to_fit();
             piece.ends.shrink_to_fit();
         }
     }
 
-    /// Whether this stamp is a place in this history: the base or one of the writes, epoch and sequence both (G6).
+    /// Whether a stamp is the base or one of the kept writes. Both epoch and sequence number must match (G6).
     pub fn knows(&self, stamp: Stamp) -> bool {
         let found = match self.piece(stamp.sequence) {
             Some(piece) => Some(piece.stamp(piece.count_until(stamp.sequence))),
@@ -140,12 +142,12 @@ impl Backlog {
         found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
     }
 
-    /// The writes behind one of them, or behind the base, until they cost `limit` or more; at least one, unless there is none. As values.
+    /// The writes after `previous` as values, until their size reaches `limit`. Returns at least one write if there is any.
     pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> Run {
         self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
     }
 
-    /// The same for a member that serves: behind `values_until`, where there is a recipe, that alone.
+    /// The same for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
     pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> Run {
         self.run(previous, limit, pool, |sequence, write| match &write.recipe {
             Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
@@ -153,9 +155,9 @@ impl Backlog {
         })
     }
 
-    /// `told`: what becomes of one that lies apart.
+    /// `encode` gives the form in which an out-of-line write is sent.
     fn run(&self, previous: Stamp, limit: usize, pool: &mut Pool, told: impl Fn(Sequence, &Write) -> Write) -> Run {
-        // Who hears them counts from there: others would be taken for those that follow it.
+        // The receiver numbers the writes from `previous`, so any other starting point would give them wrong stamps.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
         let (mut apart, mut until) = (Vec::new(), from);
@@ -180,11 +182,11 @@ impl Backlog {
         Run { writes: Writes::new(text.freeze(), apart), last, bytes: (until - from) as usize }
     }
 
-    /// The changes of each write behind a place, as their bytes. None of these writes lies apart.
+    /// Calls `each` with the encoded changes of every write after `sequence`. None of those writes may be stored out of line.
     pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
         assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
         while let Some(piece) = self.piece(sequence.next()) {
-            assert!(piece.apart.is_none(), "the write at {} lies apart", piece.stamp(piece.ends.len()));
+            assert!(piece.apart.is_none(), "the write at {} is stored out of line", piece.stamp(piece.ends.len()));
             for count in piece.count_until(sequence)..piece.ends.len() {
                 each(changes_of(&piece.text[piece.end(count)..piece.end(count + 1)]));
             }
@@ -192,17 +194,17 @@ impl Backlog {
         }
     }
 
-    /// What the writes behind a place cost.
+    /// The size of the writes after `sequence`.
     pub fn bytes_after(&self, sequence: Sequence) -> usize {
         (self.total - self.cost(sequence)) as usize
     }
 
-    /// Whether the writes behind a place cost less than that.
+    /// Whether the writes after `sequence` take less than `bytes`.
     pub fn is_less_after(&self, sequence: Sequence, bytes: usize) -> bool {
         self.bytes() < bytes || self.bytes_after(sequence) < bytes
     }
 
-    /// Whether no more than so many bytes and writes are kept.
+    /// Whether the backlog is within both limits.
     pub fn is_within(&self, bytes: usize, count: usize) -> bool {
         self.bytes() <= bytes && self.count() <= count
     }
@@ -211,13 +213,13 @@ impl Backlog {
         (self.last.sequence.0 - self.base.sequence.0) as usize
     }
 
-    /// Brings near the newest piece.
+    /// Prefetches the header of the newest segment.
     #[inline]
     pub fn approach(&self) {
         self.pieces.back().into_iter().for_each(near::all);
     }
 
-    /// After that: where the next write will lie.
+    /// The second stage: prefetches the memory for the next write.
     #[inline]
     pub fn approach_end(&self) {
         let Some(piece) = self.pieces.back() else { return };
@@ -225,7 +227,7 @@ impl Backlog {
         piece.ends.last().into_iter().for_each(near::all);
     }
 
-    /// Brings near the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
+    /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
     pub fn approach_after(&self, sequence: Sequence) {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
         for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
@@ -236,7 +238,7 @@ impl Backlog {
         }
     }
 
-    /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
+    /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.
     pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
         while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {
             if self.count() <= last || self.is_within(bytes, count) {
@@ -255,7 +257,7 @@ impl Backlog {
         (self.total - self.gone) as usize
     }
 
-    /// What all writes have cost up to a place.
+    /// The cumulative size of all writes up to `sequence`.
     fn cost(&self, sequence: Sequence) -> u64 {
         if sequence >= self.last.sequence {
             return self.total;
@@ -263,25 +265,25 @@ impl Backlog {
         self.piece(sequence).map_or(self.gone, |piece| piece.cost(piece.count_until(sequence)))
     }
 
-    /// Where a write lies that is kept.
+    /// The segment that contains a write, if the write is still kept.
     fn piece(&self, sequence: Sequence) -> Option<&Piece> {
         if sequence <= self.base.sequence || sequence > self.last.sequence {
             return None;
         }
-        // Most ask for the newest.
+        // Most lookups are for the newest segment.
         let newest = self.pieces.back().filter(|piece| piece.first <= sequence);
         newest.or_else(|| self.pieces.get(self.pieces.partition_point(|piece| piece.first <= sequence) - 1))
     }
 }
 
-/// Which keys were written above clean, deleted ones too. Every member keeps it, for each may have to lead.
+/// The keys written or deleted after the commit point. Every replica tracks them, because any may become the head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dirty {
-    /// Their hashes in the order in which they were written. Two keys that share one are dirty together, for a moment.
+    /// The key hashes in write order. A hash collision only makes another key dirty for a moment.
     written: VecDeque<(Sequence, u64)>,
-    /// The last write of each, if they have come to be more than a few, until all are clean.
+    /// The last write of each hash. This index is built when there are too many for a linear search, and used until all are clean.
     keys: BTreeMap<u64, Sequence>,
-    /// All keys were written here: by a Clear, or since the copy was taken from another and what is clean is not known yet.
+    /// All keys are dirty until this write is clean: after a flush, or after a full copy whose commit point is not known yet.
     all: Sequence,
 }
 
@@ -290,7 +292,7 @@ impl Dirty {
         *self = Self::default();
     }
 
-    /// All keys are dirty up to here.
+    /// Marks all keys as dirty until `sequence` is clean.
     pub fn note_all(&mut self, sequence: Sequence) {
         self.all = self.all.max(sequence);
     }
@@ -312,7 +314,7 @@ impl Dirty {
         }
     }
 
-    /// All writes up to here are clean now.
+    /// Forgets the writes up to the new commit point.
     pub fn settle(&mut self, clean: Sequence) {
         while let Some((_, hash)) = self.written.pop_front_if(|(sequence, _)| *sequence <= clean) {
             if !self.keys.is_empty() && self.keys.get(&hash).is_some_and(|last| *last <= clean) {
@@ -325,7 +327,7 @@ impl Dirty {
         }
     }
 
-    /// Whether a key was written above clean.
+    /// Whether a key was written after the commit point.
     pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
         if self.all > clean || self.written.is_empty() {
             return self.all > clean;
@@ -337,14 +339,14 @@ impl Dirty {
         }
     }
 
-    /// Brings near what becomes clean next, or where it will lie.
+    /// Prefetches the oldest entry, or the slot for it.
     #[inline]
     pub fn approach(&self) {
         near::first(&self.written);
     }
 }
 
-/// What a write takes that lies apart, about.
+/// The approximate memory of a write that is stored out of line.
 fn size(write: &Write) -> usize {
     let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
     size_of::<Write>() + write.recipe.as_ref().map_or(0, super::recipe::size_of_recipe) + changes.sum::<usize>()
@@ -375,15 +377,15 @@ mod tests {
         backlog
     }
 
-    /// The stamps and keys of what is sent together.
+    /// The stamps and keys of a batch.
     fn told(run: &Run, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
         let key =
-            |write: WriteRef<'_>| write.changes().next().and_then(ChangeRef::key).expect("it is about one").to_vec();
+            |write: WriteRef<'_>| write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec();
         run.writes.behind(previous).map(|(stamp, write)| (stamp, key(write))).collect()
     }
 
     #[test]
-    fn a_place_is_known_by_epoch_and_sequence_both() {
+    fn a_stamp_must_match_in_both_epoch_and_sequence() {
         let backlog = backlog();
         assert!(backlog.knows(stamp(1, 3)) && backlog.knows(stamp(2, 4)) && backlog.knows(stamp(2, 8)));
         assert!(!backlog.knows(stamp(1, 4)) && !backlog.knows(stamp(1, 2)) && !backlog.knows(stamp(2, 9)));
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_behind_a_place_is_told_with_its_stamps() {
+    fn a_batch_has_the_following_writes_with_their_stamps() {
         let backlog = backlog();
         let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
         let expected: Vec<_> =
@@ -404,12 +406,12 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "do not reach 1.4")]
-    fn nothing_is_told_behind_a_write_that_never_was() {
+    fn a_batch_after_an_unknown_stamp_panics() {
         backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
     }
 
     #[test]
-    fn it_is_trimmed_as_far_as_the_floor_allows() {
+    fn the_backlog_is_trimmed_as_far_as_the_floor_allows() {
         let mut backlog = backlog();
         // Epoch, count, kind and length before a key of two bytes.
         let each = WRITE_BYTES + 6;
@@ -429,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_shared_and_a_recipe_is_told_to_who_can_follow_it() {
+    fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
         let mut backlog = backlog();
         let data = Bytes::from(vec![7; LARGE]);
         backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
@@ -452,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn many_pieces_are_as_one() {
+    fn batches_and_trimming_work_across_segments() {
         let mut backlog = Backlog::default();
         backlog.begin_after(stamp(1, 0));
         let value = [7; 100];
@@ -478,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn no_room_is_kept_that_is_not_counted() {
+    fn spare_capacity_stays_within_the_accounted_size() {
         let mut backlog = Backlog::default();
         let (large, many) = (Bytes::from(vec![7; LARGE]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {

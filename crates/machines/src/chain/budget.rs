@@ -1,39 +1,40 @@
-//! How much of a store goes into copies for joiners: so many bytes a second, and for ranges that lack a copy more.
+//! Limits the bandwidth that a store spends on copies for joiners (`placement.budget`). Under-replicated ranges get more, and go first.
 //!
-//! Ranges take turns, a part each, so that clients hardly notice it (`placement.budget`). What is paid for is what the keys
-//! take in memory, for many small ones are as much work as their bytes are not. A turn that comes late says that the
-//! machine has more to do than it can: then copies take less of it, until turns come in time again.
+//! Ranges take turns to send one part each, so that clients hardly notice. A part is charged by the memory of its keys, because many small
+//! keys are more work than their bytes suggest. A late turn shows that the machine is overloaded, so the rate is reduced until turns are on
+//! time again.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use keyval_types::{Instant, RangeId};
 
-/// A turn that comes later than this was kept waiting: timers alone are late by a millisecond or two.
+/// A turn that is later than this indicates overload. Timers alone are late by a millisecond or two.
 const LATE: Duration = Duration::from_millis(3);
 
-/// After so many turns in time, as much is sent again as before.
+/// After this many punctual turns, one halving of the rate is undone.
 const IN_TIME: u32 = 8;
 
-/// How often what is sent a second is halved at most.
+/// The rate is halved at most this many times.
 const LEAST: u32 = 3;
 
-/// Who may send the next part, and when.
+/// A rate limiter that decides which range sends the next part of a copy, and when.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Budget {
-    /// When what was sent is paid for.
+    /// When the next part may be sent.
     next: Instant,
-    /// Those that lack a copy before those that do not.
+    /// The waiting ranges, each with whether it is under-replicated. Those that are come first.
     waiting: VecDeque<(RangeId, bool)>,
-    /// Whose turn it is.
+    /// The range whose turn it is.
     called: Option<RangeId>,
-    /// How often what is sent a second is halved, and how many turns since came in time.
+    /// How many times the rate is currently halved.
     halved: u32,
+    /// The number of punctual turns since the rate last changed.
     in_time: u32,
 }
 
 impl Budget {
-    /// Whether a range may send a part now; it is called when it may, else.
+    /// Whether a range may send a part now. If not, the range is queued for a turn.
     pub(super) fn may_send(&mut self, now: Instant, range: RangeId, lacks: bool) -> bool {
         let is_called = self.called == Some(range);
         let is_next = is_called || self.called.is_none() && self.waiting.is_empty();
@@ -48,25 +49,25 @@ impl Budget {
         may
     }
 
-    /// So many bytes were sent, of so many a second. What was sent out of turn puts off no turn that is due later already.
+    /// Charges sent bytes at the given rate. Bytes sent out of turn do not delay a turn that is already scheduled.
     pub(super) fn spend(&mut self, now: Instant, bytes: usize, a_second: u64) {
         if self.next <= now {
             let nanos = ((bytes as u128) << self.halved) * 1_000_000_000 / u128::from(a_second.max(1));
             let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-            // What a timer alone was late by is made up for, or short turns would leave much of the budget unspent.
+            // Ordinary timer delay is credited back, or short turns would leave much of the budget unused.
             let late = Some(now.since(self.next)).filter(|late| self.called.is_some() && *late <= LATE);
             self.next = now + (cost - late.unwrap_or_default().min(cost / 2));
         }
     }
 
-    /// The next range, if its time has come.
+    /// Gives the turn to the next waiting range, if a turn is due.
     pub fn call(&mut self, now: Instant) -> Option<RangeId> {
         let is_due = self.next <= now;
         self.called = self.waiting.pop_front_if(|_| is_due).map(|(range, _)| range);
         self.called
     }
 
-    /// How late a turn came.
+    /// Adapts the rate to how late a turn came.
     fn note(&mut self, late: Duration) {
         self.in_time = if late > LATE { 0 } else { self.in_time + 1 };
         if late > LATE {
@@ -76,7 +77,7 @@ impl Budget {
         }
     }
 
-    /// When the next range is to be called.
+    /// When the next waiting range gets its turn.
     pub fn deadline(&self) -> Option<Instant> {
         (!self.waiting.is_empty()).then_some(self.next)
     }
@@ -89,7 +90,7 @@ mod tests {
     const RATE: u64 = 1_000;
 
     #[test]
-    fn ranges_take_turns_and_what_was_sent_is_waited_for() {
+    fn ranges_take_turns_and_sent_bytes_delay_the_next() {
         let mut budget = Budget::default();
         let at = |ms: u64| Instant(0) + Duration::from_millis(ms);
         let may = |budget: &mut Budget, ms: u64, range: u16| budget.may_send(at(ms), RangeId(range), false);
@@ -97,23 +98,23 @@ mod tests {
         budget.spend(at(0), 10, RATE);
         assert!(!may(&mut budget, 0, 1) && !may(&mut budget, 0, 2));
         assert_eq!((budget.deadline(), budget.call(at(9))), (Some(at(10)), None));
-        // Whoever happens to be looked at meanwhile does not push in.
+        // A range that happens to be settled meanwhile does not jump the queue.
         assert!(!may(&mut budget, 10, 3));
         assert_eq!(budget.call(at(10)), Some(RangeId(1)));
         assert!(may(&mut budget, 10, 1));
         budget.spend(at(10), 5, RATE);
-        assert!(!may(&mut budget, 10, 1), "one part a turn");
-        // What goes out of turn costs those that wait nothing.
+        assert!(!may(&mut budget, 10, 1), "one part per turn");
+        // Bytes sent out of turn do not delay the waiting ranges.
         budget.spend(at(12), 1_000, RATE);
         assert_eq!(budget.call(at(15)), Some(RangeId(2)));
-        // It has nothing to send any more: the next is called at once.
+        // Range 2 has nothing left to send, so the next range gets its turn at once.
         assert_eq!(budget.call(at(15)), Some(RangeId(3)));
         assert_eq!(budget.call(at(15)), Some(RangeId(1)));
         assert_eq!((budget.call(at(15)), budget.deadline()), (None, None));
     }
 
     #[test]
-    fn ranges_that_lack_a_copy_go_first_and_take_turns_among_themselves() {
+    fn under_replicated_ranges_go_first_in_order_of_arrival() {
         let mut budget = Budget::default();
         let now = Instant(0);
         budget.spend(now, 10, RATE);
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_that_come_late_cost_more_until_they_come_in_time_again() {
+    fn late_turns_reduce_the_rate_until_turns_are_punctual_again() {
         let mut budget = Budget::default();
         let mut now = Instant(0);
         let mut turn = |late: u64| {
@@ -138,14 +139,14 @@ mod tests {
             assert!(!budget.may_send(now, RangeId(1), false));
             budget.deadline().expect("it waits").since(now).as_millis()
         };
-        assert_eq!((turn(0), turn(2)), (10, 8), "a timer's delay is made up for");
+        assert_eq!((turn(0), turn(2)), (10, 8), "a timer's delay is credited back");
         assert_eq!((turn(4), turn(9), turn(4), turn(50)), (20, 40, 80, 80));
         let spans: Vec<u128> = (0..24).map(|_| 1 + turn(1)).collect();
         assert_eq!((spans[6], spans[7], spans[15], spans[23]), (80, 40, 20, 10));
     }
 
     #[test]
-    fn an_hour_of_rest_buys_no_burst() {
+    fn an_idle_hour_allows_no_burst() {
         let mut budget = Budget::default();
         let later = Instant(0) + Duration::from_secs(3_600);
         budget.spend(later, 10, RATE);

@@ -57,7 +57,7 @@ pub(crate) enum Operation<'a> {
     Data(Call<'a>, Option<Hint>),
     /// Any other request: one for the replication state or the watched keys, or an unknown command from a peer.
     Other(&'a Request),
-    /// A coordinator's request, which sees to locks by itself.
+    /// A request from the coordinator of a cross-range transaction. Its handler checks locks itself.
     Participant,
 }
 
@@ -77,9 +77,9 @@ pub(crate) enum Status {
 /// What admission allows a command to do.
 #[derive(Clone, Copy, Debug)]
 struct Admission {
-    /// The leases allow a reply at this instant. A new head may work ahead without them.
+    /// The leases allow a reply at this instant. A new head may execute commands without them, and reply later.
     may_reply: bool,
-    /// A write is clean as soon as it is applied.
+    /// The range has no other replica and no archive, so a write is clean as soon as it is applied.
     is_alone: bool,
 }
 
@@ -135,7 +135,7 @@ impl RangeReplica {
                 },
             };
             ctx.around.listening.requester = None;
-            // A coordinator will check the watched keys of a transaction that has escaped.
+            // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
             if !std::mem::take(&mut ctx.around.scripts.has_escaped) && command.is_none() && status != Status::Blocked {
                 self.update_watches(Args(&args), ctx);
             }

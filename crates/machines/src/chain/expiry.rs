@@ -1,9 +1,9 @@
-//! Keys whose time has come: the head deletes them, by writes like any other (G9). Nobody has to wait for that, since whoever asks for such a
-//! key is told that it is not there.
+//! Active expiry: the head deletes expired keys with ordinary writes (G9). Clients never wait for that, because an expired key already reads
+//! as missing.
 //!
-//! Where very many end at once, as a load does in which all keys live equally long, they go a few at a time: the ranges of a store take
-//! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
-//! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
+//! When many keys expire at once, as after a bulk load with one TTL, they are deleted in small batches. The ranges of a store take turns,
+//! and clients are served in between. Turns come faster the further behind expiry is. If clients add keys with a TTL to a range that is
+//! waiting for its turn, twice as many expired keys are deleted at once. So expired keys cannot fill the memory at any write rate.
 
 use std::time::Duration;
 
@@ -12,27 +12,28 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::{Instant, KeyspaceEvents};
 
-/// Between two turns, where they are not late.
+/// The pause between two turns, unless expiry is behind.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// So many ranges have their turn in one step at most, and so many times as fast they come at most.
+/// The most batches that one step deletes, and also the most by which turns speed up when expiry is behind.
 const TOGETHER: u32 = 4;
 
-/// So many more keys with an end, and a range waits for its turn no longer.
+/// A range stops waiting for its turn once it has gained this many keys with a TTL.
 const OUTRUN: usize = 16;
 
-/// Whose turn it is to delete keys, among the ranges of a store.
+/// Schedules the turns in which the ranges of a store delete expired keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Expiry {
+    /// The instant of the last step that deleted expired keys.
     step: Instant,
-    /// Keys that went in that step.
+    /// The number of keys deleted in that step.
     gone: usize,
-    /// The last turn that was given.
+    /// The latest turn scheduled.
     last: Instant,
 }
 
 impl Expiry {
-    /// How many keys a range may delete in this step, if it is no more than so many.
+    /// How many keys a range may still delete in this step, given a batch size of `most`.
     fn room(&mut self, now: Instant, most: usize) -> usize {
         if self.step != now {
             (self.step, self.gone) = (now, 0);
@@ -40,7 +41,7 @@ impl Expiry {
         (most * TOGETHER as usize).saturating_sub(self.gone).min(most)
     }
 
-    /// A turn behind all others, for a range whose first key should have gone so long ago.
+    /// Schedules a turn after all others, for a range whose oldest expired key is overdue by `late`.
     pub(super) fn turn(&mut self, now: Instant, late: Duration) -> Instant {
         let times = late.as_secs().min(u64::from(TOGETHER) - 1) as u32 + 1;
         self.last = self.last.max(now) + PAUSE / times;
@@ -49,7 +50,7 @@ impl Expiry {
 }
 
 impl RangeReplica {
-    /// Deletes some of the keys whose time has come, if it is this range's turn.
+    /// Deletes a batch of expired keys, if it is this range's turn.
     pub(super) fn expire_in_turn(&mut self, ctx: &mut Context) {
         if planted::is(Bug::ExpiryEverywhere) {
             let over = self.keyspace.expired(ctx.now.wall_ms, ctx.around.limits.keys_a_step);
@@ -65,17 +66,17 @@ impl RangeReplica {
         }
     }
 
-    /// Whether keys that end come faster than those go that have ended: then the range has to be settled.
+    /// Whether keys with a TTL are added faster than expired ones are deleted. The range must then be settled.
     #[inline]
     pub fn is_outrun(&self) -> bool {
         self.expires_at.is_some() && self.keyspace.expiring() >= self.ending + OUTRUN
     }
 
-    /// The same whoever has his turn, as far as there is room in this step.
+    /// Deletes a batch of expired keys without waiting for a turn, as far as this step's quota allows.
     pub(super) fn expire(&mut self, ctx: &mut Context) {
         let most = ctx.around.limits.keys_a_step;
         let room = ctx.around.expiry.room(ctx.instant(), most);
-        // A large one counts for several.
+        // A large key counts as several.
         let times = (self.bytes_a_key() * most / garbage::A_TURN).max(1);
         let gone = self.delete_over(room.div_ceil(times), ctx);
         ctx.around.expiry.gone += gone * times;
@@ -101,7 +102,7 @@ impl RangeReplica {
         count
     }
 
-    /// Those changes of hashes whose key is not locked. The changes of each hash end in one of its key.
+    /// Keeps the changes of hashes whose key is not locked. Each hash's changes end with a change of its key.
     fn unlocked(&self, changes: Vec<Change>) -> Vec<Change> {
         if !self.has_transactions() {
             return changes;
@@ -129,16 +130,16 @@ impl RangeReplica {
     pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
         let end = self.first_expiry().filter(|_| self.heads())?;
         let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
-        // A turn that was given is kept, whatever is deleted before it: so the last is never further away than there are ranges.
+        // A scheduled turn is kept even if its keys are deleted sooner. So each range has at most one, which bounds the wait for the last.
         self.expires_at = self.expires_at.filter(|turn| *turn > now);
         if !left.is_zero() {
             return Some(now + left);
         }
-        // Overdue, and not done in this step: there is no right to number now, or others had their turn.
+        // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
         if !self.would_answer(now, ctx.around) || !self.parking.numbers() {
             return Some(now + ctx.around.timing.beat());
         }
-        // Where memory is full nothing may lie about that is over.
+        // When memory is full, expired keys are deleted at the highest rate.
         let is_full = !ctx.around.memory.has_room(&ctx.around.limits);
         let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
         if self.expires_at.is_none() {

@@ -1,12 +1,11 @@
-//! A range told to somebody outside of its chain, who copies it while clients go on: for backups.
+//! Serves `MESH FOLLOW`, with which a backup client (the *follower*) copies a range while other clients keep writing.
 //!
-//! It is told like a joiner is: the keys a chunk at a time, in the order of the keyspace, and before each chunk what was
-//! written since the one before. So each answer leaves the asker with a copy that is right at one stamp for all keys up to one of
-//! them. Nothing is kept here for the asker but recent writes, which any head has: it says itself how far it has come, and
-//! whoever heads the range by then goes on. If recent writes do not reach back that far, its copy begins anew: a head that was asked
-//! keeps more of them than the next one has.
+//! As for a joiner, the keys are sent a chunk at a time in keyspace order, each chunk preceded by the writes since the previous one. After
+//! each reply, the follower's copy is exact at one stamp for all keys up to some key. The head keeps no state for the follower except its
+//! backlog. The follower sends its own position, so a new head can continue. If the backlog does not reach back that far, the copy restarts.
+//! That is likelier after a change of head, because only a head that is being followed keeps a longer backlog.
 //!
-//! These answers are reads: they are given under the leases of the head, and when all that they tell of is clean (`write`).
+//! These replies are reads: they need the head's leases, and wait until every write that they reflect is clean (`write`).
 
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ use keyval_messages::pool::Pool;
 use keyval_types::{Epoch, Sequence, Stamp};
 use keyval_wire::codec;
 
-/// How long after an answer a head without other members goes on remembering writes, which it does for nobody else.
+/// How long after a follower's request the head keeps a backlog for it, even if the range has no other replica.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 impl RangeReplica {
@@ -58,7 +57,7 @@ impl RangeReplica {
         let behind = self.applied.sequence.0 - applied.sequence.0;
         let goes_on = place.after.is_some() && behind == 0;
         let told = Followed { anew: false, changes, place: Place { applied, ..place }, behind };
-        // Keys are as of the last write: all before it has to be told first.
+        // Keys are read as of the last write, so all earlier writes must be sent first.
         if goes_on { self.with_keys(told, limit) } else { told }
     }
 
@@ -73,18 +72,18 @@ impl RangeReplica {
         told
     }
 
-    /// Whether nobody else has or had a copy, or makes one.
+    /// Whether no other node has, had or is loading a copy, and no backup is reading the range.
     pub(super) fn is_sole(&self) -> bool {
         self.chain.holders.len() == 1 && self.chain.former.is_empty() && self.followed_until.is_none()
     }
 
-    /// From here on writes are kept for a while, also where there is no other member who could ask for them.
+    /// Keeps a backlog for the follower for a while, even if there is no other replica.
     fn remember_for_follower(&mut self, ctx: &Context) {
         self.followed_until = Some(ctx.instant() + PATIENCE);
         self.sole = false;
     }
 
-    /// Nobody has asked for long.
+    /// Stops keeping a backlog for a follower that has timed out.
     pub(super) fn forget_follower(&mut self, ctx: &Context) {
         if self.followed_until.is_some_and(|until| ctx.instant() >= until) {
             self.followed_until = None;
@@ -93,8 +92,7 @@ impl RangeReplica {
     }
 }
 
-/// What follows the slot in the words of `MESH FOLLOW`: how far the asker has come, if its copy has begun, and the last write
-/// that it wants.
+/// Parses the arguments of `MESH FOLLOW` after the slot: the follower's position if its copy has started, and the last write it wants.
 fn read(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
     let number = |word: &[u8]| integer(word).and_then(|number| u64::try_from(number).ok());
     let number = |word: &[u8]| number(word).ok_or_else(errors::not_an_integer);

@@ -1,24 +1,24 @@
-//! Copies that were given up, freed a little at a time: to give much memory back takes long, and clients would wait for it.
+//! Frees dropped keyspaces incrementally, because freeing much memory at once would stall clients.
 
 use std::time::Duration;
 
 use keyval_engine::keyspace::{Amount, Keyspace, Remains};
 use keyval_types::Instant;
 
-/// Between two turns of freeing.
+/// The pause between two rounds of freeing.
 const BETWEEN: Duration = Duration::from_millis(1);
 
-/// In about so many turns all keys that wait are to be freed, however many they are.
+/// The garbage is freed within about this many rounds, however large it is.
 const TURNS: usize = 8_192;
 
-/// How much memory is freed in one turn, large values or small: allocators give it back to the system all at once a moment later, and clients wait for that.
+/// The bytes freed in one round. Allocators return freed memory to the system in one go shortly afterwards, which stalls clients.
 pub(super) const A_TURN: usize = 1 << 20;
 
-/// What is to be freed.
+/// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Garbage {
     remains: Vec<Remains>,
-    /// When it is this store's turn to free some.
+    /// When the next round is due.
     due: Option<Instant>,
 }
 
@@ -34,7 +34,7 @@ impl Garbage {
         self.remains.iter().map(|remains| remains.left().bytes).sum()
     }
 
-    /// Frees so many keys, if it is time for it, and more where very many wait: they must not become ever more.
+    /// Frees `count` keys if a round is due, or more if there is much garbage, so that it cannot grow without bound.
     pub fn free_some(&mut self, now: Instant, count: usize) {
         if self.remains.is_empty() || self.due.is_some_and(|due| now < due) {
             return;
@@ -48,7 +48,7 @@ impl Garbage {
         self.due = (!self.remains.is_empty()).then(|| now + BETWEEN);
     }
 
-    /// When some is to be freed.
+    /// When the next round is due.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
     }

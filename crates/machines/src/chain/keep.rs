@@ -1,13 +1,13 @@
-//! What the archive is told of the copies that a store holds: every change, in order, gathered for a moment.
+//! Feeds the archive: collects every change of a store's replicas in order, and hands them over in batches.
 //!
-//! The archive mirrors each copy: a record has all that changed since the one before it, and what the copy is now. So what comes
-//! back from it after a restart is the copy of a member that was away, and is treated as one: it is compared with its chain,
-//! receives what it missed, and is read only once it serves.
+//! The archive mirrors each replica. A record holds all changes since the previous record, and the replica's resulting state. A copy that is
+//! loaded after a restart is therefore treated like that of a returning replica: it is compared with its chain, receives the writes that it
+//! missed, and is read only once it serves.
 //!
-//! `Behind`, nobody waits for the archive unless it falls back by more than [`Limits::unarchived_bytes`]; then writes wait for it
-//! rather than be left out. `Through`, a member acknowledges nothing that its archive does not have: a write is answered when it
-//! is stable at all who serve. In either mode a joiner is made to serve only when its archive has what it was given: that was
-//! acknowledged long ago, and it may soon be the only one that has it. Clients do not wait for that.
+//! With `Behind`, writes wait for the archive only if it lags by more than [`Limits::unarchived_bytes`]; none is ever skipped. With `Through`,
+//! a replica acknowledges only what its archive has, so a write is durable on all serving replicas before the reply. In both modes a joiner
+//! is promoted only once its archive has its copy, because that data was acknowledged long ago and the joiner may soon be its only replica.
+//! Clients do not wait for that.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,37 +25,37 @@ use keyval_messages::pool::Pool;
 use keyval_messages::writes::WriteRef;
 use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
-/// So much is handed over before its time has come, so that no record is very large.
+/// Flush early at this size, to bound the size of an archive record.
 const GATHERED: usize = 2 << 20;
 
-/// A copy is summed up when the archive was told so many times of what it holds, and of a chunk at least...
+/// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
 const TOLD_AGAIN: usize = 3;
 
-/// ...if it holds no more than this: larger ones would hold up their store.
+/// Only ranges up to this size are archived as snapshots. A larger one would stall its store.
 const SUMMED: usize = 256 << 10;
 
-/// What a change costs beside its key and value, about.
+/// The approximate overhead of a change, on top of its key and value.
 const CHANGE_BYTES: usize = 32;
 
-/// Whether the archive is told, and who waits for it.
+/// Whether changes are archived, and whether replies wait for that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Archiving {
     /// There is no archive.
     #[default]
     Off,
-    /// After changes were gathered for this time; nobody waits.
+    /// Write-behind: changes are batched for this long, and replies do not wait.
     Behind(Duration),
-    /// At once; whoever writes waits until it is stable.
+    /// Write-through: changes are archived at once, and the reply waits until they are durable.
     Through,
 }
 
 impl Archiving {
-    /// Behind, and stable within this window: its last third is for the disk.
+    /// Write-behind that makes changes durable within `window`. The last third of the window is left for the disk.
     pub fn within(window: Duration) -> Self {
         Self::Behind(window / 3 * 2)
     }
 
-    /// How soon after its answer a write is stable, if it ever is.
+    /// How soon after its reply a write is durable. None without an archive.
     pub fn window(self) -> Option<Duration> {
         match self {
             Self::Off => None,
@@ -65,27 +65,31 @@ impl Archiving {
     }
 }
 
-/// What a store has to tell its archive, and what is on its way there.
+/// A store's changes that are not durable yet: those still being batched, and those handed to the archive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Keeping {
-    /// Ranges that changed since they were last told of.
+    /// The ranges that have changed since the last flush.
     changed: Vec<RangeId>,
-    /// Ranges of which nothing is held any more.
+    /// The ranges that were dropped since the last flush.
     gone: Vec<RangeId>,
+    /// Bytes of changes since the last flush.
     gathered: usize,
+    /// When the next flush is due.
     due: Option<Instant>,
+    /// The batches that the archive has not confirmed, oldest first.
     under_way: VecDeque<Told>,
-    /// Bytes under way.
+    /// The bytes of those batches.
     waiting: usize,
     /// The number of key changes so far, and how many of them are durable.
     changes: u64,
     archived_changes: u64,
+    /// The number of the last batch.
     last: u64,
-    /// How many copies there have been in this store.
+    /// The last copy id assigned. A replica gets a new id whenever its data starts over.
     copies: u64,
 }
 
-/// Records that were handed over together.
+/// A batch of records that was handed to the archive.
 #[derive(Clone, Debug)]
 struct Told {
     number: u64,
@@ -95,28 +99,29 @@ struct Told {
     copies: Vec<(RangeId, Place)>,
 }
 
-/// How far a copy was when it was told of.
+/// Which copy a record belongs to, and the last write in it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     copy: u64,
     sequence: Sequence,
 }
 
-/// What the archive has not been told of one copy.
+/// One replica's unflushed changes, and how much of it is durable.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tape {
     changes: Changes,
-    /// The writes behind this one follow those changes. They are read from the backlog, which has them anyway: to note each here as well
-    /// would be one more place in memory to wait for.
+    /// The writes after this sequence number follow `changes`. They are read from the backlog at the flush, because also copying each one
+    /// here would cost another cache miss per write.
     untold_after: Option<Sequence>,
-    /// Bytes of all that was told since the copy last began, these included.
+    /// Bytes of all changes since the last snapshot or clear, including the unflushed ones.
     told: usize,
+    /// Whether the range is listed for the next flush.
     is_noted: bool,
-    /// Which copy this is: what is said of one tells nothing of the next.
+    /// The id of the current copy. The archive's confirmations for an earlier copy do not apply to it.
     copy: u64,
-    /// Up to here the archive has this copy.
+    /// The writes up to here are durable.
     stable: Sequence,
-    /// Whether the archive has had all of it at some time.
+    /// Whether the archive has ever been fully up to date with this copy.
     was_level: bool,
 }
 
@@ -126,7 +131,7 @@ impl Keeping {
         self.bytes() > limits.unarchived_bytes
     }
 
-    /// How much the archive does not have yet.
+    /// The bytes of changes that are not durable yet.
     pub fn bytes(&self) -> usize {
         self.gathered + self.waiting
     }
@@ -146,12 +151,12 @@ impl Keeping {
         self.gathered
     }
 
-    /// When there is something to be handed over.
+    /// When the next flush is due.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
     }
 
-    /// A range is not held any more.
+    /// Schedules the deletion of a range from the archive.
     pub fn forget(&mut self, range: RangeId, now: Instant, limits: &Limits) {
         self.gone.push(range);
         self.wind(now, limits);
@@ -165,23 +170,23 @@ impl Keeping {
         self.due.get_or_insert(now + window);
     }
 
-    /// What there is to be handed over is due.
+    /// Makes a pending flush due now.
     pub fn hurry(&mut self, now: Instant) {
         self.due = self.due.map(|_| now);
     }
 
-    /// What is to be handed over now, if anything is: ranges that are gone, and ranges that changed.
+    /// If a flush is due, returns the dropped ranges and the changed ranges.
     pub fn take(&mut self, now: Instant) -> Option<(Vec<RangeId>, Vec<RangeId>)> {
         if self.gathered < GATHERED && self.due.is_none_or(|due| now < due) {
             return None;
         }
         self.due = None;
-        // So all who deal with them go through their memory in its order.
+        // Sorted, so that the store and the archive visit the ranges in memory order.
         self.changed.sort_unstable();
         Some((std::mem::take(&mut self.gone), std::mem::take(&mut self.changed)))
     }
 
-    /// Notes what is handed over, and gives it a number. `summed`: bytes of it that were not gathered.
+    /// Records a flushed batch and returns its number. `snapshot_bytes` is the size of its snapshots, which were not counted as changes.
     pub fn hand_over(&mut self, copies: Vec<(RangeId, Place)>, summed: usize) -> u64 {
         self.last += 1;
         let bytes = std::mem::take(&mut self.gathered) + summed;
@@ -190,7 +195,7 @@ impl Keeping {
         self.last
     }
 
-    /// All up to this number is stable. Says which copies that concerns.
+    /// Marks the batches up to `number` as durable. Returns the positions that they cover.
     pub fn settle(&mut self, number: u64) -> Vec<(RangeId, Place)> {
         let mut copies = Vec::new();
         while let Some(told) = self.under_way.pop_front_if(|told| told.number <= number) {
@@ -203,10 +208,10 @@ impl Keeping {
 }
 
 impl RangeReplica {
-    /// A copy that the archive had when this life began. It is unread until the chain wants it.
+    /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
     pub fn recalled(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
         let mut replica = Self::new(range);
-        // The epoch in which it was kept is adopted again, for this life is no member of it.
+        // One epoch less, so that the archived epoch is adopted again: this incarnation is not a member in it.
         let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
         replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
         replica.take_up(archived, keyspace);
@@ -214,21 +219,21 @@ impl RangeReplica {
         replica
     }
 
-    /// Takes a copy that somebody else kept of a range that nobody serves any more, unless this one is as new. It is worth as much as one of
-    /// an earlier life.
+    /// Takes another node's archived copy of a range that has lost all serving replicas, unless the local copy is at least as new. It is
+    /// then treated like a copy from this node's own archive.
     pub fn salvage(&mut self, archived: Archived, keyspace: Keyspace, ctx: &mut Context) {
         if self.serves() || self.whole && archived.applied <= self.applied {
             return;
         }
         self.drop_copy(ctx);
-        // Parts of its copy may still be on their way from one who is gone: they belong to what was dropped.
+        // Parts from the failed source may still be in flight. They belong to the dropped copy, and must be ignored.
         self.predecessor = None;
         self.take_up(archived, keyspace);
         self.keep_in(self.epoch);
         self.keep_anew(ctx);
     }
 
-    /// Holds what an archive had, as a copy of an earlier life.
+    /// Installs a copy that was loaded from an archive.
     fn take_up(&mut self, archived: Archived, keyspace: Keyspace) {
         self.keyspace = keyspace;
         self.whole = true;
@@ -238,13 +243,13 @@ impl RangeReplica {
         self.is_recalled = true;
     }
 
-    /// A copy of which the archive may have an older one, that is worth nothing now.
+    /// Starts archiving a new replica. Clears any older copy that the archive may still have.
     pub fn begin_tape(&mut self, ctx: &mut Context) {
         self.begin_copy(ctx);
         self.keep(ChangeRef::Clear, ctx);
     }
 
-    /// Makes a change to the keyspace, of which the archive hears.
+    /// Applies a change to the keyspace and queues it for the archive.
     pub(super) fn apply(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
         self.keyspace.apply(change);
         self.keep(change, ctx);
@@ -263,13 +268,13 @@ impl RangeReplica {
         self.note(ctx);
     }
 
-    /// The archive is to hear of the write that follows the last one applied, and goes into the backlog next.
+    /// Queues the next write for the archive. The caller adds the same write to the backlog afterwards.
     pub(super) fn keep_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
         if ctx.around.limits.archiving == Archiving::Off {
             return;
         }
         if write.is_apart() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
-            // Also where it changes nothing: those before it cannot be read beyond it.
+            // Needed even for a write without changes: earlier writes cannot be read from the backlog past an out-of-line one.
             self.copy_untold();
             write.changes().for_each(|change| self.keep(change, ctx));
         } else {
@@ -286,19 +291,19 @@ impl RangeReplica {
         ctx.around.keeping.changes += 1;
     }
 
-    /// The writes behind this one are still to be read from the backlog.
+    /// The writes after this sequence number must stay in the backlog until they are flushed.
     pub(super) fn untold_after(&self) -> Option<Sequence> {
         self.tape.untold_after
     }
 
-    /// Reads them now: something else is to follow them, or the backlog is to let go of them.
+    /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
     pub(super) fn copy_untold(&mut self) {
         if let Some(after) = self.tape.untold_after.take() {
             self.backlog.changes_after(after, |some| self.tape.changes.push_written(some));
         }
     }
 
-    /// What the copy is has changed, be it without any key.
+    /// Lists the range for the next flush, because its keys or its metadata have changed.
     pub(super) fn note(&mut self, ctx: &mut Context) {
         if ctx.around.limits.archiving == Archiving::Off {
             return;
@@ -307,20 +312,20 @@ impl RangeReplica {
             ctx.around.keeping.changed.push(self.range);
             ctx.around.keeping.wind(ctx.now.instant, &ctx.around.limits);
         }
-        // Its source waits for the word that the copy is kept. What is written to it from then on is kept in its time.
+        // The source is waiting for this joiner's copy to become durable, so flush now. Later writes are flushed on the usual schedule.
         if self.whole && self.predecessor.is_some() && !self.serves() && !self.tape.was_level {
             ctx.around.keeping.hurry(ctx.now.instant);
         }
     }
 
-    /// The copy was given up, and another begins.
+    /// Assigns a new copy id, because the previous copy was dropped.
     pub(super) fn begin_copy(&mut self, ctx: &mut Context) {
         ctx.around.keeping.copies += 1;
         self.tape.copy = ctx.around.keeping.copies;
         (self.tape.stable, self.tape.was_level) = (Sequence(0), false);
     }
 
-    /// The archive has lost what it had of this copy: it is told all of it.
+    /// Archives the whole copy again, because the archive has lost it.
     pub fn keep_anew(&mut self, ctx: &mut Context) {
         self.begin_copy(ctx);
         let mut all = Changes::default();
@@ -328,19 +333,19 @@ impl RangeReplica {
         all.iter().for_each(|change| self.keep((&change).into(), ctx));
     }
 
-    /// The node gives the range up.
+    /// Deletes the range from the archive, because this node drops it.
     pub(super) fn forget_archived(&self, ctx: &mut Context) {
         if ctx.around.limits.archiving != Archiving::Off {
             ctx.around.keeping.forget(self.range, ctx.now.instant, &ctx.around.limits);
         }
     }
 
-    /// Where much more was told of a small copy than it holds, all that it holds is to be told in place of the latest changes, which go: the
-    /// archive can forget what was before, and need not read it through. Gives the bytes of it.
+    /// Decides whether to archive a snapshot in place of the unflushed changes, and if so discards those and returns the snapshot's size.
+    /// That pays for a small range with a long history, which the archive can then drop and need not replay.
     fn sum_up(&mut self, limits: &Limits) -> Option<usize> {
         let holds = self.keyspace.data_bytes() + self.keyspace.record_count() * CHANGE_BYTES;
         let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
-        // Ranges that are written to alike are not all summed up at the same time.
+        // The threshold varies by range, so that equally busy ranges are not all snapshotted at once.
         let most = least + least / 12 * usize::from(self.range.0 % 4);
         if holds > SUMMED || self.tape.told <= most || self.is_lent() {
             return None;
@@ -349,23 +354,23 @@ impl RangeReplica {
         Some(holds)
     }
 
-    /// What makes the copy out of nothing, as the archive is told it.
+    /// Appends a snapshot: the changes that rebuild this copy from nothing.
     fn tell_all(&self, changes: &mut Changes) {
         changes.push(ChangeRef::Clear);
         self.keyspace.for_each_record(|change| changes.push(change));
     }
 
-    /// Brings near what says where the writes lie that are told next.
+    /// Prefetches the backlog's newest segment header, ahead of a flush.
     pub fn approach_tape(&self) {
         self.backlog.approach();
     }
 
-    /// After that: these writes.
+    /// The second stage: prefetches the unflushed writes.
     pub fn approach_untold(&self) {
         self.tape.untold_after.into_iter().for_each(|after| self.backlog.approach_after(after));
     }
 
-    /// What has to be told of this copy. `pool`: memory for all that is told at this time. Says how many bytes of it were not gathered.
+    /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns its position and any snapshot's size.
     pub fn tell_archive(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Place, usize) {
         self.tape.is_noted = false;
         let copy =
@@ -383,14 +388,14 @@ impl RangeReplica {
         (record, Place { copy: self.tape.copy, sequence: self.applied.sequence }, summed.unwrap_or(0))
     }
 
-    /// Brings near what is looked at when the archive has answered.
+    /// Prefetches the fields that the archive's confirmation touches.
     pub fn approach_archived(&self) {
         near::all(&self.tape.stable);
         near::all(&self.applied);
         near::all(&self.role);
     }
 
-    /// The archive has the copy as far as this.
+    /// Records that the copy is durable up to a position.
     pub fn on_archived(&mut self, place: Place) {
         if place.copy == self.tape.copy {
             self.tape.stable = self.tape.stable.max(place.sequence);
@@ -398,24 +403,24 @@ impl RangeReplica {
         }
     }
 
-    /// As far as this nothing has to wait for the archive.
+    /// The last write that the archive allows to be acknowledged. Only write-through sets a limit.
     pub(super) fn stable(&self, limits: &Limits) -> Sequence {
         let waits = limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced);
         if waits { self.tape.stable } else { Sequence(u64::MAX) }
     }
 
-    /// As far as this a joiner may be made to serve, for all that its archive has to do with it.
+    /// The last write that counts toward a joiner's promotion. With write-behind, that is the last durable one.
     pub(super) fn kept(&self, limits: &Limits) -> Sequence {
         let waits = matches!(limits.archiving, Archiving::Behind(_)) && !self.serves();
         if waits { self.tape.stable } else { Sequence(u64::MAX) }
     }
 
-    /// Whether somebody waits for the archive to have this copy.
+    /// Whether a client or a joiner's source waits for this copy to become durable.
     pub fn is_awaited(&self, limits: &Limits) -> bool {
         limits.archiving == Archiving::Through || !self.serves()
     }
 
-    /// The last write of the copy, if it is whole and still counts. Whoever is told may have the range go on with it.
+    /// The last write of the copy, if the copy is complete and still valid. Retains the copy, since the commander may restart the range from it.
     pub fn name(&mut self) -> Option<Stamp> {
         let counts = self.whole && !self.chain.has_lost(self.applied);
         if counts {
@@ -424,27 +429,27 @@ impl RangeReplica {
         counts.then_some(self.applied)
     }
 
-    /// The copy is kept for as long as the range stands in this epoch.
+    /// Retains the copy for as long as the range stays in this epoch.
     pub fn keep_in(&mut self, epoch: Epoch) {
         self.kept_in = Some(epoch);
     }
 
-    /// Whether anything was written here since the range last began with nothing. Stamps are of one write in all generations, so a
-    /// copy of which this is true can be compared with any other.
+    /// Whether the copy has a write from after the range last restarted empty. A stamp identifies one write across all generations, so
+    /// such a copy can be compared with any other.
     pub(super) fn counts(&self) -> bool {
         self.whole && !self.chain.has_lost(self.applied) && self.applied != Stamp::default()
     }
 
-    /// Whether this is a copy of an earlier life that nobody will ask for.
+    /// Whether this copy was loaded from the archive and is no longer needed.
     pub fn is_useless(&self, ctx: &Context) -> bool {
         self.is_recalled && !self.is_missed(ctx)
     }
 
-    /// Whether a copy of an earlier life may still be of use: the chain lists that life or lacks copies, or its node came back a
-    /// moment ago and is soon to have its share again.
+    /// Whether a copy loaded from the archive may still be needed: the chain lists this node or is under-replicated, or this node has just
+    /// restarted and will soon get its ranges back.
     pub(super) fn is_missed(&self, ctx: &Context) -> bool {
         let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.around.me);
-        // Who is silent may turn out to be lost.
+        // A suspected replica does not count, because it may turn out to be dead.
         let serves = |holder: &&Holder| {
             let member = ctx.around.dictionary.as_ref().and_then(|known| known.member(holder.node));
             member.is_some_and(|it| {

@@ -1,8 +1,8 @@
-//! Values that are larger than a chunk: they go to a joiner in pieces, so that no frame and no step is longer than others.
+//! Sends a value that is larger than a chunk to a joiner in pieces, which bounds the size of each frame and the length of each step.
 //!
-//! The pieces are of one value, read when the first was sent. Before each, all writes until then have gone down the same
-//! lane. So a key that holds another value by now needs no more pieces: the joiner has the new value, or its deletion, as a
-//! write. A mere change of its end came to nothing there, for the key was not there yet; so the last piece says when it ends.
+//! All pieces come from the value as it was when the first was sent. Before each piece, all writes so far have been sent on the same lane.
+//! So if the key has been overwritten or deleted, the remaining pieces are skipped: the joiner has received that as a write. A change of the
+//! TTL alone has no effect at the joiner, which lacks the key until then. So the last piece carries the current expiry.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::chain::{Context, RangeReplica};
 use keyval_engine::keyspace::{Keyspace, RecordKey};
 use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind};
 
-/// Room is made at once for values up to this: no client can write a larger one.
+/// The most memory reserved up front for a value. No client can write a larger one.
 const LARGEST: u64 = 512 << 20;
 
 /// A long string or element on its way to a joiner.
@@ -24,19 +24,19 @@ pub(super) struct Large {
 /// A piece of a large value.
 #[derive(Clone, Debug)]
 pub(super) struct Piece {
-    /// Only the first says it: a key may be long, too.
+    /// Empty except in the first piece, because a key may be long too.
     pub key: Bytes,
-    /// Where it begins.
+    /// The offset of `data` in the value.
     pub offset: u64,
     pub data: Bytes,
-    /// Of the last piece: when the key ends, if it does.
+    /// Set in the last piece only: the key's expiry, if it has one.
     pub end: Option<Option<u64>>,
-    /// How long the whole value is; 0 where that is not said.
+    /// The length of the whole value, or 0 if the sender did not give it.
     pub size: u64,
     pub is_element: bool,
 }
 
-/// A large value that is coming.
+/// A large value that a joiner is reassembling from its pieces.
 #[derive(Clone, Debug)]
 pub(super) struct Assembling {
     key: Bytes,
@@ -91,19 +91,19 @@ impl Piece {
 }
 
 impl RangeReplica {
-    /// From the source: a piece of a large value.
+    /// Handles a piece of a large value from the source.
     pub(super) fn on_piece(&mut self, streaming: u32, part: u32, piece: Piece, ctx: &mut Context) {
         if self.serves() || !self.is_next_part(streaming, part, ctx) {
             return;
         }
         let Some(predecessor) = &mut self.predecessor else { return };
         if piece.offset == 0 {
-            // All its room at once: a buffer that grows copies what it has again and again, and clients wait meanwhile.
+            // Reserve all the memory at once. A growing buffer would be copied repeatedly while clients wait.
             let data = Vec::with_capacity(piece.size.min(LARGEST) as usize);
             predecessor.assembling = Some(Box::new(Assembling { key: piece.key.clone(), data }));
         }
         let fits = |it: &&mut Assembling| it.data.len() as u64 == piece.offset;
-        // What does not follow is not taken, and so not answered: the source begins anew after a while.
+        // A piece out of order is ignored and not confirmed, so the source eventually restarts the transfer.
         let Some(assembling) = predecessor.assembling.as_deref_mut().filter(fits) else { return };
         assembling.data.extend_from_slice(&piece.data);
         if let Some(expires_ms) = piece.end {
@@ -117,7 +117,7 @@ impl RangeReplica {
         self.took_part(false, ctx);
     }
 
-    /// Other keys follow: of the value that was coming in pieces no more will come.
+    /// Discards a partly received value, because the source has moved on to other keys.
     pub(super) fn forget_pieces(&mut self) {
         if let Some(predecessor) = &mut self.predecessor {
             predecessor.assembling = None;

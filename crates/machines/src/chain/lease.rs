@@ -1,7 +1,8 @@
-//! Who may answer: the leases of the other members, the commander's to a sole holder, and the quiet time.
+//! Decides whether a replica may reply to clients, and how a head gives that up in a handover.
 //!
-//! Leases are looked at lazily: a set of them stands in the store, and what it means for a range is worked out when it is
-//! asked for, at most once for each set and each epoch.
+//! A head needs a lease from every other member, and from the commander if it is the only serving replica. A new head must also wait until
+//! the leases of the previous one have expired. The store holds one set of leases. What they mean for a range is computed on demand, at most
+//! once for each set and each epoch.
 
 use crate::chain::{Around, Context, Parking, RangeReplica};
 use crate::heartbeat::Lease;
@@ -11,7 +12,7 @@ use keyval_messages::chain::ChainMessage;
 use keyval_messages::ownership::HolderState;
 use keyval_types::Instant;
 
-/// Until when the leases held allow an answer; worked out for one set of leases and one adopted version.
+/// The instant until which the leases allow replies, cached for one set of leases and one dictionary version.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Right {
     round: Option<u64>,
@@ -19,14 +20,14 @@ pub(super) struct Right {
 }
 
 impl RangeReplica {
-    /// G11: whether this node may answer at this instant: first of its chain, Serving, not released, past its quiet time,
-    /// with a lease of every giver. To be asked after the value was read.
+    /// G11: whether this replica may reply as the head now. It must not have released the range, must be past its lease wait, and must
+    /// hold a lease from every grantor. Call this after reading the value.
     #[inline]
     pub(super) fn answers(&mut self, ctx: &Context) -> bool {
         self.heads() && !self.is_released() && self.has_right(ctx)
     }
 
-    /// Whether this node is past its quiet time, and has a lease of every giver.
+    /// Whether this replica is past its lease wait, and holds a lease from every grantor.
     #[inline]
     pub(super) fn has_right(&mut self, ctx: &Context) -> bool {
         if self.right.round != Some(ctx.around.round) {
@@ -37,24 +38,24 @@ impl RangeReplica {
         now >= self.quiet_until && now < self.right.until
     }
 
-    /// The same, worked out anew.
+    /// The same check without the cache.
     pub(super) fn would_have_right(&self, now: Instant, around: &Around) -> bool {
         now >= self.quiet_until && now < self.lease_until(around)
     }
 
-    /// Whether this node would answer at this instant.
+    /// Whether this replica may reply as the head at `now`. Bypasses the cache.
     pub fn would_answer(&self, now: Instant, around: &Around) -> bool {
         self.heads() && !self.is_released() && self.would_have_right(now, around)
     }
 
-    /// Whether what is remembered of leases is what would be worked out now.
+    /// Whether the cached lease expiry equals a freshly computed one.
     #[cfg(test)]
     pub(super) fn remembers_well(&self, around: &Around) -> bool {
         self.right.round != Some(around.round) || self.right.until == self.lease_until(around)
     }
 
-    /// Whether commands may be carried out now, though they cannot be answered yet: in the quiet time of a head with
-    /// Serving members behind it, so that writes are on their way when it ends. A sole holder gains nothing by it.
+    /// Whether a new head may execute commands during its lease wait, although it cannot reply yet. Their writes then replicate in the
+    /// meantime. A head without serving peers would gain nothing.
     pub(super) fn works_ahead(&self, ctx: &Context) -> bool {
         self.heads() && ctx.instant() < self.quiet_until && self.chain.serving().count() > 1
     }
@@ -63,20 +64,20 @@ impl RangeReplica {
         matches!(self.parking, Parking::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
     }
 
-    /// The end of the shortest lease of all that are needed.
+    /// The earliest expiry among the required leases.
     #[inline(never)]
     fn lease_until(&self, around: &Around) -> Instant {
-        // G24: past this instant this node has surely not heard a commander for so long that it may be given up.
+        // G24: after this instant the node has been out of touch with the commander for so long that it may be presumed dead.
         let mut until = around.leases.silent_after.unwrap_or(Instant(u64::MAX));
-        // G12: all other members are givers, Loading and Leaving ones too.
+        // G12: all other members are grantors, including loading and leaving ones.
         let gives = |state| state == HolderState::Serving || !planted::is(Bug::LoadingGivesNone);
         for holder in self.chain.holders.iter().filter(|holder| holder.node != around.me && gives(holder.state)) {
             let given = around.leases.members.get(&holder.node).into_iter().flatten();
-            // G1: a lease of another life of the giver counts for nothing.
+            // G1: a lease from another incarnation of the grantor is void.
             let given = given.filter(|lease| lease.giver == holder.incarnation);
             until = until.min(self.newest(given, around));
         }
-        // A head without Serving peers needs the commander's too: nobody else would stop it when it is cut off.
+        // A head without serving peers also needs the commander's lease: nothing else would stop it when it is partitioned.
         let alone = self.chain.serving().all(|holder| holder.node == around.me);
         if alone && planted::is(Bug::SoleUnleased) {
             until = Instant(u64::MAX);
@@ -86,8 +87,8 @@ impl RangeReplica {
         until
     }
 
-    /// The latest end of those leases that count: given when the chain was as it is now, and known here as it was there; to one that is
-    /// no head, when it was known that members are read.
+    /// The latest expiry among the valid leases. A lease is valid if it was granted at a dictionary version that has the current chain
+    /// and that this node has adopted. For a replica other than the head, that version must also allow replica reads.
     fn newest<'a>(&self, leases: impl Iterator<Item = &'a Lease>, around: &Around) -> Instant {
         let known =
             around.read_any.filter(|_| !self.heads()).map_or(self.chain.changed, |any| any.max(self.chain.changed));
@@ -98,27 +99,27 @@ impl RangeReplica {
             .unwrap_or_default()
     }
 
-    /// The commander asks for this range to be handed over.
+    /// Starts a handover of this range, at the commander's request.
     pub fn park(&mut self) {
-        // G20: only a later epoch ends it; so it does not matter how often it is asked.
+        // G20: only a later epoch ends a handover, so repeated requests are harmless.
         if self.heads() && self.parking == Parking::No {
             self.parking = Parking::Asked;
         }
     }
 
-    /// Whether all who serve behind this member have acknowledged in this epoch what is clean.
+    /// Whether all serving replicas after this one have acknowledged the clean writes in this epoch.
     fn is_followed(&self) -> bool {
         let successor = self.successor.as_ref().filter(|successor| successor.serves);
         successor.is_none_or(|successor| successor.acks && successor.acked >= self.clean)
     }
 
-    /// Nothing is dirty and no answer waits: a parked head may say so.
+    /// Whether all writes are clean and no reply is waiting, so that a head may report that it is parked.
     pub(super) fn is_at_rest(&self) -> bool {
         self.clean == self.applied.sequence && self.queue.waiting() == 0
     }
 
-    /// G20: says that nothing more is numbered and all is clean, each beat until the epoch changes. Answers that can still
-    /// be given are given first.
+    /// G20: reports that the head has stopped accepting writes and that all are clean. Repeats every heartbeat until the epoch changes.
+    /// Waiting replies are sent first.
     pub(super) fn say_parked(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         if self.parking == Parking::Asked && self.is_followed() {
@@ -133,7 +134,7 @@ impl RangeReplica {
         if !due || !self.is_at_rest() {
             return;
         }
-        // G21: past its quiet time nobody before this head answers; when it stops too, the next need not wait.
+        // G21: after this head's lease wait no earlier head can reply. So if this one stops replying too, the next need not wait.
         let releases = self.is_released() || now >= self.quiet_until && self.chain.serving().count() > 1;
         self.parking = if releases { Parking::Released { said: now } } else { Parking::Parked { said: Some(now) } };
         if releases {
@@ -144,7 +145,7 @@ impl RangeReplica {
     }
 }
 
-/// The instant at which leases are looked at: that of this step, which comes after the value was read (G11).
+/// The instant at which leases are checked: that of this step, which is no earlier than the read of the value (G11).
 fn looked_at(ctx: &Context) -> Instant {
     #[cfg(feature = "planted")]
     if planted::is(Bug::LeaseSeenBefore) {

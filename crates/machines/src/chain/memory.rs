@@ -1,17 +1,16 @@
-//! Who has no room for more, and what gives way.
+//! Memory accounting: which nodes are full, when writes are refused, and how much must be evicted.
 //!
-//! A node holds copies of ranges that others head, and a follower can refuse nothing. So nodes say in their beacons how full they
-//! are, and a range has room only if all who serve it have. Where one has not, its head refuses what may need more memory, or
-//! deletes as much as is added (`memory.policy`). A deletion is a write of the head like any other, as that of a key whose time
-//! has come (G9): so all copies stay the same.
+//! A node holds replicas of ranges whose head is elsewhere, and a replica cannot refuse a write. So nodes report their memory use in their
+//! heartbeats, and a range has room only if all its serving replicas do. Otherwise its head refuses commands that may need memory, or evicts
+//! as much as is added (`memory.policy`). An eviction is an ordinary write of the head, like an expiry (G9), so all replicas stay identical.
 //!
-//! What a head has to make room for is its *debt*: what was added to ranges without room since they had none, less what went. So no
-//! node empties its own ranges for what others write. What is held beyond a bound, because it was lowered or a range has moved
-//! in, all heads of the ranges concerned give back bit by bit, each its part.
+//! The bytes that a store's heads must evict are its *debt*: what was added to ranges since they ran out of room, minus what was removed. So
+//! no node empties its own ranges because of writes at other heads. If a node exceeds its limit, because that was lowered or a range has
+//! moved in, the heads of all affected ranges gradually evict their share of the excess.
 //!
-//! Keys and values count, with the pages that hold them. What is kept beside them for a while does not, for it is no key's: recent
-//! writes for members that were away (an eighth of the bound at most), copies and elements that are being freed, buffers of connections.
-//! Not here: which ranges give way (`store::relief`), and how fullness travels (`heartbeat`).
+//! Keys and values count toward the limit, with the pages that hold them. Temporary memory does not: backlogs (at most an eighth of the
+//! limit), copies and elements that are being freed, and connection buffers. `store::eviction` chooses the ranges to evict from, and
+//! `heartbeat` spreads the memory reports.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -26,49 +25,49 @@ use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::Full;
 use keyval_types::{Eviction, KeyspaceEvents, NodeId};
 
-/// All that a node may hold: fullness is told in thousandths of it.
+/// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL: u16 = 1_000;
-/// Who was full has room again when it holds no more than this.
+/// A full node has room again once its level has dropped to this.
 const ROOM: u16 = 980;
-/// So little beyond a bound is not worth a correction.
+/// An excess below this level is too small to correct.
 const NEAR: u16 = FULL + FULL / 100;
-/// Where only keys with an end give way, another node that is full counts as so far beyond its bound, at least. So heads that have such keys
-/// go on until it has room again: one that has none could neither make any, nor take what would let it.
+/// Under a `volatile-*` policy, another full node counts as at least this far over its limit. Heads with evictable keys then keep evicting
+/// until that node has room, which a head without such keys could neither free nor accept writes for.
 const SHORT: u16 = FULL / 100;
 
-/// A head that owes more than this part of what it holds takes nothing more: what gives way does not keep up.
+/// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
 const DEEP: usize = 4;
-/// Unless that is less than this, and than the same part of its bound: a head that holds next to nothing would owe too much after one write.
+/// A debt is tolerated up to this size, or that fraction of the limit if less. A nearly empty head would otherwise refuse after one write.
 const SHALLOW: usize = 8 << 20;
-/// Debt of so many bytes waits for the next step, so that writes need none of their own.
+/// A debt below this many bytes waits for the next step, so that direct writes need no step of their own.
 const SLACK: usize = 64 << 10;
 
-/// What a store holds, and who is full.
+/// A store's memory use and eviction debt, and which other nodes are full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
     /// The part of the node's memory that pinned ranges take.
     pub pinned: PinnedMemory,
-    /// Bytes that the heads here have to make room for.
+    /// Bytes that the heads of this store must evict.
     pub debt: usize,
-    /// For so much of that nothing could give way when it was last looked for.
+    /// The part of the debt for which the last search found no evictable keys.
     pub unpayable: usize,
-    /// The other nodes that are full, and how full.
+    /// The other nodes that are full, with their usage levels.
     full: Arc<Full>,
-    /// More than a little has to give way, and nothing may: growth is refused.
+    /// The debt is significant and no key is evictable, so commands that need memory are refused.
     pub stuck: bool,
-    /// As last told to others.
+    /// The usage level last reported to other nodes.
     told: u16,
     pub gone: Gone,
 }
 
-/// Keys that went by themselves, for tests and metrics. Both only rise.
+/// Monotonic counters of keys removed by expiry and eviction, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gone {
-    /// Their time had come.
+    /// Keys that expired.
     pub expired: u64,
-    /// They made room for others.
+    /// Keys that were evicted.
     pub evicted: u64,
 }
 
@@ -89,7 +88,7 @@ impl Memory {
         self.held
     }
 
-    /// Nodes have become full, or are so no more. How full this one is, its store knows better.
+    /// Records which nodes are full. This node's own entry is ignored, because the store has a fresher figure.
     pub fn on_full(&mut self, mut full: Arc<Full>, me: NodeId) {
         if full.contains_key(&me) {
             Arc::make_mut(&mut full).remove(&me);
@@ -97,13 +96,13 @@ impl Memory {
         self.full = full;
     }
 
-    /// Whether nobody is known to be full: then nothing else has to be asked.
+    /// Whether no node is known to be full, in which case no range needs to check its replicas.
     #[inline]
     pub fn has_room(&self, limits: &Limits) -> bool {
         self.charged() < limits.memory && self.full.is_empty()
     }
 
-    /// The most that has to go for a write, however large it is.
+    /// The most debt that one write can add, however large it is.
     fn beyond(&self, limits: &Limits) -> usize {
         if self.full.is_empty() { self.charged().saturating_sub(limits.memory) } else { usize::MAX }
     }
@@ -112,30 +111,30 @@ impl Memory {
         limits.eviction.evicts() && !self.stuck && self.owes_little()
     }
 
-    /// Whether the debt is too small to hold anybody up for.
+    /// Whether the debt is too small to delay any command for.
     pub fn owes_little(&self) -> bool {
         self.debt < SLACK.min(self.held / 256)
     }
 
-    /// Whether there is debt for which something may be found.
+    /// Whether there is debt for which evictable keys may exist.
     pub fn has_to_pay(&self) -> bool {
         self.debt > self.unpayable
     }
 
-    /// Whether what may need more is refused where somebody is full: nothing gives way, or not fast enough.
+    /// Whether commands that need memory are refused on a full range, because eviction is off, impossible or too slow.
     fn refuses(&self, limits: &Limits) -> bool {
         let most = (self.held / DEEP).max(SHALLOW.min(limits.memory / DEEP));
         !limits.eviction.evicts() || self.stuck || self.debt > most
     }
 
-    /// How full this store is, in thousandths.
+    /// This store's memory use, in thousandths of its limit.
     fn level(&self, limits: &Limits) -> u16 {
         let held = (self.charged() as u64).saturating_mul(FULL.into());
         u16::try_from(held / limits.memory.max(1) as u64).unwrap_or(u16::MAX)
     }
 
-    /// How full this store is, when others have to hear of it anew. Who was full says so until it has some room again, or it
-    /// would say the one and the other by turns.
+    /// This store's usage level, if it has changed enough to be reported. A full store keeps reporting full until it has some headroom,
+    /// so that the report does not flap.
     pub fn news(&mut self, limits: &Limits) -> Option<u16> {
         // A store that was full must still report that its limit was lifted.
         if limits.memory == usize::MAX && self.told == 0 {
@@ -152,8 +151,8 @@ impl Memory {
 }
 
 impl RangeReplica {
-    /// Counts what the copy takes by now. One of an earlier life, that no chain wants yet, is soon given up or asked for: no key has to
-    /// give way to it.
+    /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
+    /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
     pub fn weigh(&mut self, around: &mut Around) {
         if self.is_lent() {
             return;
@@ -170,12 +169,12 @@ impl RangeReplica {
         }
     }
 
-    /// The copy is about to be given up.
+    /// Removes this replica from the store's memory use, before it is destroyed.
     pub(super) fn weigh_nothing(&mut self, around: &mut Around) {
         self.set_weight(0, around);
     }
 
-    /// Returns the previous weight.
+    /// Returns the previous size.
     #[inline]
     fn set_weight(&mut self, weight: usize, around: &mut Around) -> usize {
         let before = std::mem::replace(&mut self.weight, weight);
@@ -193,7 +192,7 @@ impl RangeReplica {
         memory.has_room(limits) || memory.is_easy(limits) || self.fullest(ctx.around).0 < FULL
     }
 
-    /// Who is the fullest of those who serve this range, and how full.
+    /// The highest usage level among the serving replicas, and the node that has it.
     fn fullest(&self, around: &Around) -> (u16, NodeId) {
         let others = self
             .chain
@@ -214,7 +213,7 @@ impl RangeReplica {
         (level >= FULL).then(|| errors::out_of_memory(&ctx.around.name_of(node)))
     }
 
-    /// How much this head can give way, and how much of it has to go whoever writes: none if it needs not, or cannot.
+    /// The bytes that this head could evict, and those that it must evict even without new writes. None if it need not or cannot evict.
     pub fn may_give_way(&self, around: &Around) -> Option<(usize, usize)> {
         if !self.heads() || !self.parking.numbers() || self.keyspace.is_empty() {
             return None;
@@ -226,11 +225,11 @@ impl RangeReplica {
             false => (all, 0),
         };
         let excess = usize::from(if level >= NEAR { level - FULL } else { least });
-        // No more than may go: others have to give the rest.
+        // The excess is capped at what is evictable here. Other heads must evict the rest.
         (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
     }
 
-    /// Looks at keys that may give way, so many at most, from a place that `chance` names: none if this head cannot delete any now.
+    /// Samples up to `count` eviction candidates, starting at a position given by `random`. Empty if this head cannot write now.
     pub fn sample(&mut self, chance: u64, count: usize, ctx: &Context) -> Vec<(Turn, Sample<'_>)> {
         if !self.heads() || self.keyspace.is_empty() || !self.numbers(ctx) {
             return Vec::new();
@@ -244,7 +243,7 @@ impl RangeReplica {
         sample.into_iter().filter(|key| !self.is_locked(key.entry.key())).map(|key| (turn(policy, &key), key)).collect()
     }
 
-    /// About how many keys of this range would make up for the debt.
+    /// About how many keys of this range must be evicted to pay the debt.
     pub fn keys_owed(&self, around: &Around) -> usize {
         around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
     }
@@ -256,7 +255,7 @@ impl RangeReplica {
     }
 }
 
-/// Whose turn it is to go: the lowest first.
+/// The eviction order of a key. The lowest is evicted first.
 pub(crate) type Turn = (u64, Reverse<u32>, u8);
 
 fn turn(policy: Eviction, key: &Sample<'_>) -> Turn {

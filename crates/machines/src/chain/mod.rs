@@ -1,19 +1,26 @@
 //! Chain replication: how a write travels from the head of a range to its tail, and when it may be acknowledged.
 //!
-//! The head gives a write a stamp (epoch, sequence), applies it and forwards it. Each replica applies the write that follows its last stamp
-//! and passes it on. The tail's acknowledgement travels back. A write that all serving replicas have is *clean*. The design follows van
-//! Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the gate before a joiner and the comparison
-//! of stamps are our own. Comments cite the guards G1 to G26 of docs/protocol.md.
+//! The head gives a write a *stamp* (epoch, sequence number), applies it and forwards it. Each replica applies the write that follows its
+//! last stamp and passes it on. The tail's acknowledgement travels back. A write that all serving replicas have is *clean* (committed, in
+//! Raft's terms); until then the write and its keys are *dirty*. A *joiner* is a new replica at the end of the chain that is still loading
+//! its copy from its predecessor, the *source*. The design follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The
+//! leases between replicas, the catch-up gate for a joiner and the comparison of stamps are our own. Comments cite the guards (safety rules)
+//! G1 to G26 of docs/protocol.md.
 //!
-//! - A command runs at once and in order. Its reply waits until everything that it reflects is clean and the leases are valid.
+//! - A command runs at once and in order. Its reply waits until every write that it reflects is clean and the leases are valid.
 //! - The head has every write that was ever acknowledged, so its reads are current as long as it is still the head when it replies.
 //! - The commander decides the members of a chain. A replica learns them from the dictionary alone, and fences every message with the epoch.
 //!
-//! `execute` is the path of a command, `write` commits and forwards, and `queue` holds what has to wait. `adopt` changes epochs, `lease` decides
-//! who may reply, and `anywhere` allows reads at other replicas. `reconcile` repairs a replica from the `backlog`; `transfer` streams a whole
-//! copy, paced by `budget` and `window`, with `large` values in pieces. `memory` and `expiry` delete keys, `garbage` frees them, and `keep`
-//! feeds the archive. `recipe` replicates a command instead of its values, `verify` compares replicas, and `follow` serves backups. `around`
-//! holds the state that the ranges of a store share. `blocking` wakes blocked clients, and `cross_range` locks keys for transactions.
+//! | topic | modules |
+//! |---|---|
+//! | commands | `execute` runs them, `write` commits and forwards, `queue` holds those that wait, `command_replay` replicates them verbatim |
+//! | authority | `adopt` changes epochs, `lease` decides who may reply, `replica_reads` allows reads at replicas other than the head |
+//! | catching up | `reconcile` resends from the `backlog`; `transfer` streams a full copy, paced by `budget` and `window`, `large` values in pieces |
+//! | deletion | `memory` evicts, `expiry` expires, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
+//! | durability | `archiving` feeds the archive, `follow` serves backups, `verify` compares replicas |
+//! | features | `blocking` wakes blocked clients, `cross_range` locks keys for transactions, `watch`, `script`, `announce` |
+//!
+//! `context` holds the state that the ranges of a store share.
 
 mod adopt;
 mod announce;
@@ -94,18 +101,18 @@ use transfer::Gate;
 pub(super) use watch::Watches;
 pub(super) use window::Window;
 
-/// Whether a head answers and numbers (G20, G21).
+/// How far a head has come in handing its range over (G20, G21). A *parked* head accepts no more writes in its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Parking {
     No,
-    /// It is to. Who is to lead next must have been in this epoch, or would be quiet for the time of a lease (G21): so it numbers on
-    /// until all who serve behind it have said something in this epoch.
+    /// A handover was requested. The head accepts writes until all serving replicas have acknowledged in this epoch, because a next
+    /// head that had skipped the epoch would have to wait for a whole lease (G21).
     Asked,
-    /// It numbers no more in this epoch; since when it has said so, if it has.
+    /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked {
         said: Option<Instant>,
     },
-    /// It answers no more in this epoch either.
+    /// The head also sends no more replies in this epoch.
     Released {
         said: Instant,
     },
@@ -121,26 +128,30 @@ impl Parking {
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub(super) struct RangeReplica {
-    // What every command looks at comes first: few cache lines of a thousand ranges are near when they are asked for.
+    // The fields that every command reads come first: with a thousand ranges, most of a replica's cache lines are cold.
+    /// The cached expiry of the leases.
     right: Right,
-    /// Before this instant this node does not lead the range (G13, G14).
+    /// The end of the wait for an earlier head's leases to expire. This replica sends no replies before then (G13, G14).
     quiet_until: Instant,
-    /// What this incarnation is in the chain, and at which place. None for a former member (G1).
+    /// This incarnation's position and state in the chain. None if it is not a member (G1).
     role: Option<(usize, HolderState)>,
+    /// The progress of a handover, at the head.
     parking: Parking,
+    /// The stamp of the last write applied.
     applied: Stamp,
-    /// Every write up to here is held by all Serving members, and by a gated joiner.
+    /// The commit point: every write up to here is on all serving replicas, and on a joiner behind the catch-up gate.
     clean: Sequence,
-    /// How many members serve.
+    /// The number of serving replicas.
     serving: usize,
-    /// Nobody else has or had a copy, or makes one.
+    /// No other node has, had or is loading a copy, and no backup is reading the range.
     sole: bool,
-    /// Whether the keyspace is all that was written up to `applied`. Not so while it is being streamed.
+    /// Whether the keyspace reflects all writes up to `applied`. False while a full copy is being received.
     whole: bool,
+    /// The range that this is a replica of.
     range: RangeId,
-    /// What the keyspace took when it was last counted.
+    /// The bytes of the keyspace, as last counted toward the store's memory use.
     weight: usize,
-    /// Before this instant nothing more becomes clean: one who does not have it may still be read (G26).
+    /// `clean` does not advance before this instant, because a removed replica may still serve reads until then (G26).
     held_back_until: Instant,
     /// Present while a long script has the keyspace.
     loan: Option<Box<Loan>>,
@@ -148,78 +159,88 @@ pub(super) struct RangeReplica {
     waiters: Option<Box<Waiters>>,
     /// Present while this head takes part in cross-range transactions.
     locks: Option<Box<Locks>>,
-    /// Present while announcements wait for their writes.
+    /// Present while published messages, notifications or invalidations wait for their writes to become clean.
     unannounced: Option<Box<Unannounced>>,
+    /// The keys and values.
     keyspace: Keyspace,
+    /// The commands that wait to run, and the replies that wait to be sent.
     queue: Queue,
-    /// That of the chain, which each write and each frame asks for: the chain lies far away.
+    /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
+    /// The keys written after `clean`.
     dirty: Dirty,
+    /// The recent writes, which end with `applied`.
     backlog: Backlog,
+    /// The next replica toward the tail.
     successor: Option<Successor>,
+    /// The previous replica toward the head.
     predecessor: Option<Predecessor>,
     /// The newest chain adopted.
     chain: Arc<Chain>,
+    /// Present once this replica waits for its joiner's acknowledgements (G15).
     gate: Option<Gate>,
-    /// The head of this epoch has said that it never answers in it again (G21).
+    /// The head of this epoch has sent `Released`, and so never replies in this epoch again (G21).
     head_released: bool,
-    /// The head of the epoch before, which may yet say that it has released the range to this one: epoch and life.
+    /// The previous epoch and its head, whose `Released` message may still arrive and end this head's lease wait (G21).
     awaited: Option<(Epoch, NodeId, Incarnation)>,
+    /// What the archive has and lacks of this copy.
     tape: Tape,
+    /// The copy was loaded from an archive, and this incarnation has not been a member of the chain since.
     is_recalled: bool,
-    /// While the range stands in this epoch the commander may have it go on with this copy.
+    /// The copy is retained during this epoch, because the commander may restart the range from it.
     kept_in: Option<Epoch>,
-    /// Until then somebody outside of the chain may ask for writes.
+    /// Until this instant a backup may ask for recent writes.
     followed_until: Option<Instant>,
-    /// Its turn to delete keys whose time has come, where some are left of which it has come.
+    /// This range's next turn to delete expired keys, while it has some left over.
     expires_at: Option<Instant>,
-    /// How many keys had an end when it was given that turn, or last deleted some out of turn.
+    /// The number of keys with a TTL when that turn was scheduled, or when expired keys were last deleted ahead of it.
     ending: usize,
+    /// The progress of deleting the elements of deleted collections.
     sweep: Sweep,
-    /// Present while this head has receipts.
+    /// When to delete old receipts (stored replies for retried commands). Present while this head has any.
     purge: Option<Purge>,
-    /// When the store looks at this range again: where it wants to be looked at, or before.
+    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
     pub alarm: Option<Instant>,
 }
 
-/// What can be seen of a range from outside, for checkers, `explain` and tests.
+/// A snapshot of a replica's state, for checkers, `explain` and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspect {
     /// The newest epoch adopted.
     pub epoch: Epoch,
     /// The generation of the copy.
     pub generation: Generation,
-    /// What this incarnation is in the chain; none for a former member that keeps its copy.
+    /// This incarnation's state in the chain. None for a former member that keeps its copy.
     pub state: Option<HolderState>,
-    /// Whether it is the first of the chain and serves.
+    /// Whether the replica is the head: first in the chain, and serving.
     pub heads: bool,
     /// The last write applied.
     pub applied: Stamp,
-    /// Every write up to here is held by all who serve.
+    /// Every write up to here is on all serving replicas.
     pub clean: Sequence,
-    /// How many keys there are.
+    /// The number of keys.
     pub len: usize,
     /// Digest of all keys and values.
     pub digest: u64,
-    /// Whether the copy is complete, rather than half streamed.
+    /// Whether the copy is complete, rather than partly transferred.
     pub whole: bool,
-    /// Whether it could answer at this instant.
+    /// Whether the replica may reply as the head at this instant.
     pub answers: bool,
-    /// Before this instant it does not lead the range.
+    /// The replica sends no replies before this instant, when an earlier head's leases have expired.
     pub quiet_until: Instant,
-    /// Whether it numbers no more in this epoch.
+    /// Whether the head has stopped accepting writes in this epoch, for a handover.
     pub parked: bool,
-    /// Whether it has released the range to the next head.
+    /// Whether the head has also stopped replying, so that the next head may start at once.
     pub released: bool,
-    /// Whether it is bound to a joiner.
+    /// Whether the replica waits for a joiner's acknowledgements before it acknowledges a write (G15).
     pub gate: bool,
-    /// Commands held, not numbered.
+    /// The number of commands that wait to run.
     pub held: usize,
-    /// Answers that wait until they may be given.
+    /// The number of replies that wait for replication or for leases.
     pub waiting: usize,
 }
 
-/// How far a copy of a range has come, for checkers that look often: what of [`Inspect`] costs nothing.
+/// The replication progress of a replica: the cheap part of [`Inspect`], for checkers that poll often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The newest epoch adopted.
@@ -228,14 +249,14 @@ pub struct Progress {
     pub generation: Generation,
     /// The last write applied.
     pub applied: Stamp,
-    /// Every write up to here is held by all who serve.
+    /// Every write up to here is on all serving replicas.
     pub clean: Sequence,
-    /// Bytes of the recent writes that are kept.
+    /// The bytes of recent writes in the backlog.
     pub backlog: usize,
 }
 
 impl RangeReplica {
-    /// What a node holds of a range that it knows nothing of yet.
+    /// An empty replica that has adopted no chain yet.
     pub fn new(range: RangeId) -> Self {
         let nobody = Chain {
             epoch: Epoch(0),
@@ -292,43 +313,41 @@ impl RangeReplica {
         &self.chain
     }
 
-    /// The one place where chain and epoch change. Gives the chain before.
+    /// The one place where chain and epoch change. Returns the previous chain.
     fn replace_chain(&mut self, chain: Arc<Chain>) -> Arc<Chain> {
         self.epoch = chain.epoch;
         std::mem::replace(&mut self.chain, chain)
     }
 
-    /// Which range.
     pub fn range(&self) -> RangeId {
         self.range
     }
 
-    /// What is held, key by key.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// Whether this incarnation is the first of the chain and serves.
+    /// Whether this replica is the head: first in the chain, and serving.
     pub fn heads(&self) -> bool {
         matches!(self.role, Some((0, state)) if state.serves())
     }
 
-    /// Whether this incarnation has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    /// Whether this replica is serving, and so has every acknowledged write. Leaving counts as Serving in every guard (G19).
     pub fn serves(&self) -> bool {
         self.role.is_some_and(|(_, state)| state.serves() || planted::is(Bug::LoadingServes))
     }
 
-    /// Changes the copy alone: no write, of which others would hear.
+    /// Corrupts this copy, for tests: the change is neither replicated nor archived.
     pub fn tamper(&mut self, change: &Change) {
         self.keyspace.apply(change);
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     pub fn keys(&self) -> usize {
         self.keyspace.len()
     }
 
-    /// About how much memory the range takes.
+    /// The approximate memory of the replica, including its backlog.
     pub fn bytes(&self) -> usize {
         self.keyspace.bytes() + self.keyspace.orphan_bytes() + self.backlog.bytes()
     }
@@ -338,18 +357,17 @@ impl RangeReplica {
         self.keyspace.digest()
     }
 
-    /// Whether a command, an answer or an announcement waits here.
+    /// Whether a command, a reply or an announcement waits here.
     pub fn has_waiting(&self) -> bool {
         !self.queue.is_empty() || self.has_announcements() || self.has_lock_waiters()
     }
 
-    /// Whether leases, or the end of the quiet time, would change anything here: somebody waits, or all that keeps writes
-    /// from being clean is that this head may not say so yet. Nobody else would ever tell it, and what is dirty is kept.
+    /// Whether new leases or the end of the lease wait could unblock anything: a client is waiting, or this head lacks only leases to
+    /// mark its writes clean. No acknowledgement would trigger the latter, and dirty writes stay in memory until then.
     pub fn waits_for_right(&self) -> bool {
         self.has_waiting() || self.clean < self.applied.sequence && self.heads() && !self.waits_for_successor()
     }
 
-    /// How far the copy has come.
     pub fn progress(&self) -> Progress {
         Progress {
             epoch: self.epoch,
@@ -360,7 +378,7 @@ impl RangeReplica {
         }
     }
 
-    /// What can be seen from outside.
+    /// A snapshot of the replica's state.
     pub fn inspect(&self, now: Now, around: &Around) -> Inspect {
         Inspect {
             epoch: self.epoch,
@@ -398,10 +416,10 @@ impl RangeReplica {
         self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_some()
     }
 
-    /// Another node says something about this range.
+    /// Handles a replication message from another node.
     pub fn hear(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
-        // G3: a higher epoch is not believed before the dictionary says it. G4: a lower one is of a chain that has gone.
-        // Either way the next Hello, in the epoch of both, makes good what is missed here.
+        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (G3), and a lower one is stale
+        // (G4). The next Hello in a common epoch recovers whatever is lost here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
             return self.hear_old(frame.message, ctx);
         }
@@ -411,7 +429,7 @@ impl RangeReplica {
             }
             return;
         }
-        // G1: this incarnation is no member, or no longer, and has no neighbours.
+        // G1: this incarnation is not a member, so it has no neighbours.
         if self.role.is_none() {
             return;
         }
@@ -420,7 +438,7 @@ impl RangeReplica {
             self.head_released |= (head.node, head.incarnation) == (from, incarnation);
             return;
         }
-        // G4: only neighbours speak to each other, each in the life that is listed.
+        // G4: only messages from a neighbour, in its listed incarnation, are accepted.
         if self.predecessor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
             self.hear_predecessor(frame.message, ctx);
         } else if self.successor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
@@ -428,7 +446,7 @@ impl RangeReplica {
         }
     }
 
-    /// What no member should hear: planted.
+    /// Handles a message of an old epoch. Only a planted bug gets here.
     fn hear_old(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
@@ -459,7 +477,7 @@ impl RangeReplica {
                 self.on_streamed(streaming, part, (previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(asker, id, (from, to), ctx),
-            // These are said to a predecessor only.
+            // These are only sent to a predecessor.
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
             ChainMessage::Released => {}
         }
@@ -470,15 +488,14 @@ impl RangeReplica {
             ChainMessage::Hello { applied, refused } => self.on_hello(applied, refused, ctx),
             ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
             ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
-            // These are said to a successor only.
+            // These are only sent to a successor.
             ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
             ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
             ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
         }
     }
 
-    /// Does all that has become possible, and sends in one go what came together in this step. Says when the range wants to
-    /// be looked at again, if nothing else happens.
+    /// Does all work that this step has unblocked, and sends the step's messages in batches. Returns the range's next deadline.
     pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
         self.weigh(ctx.around);
         self.say_received(ctx);
@@ -496,12 +513,12 @@ impl RangeReplica {
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
         if self.applied != before {
-            // It may be more than is kept for a joiner.
+            // The new writes may exceed what is buffered for a joiner.
             self.stream(ctx);
         }
         self.forward(ctx);
         self.announce(ctx);
-        // What has waited for too long may be all that keeps a parked head from being at rest.
+        // Timeouts come first: an overdue reply may be all that keeps a parked head from being drained.
         if self.deadlines_suspended_until(ctx).is_none() {
             self.queue.give_up(ctx);
         }
@@ -523,7 +540,7 @@ impl RangeReplica {
             Parking::Parked { said: Some(said) } | Parking::Released { said } => Some(said + beat),
             Parking::No | Parking::Asked | Parking::Parked { said: None } => None,
         };
-        // A read in the quiet time keeps a parked head from saying it again; what ends the wait brings the next look.
+        // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
         let parked = parked.filter(|_| self.is_at_rest());
         let (turn, expiry, sweep) = (self.next_turn(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
@@ -532,11 +549,11 @@ impl RangeReplica {
         [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep, blocking].into_iter().flatten().min()
     }
 
-    /// What must be true after each step; a false belief ends the process rather than the data.
+    /// Asserts the invariants after each step. A violation ends the process before it can damage data.
     fn check(&self) {
         debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
         assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.words());
-        assert!(!self.serves() || self.whole, "{}: serves without a whole copy: {}", self.range, self.words());
+        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.range, self.words());
         assert!(
             !self.whole || self.backlog.last() == self.applied,
             "{}: backlog has a gap: {}",
@@ -545,13 +562,13 @@ impl RangeReplica {
         );
         assert!(
             self.gate.is_none() || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
-            "{}: a gate without a joiner behind it: {}",
+            "{}: a catch-up gate without a joiner: {}",
             self.range,
             self.words()
         );
     }
 
-    /// This range in words, for the message of a broken belief.
+    /// The replica's state as text, for assertion messages.
     fn words(&self) -> String {
         format!(
             "epoch {}, generation {}, {:?} of {:?}, applied {}, clean {}, backlog from {}",
@@ -570,16 +587,16 @@ impl RangeReplica {
         ctx.effects.push(Effect::Send { to, frame });
     }
 
-    /// The member before or behind a place.
+    /// The member at a position of the chain.
     fn neighbour(&self, place: Option<usize>) -> Option<&Holder> {
         self.chain.holders.get(place?)
     }
 
-    /// Gives the copy up.
+    /// Discards this replica's data.
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
         self.keep(ChangeRef::Clear, ctx);
-        // G7: what was acknowledged of it says nothing about the next, even in the same epoch.
+        // G7: acknowledgements of the old copy do not apply to the next one, even in the same epoch.
         if let Some(predecessor) = &mut self.predecessor {
             (predecessor.acknowledged, predecessor.kept) = (Sequence(0), Sequence(0));
         }
@@ -592,19 +609,19 @@ impl RangeReplica {
         self.dirty.clear();
     }
 
-    /// Gives up what was streamed so far (G6, G18).
+    /// Discards a partly transferred copy (G6, G18).
     fn drop_half_copy(&mut self, ctx: &mut Context) {
         if self.whole || !planted::is(Bug::HalfCopyKept) {
             self.drop_copy(ctx);
         }
     }
 
-    /// Forgets all keys. What they held is freed a little at a time.
+    /// Removes all keys. Their memory is freed incrementally.
     fn empty_keyspace(&mut self, ctx: &mut Context) {
         ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
     }
 
-    /// Gives everything up: the node is no member, and nobody wants its copy any more.
+    /// Destroys the replica, once the node is not a member and the copy is no longer needed.
     pub fn free(mut self, ctx: &mut Context) {
         assert!(self.role.is_none() && self.queue.is_empty(), "{}: freed while in use: {}", self.range, self.words());
         self.weigh_nothing(ctx.around);

@@ -12,7 +12,7 @@ pub(crate) struct PinnedMemory {
     /// The bytes of this worker, and its part of the total. Cached, because every write checks the limit.
     own: usize,
     part: usize,
-    /// What the other workers were last told.
+    /// The bytes last reported to the other workers.
     reported: usize,
 }
 

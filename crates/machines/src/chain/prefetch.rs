@@ -7,7 +7,7 @@ use keyval_types::near;
 
 use crate::chain::{PendingRequest, RangeReplica};
 
-/// What a range is about to be used for.
+/// The kind of access that is about to happen, which decides how much of a replica is prefetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Touch {
     Read,
@@ -28,14 +28,14 @@ impl RangeReplica {
         }
     }
 
-    /// The second stage for a shared write: the lists that record it.
+    /// The second stage for a replicated or archived write: prefetches the backlog and the lists of dirty writes.
     #[inline]
     pub fn approach_lists(&self) {
         self.backlog.approach();
         self.approach_unclean();
     }
 
-    /// The lists from which an acknowledgement removes a write.
+    /// Prefetches the lists from which an acknowledgement removes a write.
     #[inline]
     pub fn approach_unclean(&self) {
         self.dirty.approach();
@@ -44,7 +44,7 @@ impl RangeReplica {
         }
     }
 
-    /// The third stage: the end of the backlog.
+    /// The third stage: prefetches the end of the backlog.
     #[inline]
     pub fn approach_end(&self) {
         self.backlog.approach_end();

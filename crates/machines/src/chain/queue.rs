@@ -1,14 +1,14 @@
-//! What has to wait: commands that are held, not numbered, and answers that may not be given yet.
+//! A range's queue of *held* commands, which have not run yet, and of replies that may not be sent yet.
 //!
-//! Held commands wait in the order in which they came, and what a session asks stays behind what it asked before (G25). But
-//! one session's commands are not held back by those of another, unless both may write: while writes are held, for as long
-//! as it takes to have copies enough or as an operator has them paused, everybody who only reads is answered. Sessions
-//! send a batch at a time and a door may split it, so a command says whose it is; by the keys alone a session's read of one
-//! key could be answered as of before its own write of another. When commands have waited for as long as commands are held, they are
-//! refused as surely not applied. An answer that waits is refused then too if nothing of it was numbered; a numbered write
-//! waits for its chain for as long as the epoch lasts, but its client is told that the outcome is uncertain
-//! [`Around::patience`] after it came: by then a lost member has been found out, dropped and its lease waited out, or will
-//! not be soon. These deadlines are suspended while the range waits for a large value that is making progress.
+//! Held commands run in the order of their arrival, and a session's commands never overtake each other (G25). One session's commands hold
+//! back another's only if both may write. So while writes wait for enough replicas or for the end of a pause, read-only sessions are still
+//! served. A router may split a session's batch, so each command carries its session. Ordering by keys alone would let a session's read of
+//! one key overtake its own write of another.
+//!
+//! A command that is held for `client.park` is refused as certainly not applied. So is a waiting reply to a command that wrote nothing. An
+//! executed write waits for its chain as long as the epoch lasts, but after [`Around::patience`] its client is told that the outcome is
+//! uncertain. By then a failed replica has been detected and removed and its lease has expired, or that will not happen soon. These
+//! deadlines are suspended while the range waits for a large value that is making progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -23,22 +23,21 @@ use keyval_types::{Epoch, Instant, NodeId, Sequence, near};
 /// A command of a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRequest {
-    /// Which batch.
+    /// Identifies the batch.
     pub ticket: u64,
-    /// Its place there.
+    /// The command's index in the batch.
     pub place: u32,
-    /// When it came.
+    /// When the command arrived.
     pub since: Instant,
-    /// By which node's door.
+    /// The node whose router sent the command.
     pub from: NodeId,
-    /// What is asked.
     pub request: Request,
 }
 
-/// A session: the node by whose door it asks, and its name there.
+/// Identifies a client session in the mesh: the node that it is connected to, and its id there.
 pub(crate) type Session = (NodeId, u64);
 
-/// An answer that may be given once the writes up to a sequence are clean and the leases allow it.
+/// A reply that may be sent once the writes up to `sequence` are clean and the leases are valid.
 #[derive(Clone, Debug)]
 struct Answer {
     ticket: u64,
@@ -49,39 +48,41 @@ struct Answer {
     fate: Fate,
 }
 
-/// What stands behind an answer, and so what is said if it cannot be given.
+/// Whether a waiting reply belongs to a write, which decides the error if the reply cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// The client's own write was numbered.
+    /// The client's write was applied here, so a failure leaves its outcome uncertain.
     Numbered,
-    /// Nothing was, or nothing that matters to the client.
+    /// The command changed nothing that matters to the client, so it is safe to retry.
     Read,
 }
 
-/// What is held comes first in memory: every command looks at it.
+/// The held commands and waiting replies of a range. `held` comes first in memory, because every command checks it.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct Queue {
+    /// The commands that have not run yet, oldest first.
     held: VecDeque<PendingRequest>,
-    /// Whose commands are held, and how many of each.
+    /// The number of held commands of each session.
     sessions: BTreeMap<Session, usize>,
-    /// How many of them only read.
+    /// The number of held commands that only read.
     reads: usize,
-    /// All that is held waits until writes go on: they are writes, or behind one of their session.
+    /// Every held command is a write or follows one of its session, so none can run until writes resume.
     behind_writes: bool,
+    /// The waiting replies, in order of their sequence numbers.
     answers: VecDeque<Answer>,
-    /// No answer has to be given up before this.
+    /// No reply times out before this instant.
     answers_until: Option<Instant>,
 }
 
 impl PendingRequest {
-    /// This node does not head the range in the epoch it knows.
+    /// Refuses the command because this node is not the range's head in `epoch`.
     pub fn refuse_not_head(self, epoch: Epoch, ctx: &mut Context) {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
-    /// Whether it has to be sent again: it must not overtake one that has to, or enough was read in this step. A local read shares
-    /// long values with their keys, so only what it copies counts against it.
+    /// Whether the command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the session.
+    /// A local read shares long values with the keyspace, so only the bytes that it copies count.
     pub fn is_too_much(&self, around: &Around) -> bool {
         let copies = self.from != around.me || self.request.write;
         copies && around.read_bytes > around.limits.read_a_step
@@ -89,13 +90,13 @@ impl PendingRequest {
             || around.refused.contains(&(self.session(), self.request.range))
     }
 
-    /// There is no room for it now.
+    /// Refuses the command as busy, so that its router sends it again.
     pub fn refuse_busy(self, ctx: &mut Context) {
         ctx.around.refused.insert((self.session(), self.request.range));
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
     }
 
-    /// The answer of a command that was carried out.
+    /// Sends the reply of an executed command.
     pub fn answer(self, reply: Reply, ctx: &mut Context) {
         ctx.around.count_reply(&reply);
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
@@ -150,7 +151,7 @@ impl Around {
         room && fits && !sites::fires(Site::NoRoom)
     }
 
-    /// How long the client of a numbered write waits: as commands are held, and two failure timeouts more.
+    /// How long a client waits for an executed write to replicate: the hold timeout plus two failure timeouts.
     pub fn patience(&self) -> Duration {
         self.park + 2 * self.timing.failure_timeout
     }
@@ -174,7 +175,7 @@ impl Queue {
         if !ctx.around.has_room_to_hold(&pending, self.held.len()) {
             return pending.refuse_busy(ctx);
         }
-        // A read that has to wait for a reason of its own is to be looked at again.
+        // A read that waits for a reason other than blocked writes must be retried even while writes stay blocked.
         self.behind_writes &= self.holds_back(&pending);
         self.count(&pending, ctx);
         self.held.push_back(pending);
@@ -187,13 +188,13 @@ impl Queue {
         self.held.push_front(pending);
     }
 
-    /// Whether something is held that this command must not overtake.
+    /// Whether a held command must run before this one.
     pub fn holds_back(&self, pending: &PendingRequest) -> bool {
         let (all, reads) = (self.held.len(), self.reads);
         all > 0 && (pending.request.write && all > reads || self.sessions.contains_key(&pending.session()))
     }
 
-    /// This command is held from now on.
+    /// Adds a command to the counts of held commands.
     fn count(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.around.waiting.0 += 1;
         ctx.around.waiting.1 += pending.bytes();
@@ -201,36 +202,36 @@ impl Queue {
         self.reads += usize::from(!pending.request.write);
     }
 
-    /// It is not any more.
+    /// Removes a command from the counts of held commands.
     fn uncount(&mut self, pending: &PendingRequest, ctx: &mut Context) {
         ctx.around.waiting.0 -= 1;
         ctx.around.waiting.1 -= pending.bytes();
         self.reads -= usize::from(!pending.request.write);
         let session = pending.session();
-        let count = self.sessions.get_mut(&session).expect("who holds a command is counted");
+        let count = self.sessions.get_mut(&session).expect("every held command's session is counted");
         *count -= 1;
         if *count == 0 {
             self.sessions.remove(&session);
         }
     }
 
-    /// The command that is held for longest.
+    /// Removes the oldest held command.
     fn take(&mut self, ctx: &mut Context) -> Option<PendingRequest> {
         self.held.pop_front().inspect(|pending| self.uncount(pending, ctx))
     }
 
-    /// Brings near the answer that is given next, or where it will lie.
+    /// Prefetches the first waiting reply, or the slot for it.
     #[inline]
     pub fn approach(&self) {
         near::first(&self.answers);
     }
 
-    /// Whether one more answer may wait.
+    /// Whether one more reply may wait.
     pub fn has_room(&self, ctx: &Context) -> bool {
         self.answers.len() < ctx.around.limits.waiting_a_range && ctx.around.waiting.0 < ctx.around.limits.waiting
     }
 
-    /// Keeps an answer until it may be given. Sequences come in rising order.
+    /// Queues a reply until the writes up to `sequence` are clean. Sequence numbers must not decrease between calls.
     pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
         ctx.around.count_reply(&reply);
         let answer = Answer { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, fate };
@@ -240,8 +241,8 @@ impl Queue {
         self.answers.push_back(answer);
     }
 
-    /// Gives the answers up to this sequence, to writes only where there are copies enough; reads pass by those. The caller
-    /// has seen that it may.
+    /// Sends the replies up to `clean`. Without enough replicas, replies to writes stay and those to reads overtake them. The caller has
+    /// checked the leases.
     pub fn give(&mut self, clean: Sequence, copies: bool, ctx: &mut Context) {
         let mut stay = 0;
         while let Some(answer) = self.answers.get(stay).filter(|answer| answer.sequence <= clean) {
@@ -249,7 +250,7 @@ impl Queue {
                 stay += 1;
                 continue;
             }
-            let answer = self.answers.remove(stay).expect("just seen");
+            let answer = self.answers.remove(stay).expect("the index was just checked");
             ctx.around.waiting.0 -= 1;
             ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
         }
@@ -259,11 +260,11 @@ impl Queue {
         }
     }
 
-    /// Refuses what has waited for too long.
+    /// Refuses the commands and replies that have timed out.
     pub fn give_up(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         while self.held.front().is_some_and(|pending| now >= pending.since + ctx.around.park) {
-            let pending = self.take(ctx).expect("there is a first");
+            let pending = self.take(ctx).expect("the queue is not empty");
             ctx.answer(pending.ticket, pending.place, Outcome::NotApplied(NotApplied::Held));
         }
         if self.answers_until.is_none_or(|until| now < until) {
@@ -280,7 +281,7 @@ impl Queue {
         self.answers_until = self.answers.iter().map(|answer| answer.until(ctx.around)).min();
     }
 
-    /// This node heads the range no more: everything is refused.
+    /// Refuses all commands and replies, because this node is no longer the head.
     pub fn dismiss_all(&mut self, epoch: Epoch, ctx: &mut Context) {
         self.dismiss_waiting(epoch, ctx);
         while let Some(pending) = self.take(ctx) {
@@ -288,7 +289,7 @@ impl Queue {
         }
     }
 
-    /// What was carried out belongs to a copy that is gone.
+    /// Fails the waiting replies, because the copy that they were computed on is no longer authoritative.
     pub fn dismiss_waiting(&mut self, epoch: Epoch, ctx: &mut Context) {
         self.answers_until = None;
         for answer in std::mem::take(&mut self.answers) {
@@ -297,7 +298,7 @@ impl Queue {
         }
     }
 
-    /// When something here has waited for too long.
+    /// When the next command or reply times out.
     pub fn next_deadline(&self, around: &Around) -> Option<Instant> {
         let held = self.held.front().map(|pending| pending.since + around.park);
         held.into_iter().chain(self.answers_until).min()
@@ -317,15 +318,15 @@ impl RangeReplica {
         Some(large_transfers.until_in(&self.chain)).filter(|until| is_waiting && now < *until)
     }
 
-    /// Gives what may be answered now.
+    /// Sends the waiting replies whose writes are clean, if the leases are valid.
     pub(super) fn release(&mut self, ctx: &mut Context) {
-        // G11: at this instant, for writes as for reads.
+        // G11: the leases must be valid now, for writes as for reads.
         if self.queue.waiting() > 0 && (self.answers(ctx) || planted::is(Bug::WaitingUnleased)) {
             self.queue.give(self.clean, self.has_copies(ctx), ctx);
         }
     }
 
-    /// Carries out what was held, each session's in order and writes in theirs, as far as it goes now.
+    /// Runs the held commands that can run now. It keeps the order within each session, and the order of all writes.
     pub(super) fn resume(&mut self, ctx: &mut Context) {
         if self.queue.held() == 0
             || self.is_lent()
@@ -337,7 +338,7 @@ impl RangeReplica {
         let (mut staying, mut sessions, mut writes_stay) = (Vec::new(), BTreeSet::new(), false);
         let mut has_refused = false;
         self.queue.behind_writes = true;
-        // The rest is not looked at when it is writes alone, none of which could overtake a command that was refused.
+        // Stop early if only blocked writes remain, unless one of them might overtake a command that was just refused.
         while !(writes_stay && self.queue.reads == 0 && !has_refused)
             && let Some(pending) = self.queue.held.pop_front()
         {

@@ -4,8 +4,8 @@
 //! (G6), so it can run the command again with the head's wall clock. Each replica keeps the resulting values in its backlog. A replica
 //! that missed writes is always sent values, and so is a joiner, which may lack the keys (G9).
 //!
-//! Only the string commands of the first feature level have recipes, and only while they write plain strings. Other commands may be
-//! random, and replicate just the elements that they change anyway.
+//! Such a command with its clock is a `Recipe`. Only the string commands of the first feature level have one, and only while they write plain
+//! strings. Other commands may be random, and replicate just the elements that they change anyway.
 //!
 //! A recipe carries a digest of the head's changes. A replica that gets another result, because it runs another version or its copy is
 //! damaged, applies nothing and asks for the values.
@@ -19,13 +19,13 @@ use keyval_messages::chain::{ChangeRef, Recipe, Write};
 use keyval_messages::ownership::ReplicationMode;
 use keyval_types::{FeatureLevel, Now};
 
-/// What a word, or a key with its value, takes on the wire over its own bytes, about; and the rest of a recipe.
+/// The approximate wire overhead of an argument, of a change, and of a replicated command as a whole.
 const WORD_BYTES: usize = 3;
 const CHANGE_BYTES: usize = 10;
 const RECIPE_BYTES: usize = 20;
 
 impl RangeReplica {
-    /// The recipe for a command's changes, if the mesh replicates commands, the successor can replay it, and it is shorter.
+    /// The command to replicate in place of its changes, if the mesh is set to do so, the successor can replay it, and it is shorter.
     #[inline]
     pub(super) fn recipe(&self, Call { command, args }: Call<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
         let wanted = ctx.around.mode == ReplicationMode::Command
@@ -37,7 +37,7 @@ impl RangeReplica {
         wanted.then(|| Recipe { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
     }
 
-    /// A write as it is kept: with what its recipe makes of this copy. None if that is not what the head made.
+    /// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
     pub(super) fn follow(&mut self, recipe: &Recipe, ctx: &Context) -> Option<Write> {
         if !self.serves() {
             return None;
@@ -51,7 +51,7 @@ impl RangeReplica {
     }
 }
 
-/// The approximate size of a recipe in bytes.
+/// The approximate size of a replicated command in bytes.
 pub(super) fn size_of_recipe(recipe: &Recipe) -> usize {
     size_of_words(&recipe.words)
 }
@@ -69,7 +69,7 @@ fn digest<'a>(changes: impl Iterator<Item = ChangeRef<'a>>) -> u64 {
         ChangeRef::Delete(key) => hash(seed ^ 2, key),
         ChangeRef::Expire(key, expires_ms) => hash(hash(seed ^ 3, key), &expiry(expires_ms)),
         ChangeRef::Clear => hash(seed ^ 4, &[]),
-        // No recipe has these changes. A damaged replica that makes them gets another digest.
+        // A replicated command never makes these changes. A damaged replica that does gets a different digest.
         ChangeRef::PutCollection(..) | ChangeRef::PutElement(..) | ChangeRef::DeleteElement(_) => hash(seed ^ 5, &[]),
     })
 }

@@ -1,9 +1,8 @@
-//! Comparing stamps: what a member has, what it missed, and who has what nobody should have.
+//! Synchronises neighbours after a new epoch or a reconnect, by comparing the stamps of their last writes.
 //!
-//! A member says `Hello` to its predecessor with the stamp of its last write. The predecessor finds that stamp in its own
-//! recent history and sends what follows, or, to a joiner it does not find, a whole copy. The other way round a
-//! predecessor asks with an empty `Forward` whether its own last stamp is the successor's: so neither has to know which of
-//! the two adopted the epoch first, or whose end of a link broke.
+//! A replica sends `Hello` with its last stamp to its predecessor. The predecessor looks that stamp up in its backlog and sends the writes
+//! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
+//! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
 use crate::chain::large::Assembling;
 use crate::chain::transfer::{Stream, stall};
@@ -15,65 +14,67 @@ use keyval_messages::ownership::Holder;
 use keyval_messages::writes::{WriteRef, Writes};
 use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
 
-/// The member before this one, in this epoch.
+/// The state of replication from the previous replica in the chain, for one epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Predecessor {
     pub node: NodeId,
     pub life: Incarnation,
     /// Whether stamps were compared in this epoch, and since the link last broke.
     pub in_step: bool,
-    /// When this member last said Hello, while it waits for the answer.
+    /// When this replica last sent Hello, while that is unanswered.
     hello: Option<Instant>,
-    /// What was acknowledged to it in this epoch.
+    /// The last write acknowledged to the predecessor in this epoch.
     pub acknowledged: Sequence,
-    /// How much of that it was told to be kept.
+    /// The last write reported to the predecessor as durable.
     pub kept: Sequence,
-    /// It wants to be told again.
+    /// The predecessor expects an acknowledgement even if nothing has advanced.
     pub asks: bool,
-    /// The streaming that is under way or was the last; zero for none.
+    /// The number of the current or last full copy. Zero if there was none.
     pub streaming: u32,
-    /// The next part of it that is expected; none when it came to nothing.
+    /// The next part expected of that copy. None if the copy was abandoned.
     pub next_part: Option<u32>,
-    /// Since when, while the copy is half streamed, nothing of it has come.
+    /// While a copy is incomplete: since when this replica has been waiting for the next part.
     half: Option<Instant>,
-    /// No more of a streaming is taken, and its sender does not know that yet: it would wait for ever.
+    /// This replica has abandoned a transfer and has not told the source yet, which would otherwise wait for ever.
     given_up: bool,
-    /// A large value that is coming in pieces.
+    /// A large value that is arriving in pieces.
     pub assembling: Option<Box<Assembling>>,
-    /// The last part that has arrived, until its sender has been told.
+    /// The transfer and part number last received, until that is confirmed to the source.
     pub owed: Option<(u32, u32)>,
 }
 
-/// The member behind this one, in this epoch.
+/// The state of replication to the next replica in the chain, for one epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Successor {
     pub node: NodeId,
     pub life: Incarnation,
+    /// Whether the successor is serving, rather than a joiner.
     pub serves: bool,
-    /// Whether it is known what it has: then writes are forwarded as they come (G7).
+    /// Whether the successor's last write is known. Only then are new writes forwarded (G7).
     pub in_step: bool,
-    /// The stamp it was asked about, while it is not in step.
+    /// The stamp of the unanswered probe.
     pub asked: Option<Stamp>,
-    /// From which stamp on it was last sent what it missed, and when.
+    /// The stamp after which missed writes were last resent, and when.
     repaired: Option<(Stamp, Instant)>,
-    /// To a joiner to which nobody is bound, what it missed is sent in the range's turns: how many bytes have gone so.
+    /// The bytes of missed writes sent so far, while a joiner catches up under the bandwidth budget before the gate closes.
     pub in_turns: Option<usize>,
-    /// The last write sent to it.
+    /// The last write sent to the successor.
     pub sent: Stamp,
-    /// Up to here it is sent values, though it serves: it has missed them, or could not follow a recipe.
+    /// Writes up to here are sent as values rather than commands, because the successor missed them or could not replay one.
     pub values_until: Sequence,
-    /// Whether it has acknowledged anything in this epoch: then its copy is whole.
+    /// Whether the successor has acknowledged anything in this epoch, which shows that its copy is complete.
     pub acks: bool,
-    /// What it has acknowledged in this epoch.
+    /// The last write that the successor has acknowledged in this epoch.
     pub acked: Sequence,
-    /// What it would still have if its process ended, as far as its archive sees to that.
+    /// The last write that the successor has reported as durable, as far as its archive mode requires that.
     pub kept: Sequence,
-    /// Once a joiner has acknowledged this much, little is missing and the source binds itself to it.
+    /// The source closes the catch-up gate once the joiner has acknowledged this write.
     pub bind_at: Sequence,
+    /// The full copy in progress.
     pub stream: Option<Box<Stream>>,
-    /// Streamings begun in this epoch.
+    /// The number of full copies started in this epoch.
     pub streamings: u32,
-    /// The newest of them of which it has surely seen the first part, which drops the copy that it had.
+    /// The newest of those whose first part the successor has certainly received. That part makes it drop its old copy.
     pub seen: u32,
 }
 
@@ -96,10 +97,10 @@ impl Predecessor {
         }
     }
 
-    /// When Hello has to be said again.
+    /// When Hello must be sent again.
     pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
         match self.half {
-            // It is this member that does not ask for more.
+            // No timeout: it is this replica that is withholding its confirmation.
             Some(_) if self.owed.is_some() => None,
             Some(heard) => Some(heard + stall(timing)),
             None => self.hello.filter(|_| !self.in_step).map(|said| said + timing.beat()),
@@ -114,23 +115,23 @@ impl Predecessor {
         self.in_step = false;
     }
 
-    /// Takes note of the part that was expected, and says which it was.
+    /// Records the arrival of the expected part. Returns its transfer and part number.
     pub fn take_part(&mut self, complete: bool, now: Instant) -> Option<(u32, u32)> {
         let part = self.next_part?;
         self.next_part = Some(part + 1);
         let half = !complete && (part == 0 || self.half.is_some());
         self.half = half.then_some(now);
-        // Complete, it waits for the first forward, or asks for it.
+        // With a complete copy, the replica waits for the first Forward, and repeats Hello if none comes.
         self.hello = complete.then_some(now).or(self.hello);
         Some((self.streaming, part))
     }
 
-    /// From now on the next part is waited for, if one is.
+    /// Restarts the timeout for the next part, if one is expected.
     pub fn go_on(&mut self, now: Instant) {
         self.half = self.half.map(|_| now);
     }
 
-    /// What was streamed so far is worth nothing. Says whether there was such a thing.
+    /// Abandons the current transfer. Returns whether an incomplete copy must be dropped.
     fn refuse_streaming(&mut self) -> bool {
         self.given_up |= self.next_part.take().is_some();
         self.assembling = None;
@@ -160,14 +161,14 @@ impl Successor {
         }
     }
 
-    /// Whether it may yet drop what it has, for a streaming whose first part is on its way to it.
+    /// Whether the successor may still drop its copy, because the first part of a transfer may be in flight.
     fn may_drop(&self) -> bool {
         self.seen < self.streamings
     }
 }
 
 impl RangeReplica {
-    /// To the predecessor: this is what I have. Said on each new link and epoch.
+    /// Sends this replica's last stamp to the predecessor, as on every new link and in every new epoch.
     pub(super) fn say_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.in_step = false;
@@ -177,7 +178,7 @@ impl RangeReplica {
         self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
     }
 
-    /// Says Hello again while it is not answered.
+    /// Repeats an unanswered Hello when it is due.
     pub(super) fn repeat_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         if predecessor.next_hello(&ctx.around.timing).is_none_or(|next| ctx.instant() < next) {
@@ -189,7 +190,7 @@ impl RangeReplica {
         self.say_hello(ctx);
     }
 
-    /// To the successor: is this the last you applied?
+    /// Probes whether the successor's last write is the same as this replica's.
     pub(super) fn ask_successor(&mut self, ctx: &mut Context) {
         let Some(successor) = self.successor.as_mut().filter(|_| self.whole) else { return };
         if successor.may_drop() {
@@ -201,30 +202,30 @@ impl RangeReplica {
         self.send(to, ChainMessage::Forward { previous: self.applied, writes: Writes::default() }, ctx);
     }
 
-    /// From the successor: this is the last write it applied.
+    /// Handles the successor's Hello, which names the last write that it has applied.
     pub(super) fn on_hello(&mut self, applied: Stamp, refused: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
         successor.seen = successor.seen.max(refused.min(successor.streamings));
-        // G7: what it had when it said so it drops, once the first part of a newer streaming comes.
+        // G7: the Hello describes a copy that the successor will drop when the first part of a newer transfer arrives.
         if successor.may_drop() {
             return self.begin_stream(refused, ctx);
         }
         let Some(successor) = &self.successor else { return };
-        // Who serves has all that it has acknowledged: this was said before that, on a connection that was.
+        // A serving replica keeps all that it has acknowledged, so this Hello is a stale one from an earlier connection.
         if successor.serves && applied.sequence < successor.acked {
             return;
         }
-        // A joiner to which nobody is bound yet may be given a whole copy whatever it has.
+        // Fault injection: before the gate closes, it is always safe to send a joiner a full copy.
         let anew = !successor.serves && self.gate.is_none() && sites::fires(Site::StreamAnew);
         if self.backlog.knows(applied) && !anew && !self.is_better_streamed(applied, ctx) {
-            // A second Hello that crossed the answer to the first. If that answer was lost, it is said again in a beat.
+            // Ignore a second Hello that crossed the response to the first. If that response was lost, Hello is repeated in a heartbeat.
             let again = |(from, then)| from == applied && ctx.instant() < then + ctx.around.timing.beat();
             if !successor.in_step || !successor.repaired.is_some_and(again) {
                 self.repair(applied, ctx);
             }
             return;
         }
-        // G5, G6: nobody who serves has what its predecessor lacks, or lacks what is clean. This belief is broken.
+        // G5, G6: a serving replica never has a write that its predecessor lacks, and never lacks a clean one.
         assert!(
             !successor.serves,
             "range {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
@@ -233,15 +234,15 @@ impl RangeReplica {
             ctx.around.me,
             self.words()
         );
-        // Of this joiner it was said that it has caught up: it may serve at any moment, and lacks nothing. This, too, was said before that.
+        // This joiner was reported as caught up, so it lacks nothing and may be promoted at any moment. The Hello is stale.
         if self.gate.as_ref().is_some_and(|gate| gate.said().is_some()) {
             return;
         }
         self.begin_stream(refused, ctx);
     }
 
-    /// Whether a joiner that lacks more than a batch of writes is given a whole copy all the same: it has none, or the keys are
-    /// less than all that was written since it was left with what it has.
+    /// Whether a joiner that lacks more than one batch of writes should get a full copy although the backlog would do. That is so if it has
+    /// no data, or if the range is smaller than the writes that it missed.
     fn is_better_streamed(&self, applied: Stamp, ctx: &Context) -> bool {
         let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && self.gate.is_none()) else {
             return false;
@@ -252,7 +253,7 @@ impl RangeReplica {
         missed > ctx.around.limits.chunk_bytes && (has_none || is_old)
     }
 
-    /// Sends what a member missed after `from`.
+    /// Resends the writes that the successor missed after `from`.
     fn repair(&mut self, from: Stamp, ctx: &mut Context) {
         self.drop_stream(ctx);
         let bind_at = self.applied.sequence;
@@ -266,17 +267,17 @@ impl RangeReplica {
         successor.values_until = bind_at;
         let to = successor.node;
         ctx.around.transfers.writes_repaired += missed;
-        // Who has to wait for its turn knows at once that it is in step.
+        // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
         if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.around.limits.chunk_bytes {
             self.send(to, ChainMessage::Forward { previous: from, writes: Writes::default() }, ctx);
         }
         self.forward(ctx);
     }
 
-    /// From the predecessor: apply these after `previous`.
+    /// Handles writes from the predecessor, which must directly follow `previous`.
     pub(super) fn on_forward(&mut self, previous: Stamp, writes: Writes, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        // G6: epoch and sequence both. A copy that is half streamed has no last write yet.
+        // G6: both epoch and sequence number must match. An incomplete copy has no last write yet.
         let same = match () {
             () if planted::is(Bug::GapApplied) => true,
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
@@ -285,7 +286,7 @@ impl RangeReplica {
         let is_streamed = predecessor.half.is_some() || predecessor.given_up;
         let matches = !is_streamed && same;
         if !matches {
-            // A question is answered at once; a gap only if no Hello is on its way.
+            // A probe is answered at once. A gap is reported only if no Hello is already in flight.
             if predecessor.half.is_none() && (writes.is_empty() || predecessor.in_step) {
                 self.say_hello(ctx);
             }
@@ -315,7 +316,7 @@ impl RangeReplica {
         }
     }
 
-    /// The link to a node is new: what was said before may be lost.
+    /// Resynchronises with a neighbour after a new link, since earlier messages may have been lost.
     pub fn link_up(&mut self, node: NodeId, ctx: &mut Context) {
         self.link_down(node, ctx);
         if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
@@ -326,7 +327,7 @@ impl RangeReplica {
         }
     }
 
-    /// The link to a node broke. The gate stays as it is (G16).
+    /// Handles a broken link to a node. The catch-up gate stays closed (G16).
     pub fn link_down(&mut self, node: NodeId, ctx: &mut Context) {
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
             self.gate = self.gate.take().filter(|_| !planted::is(Bug::GateBreaks));
@@ -338,7 +339,7 @@ impl RangeReplica {
         }
     }
 
-    /// G6: a copy that is half streamed is worth nothing. It is asked for anew in a beat, unless there is reason to do so before.
+    /// G6: drops an incomplete copy. The next Hello, within a heartbeat, requests a new one.
     pub(super) fn refuse_half_copy(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.in_step = false;

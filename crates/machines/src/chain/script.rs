@@ -42,17 +42,17 @@ pub(super) fn nothing_to_kill(request: &Request) -> Option<Reply> {
 /// What the ranges of a store share for scripts.
 #[derive(Clone, Debug, Default)]
 pub struct ScriptState {
-    /// Present if the store's owner runs jobs.
+    /// Present if the store's actor can run scripts on other threads.
     pub(crate) clock: Option<Clock>,
     /// The ranges whose keyspace is lent.
     pub(crate) lent: Vec<RangeId>,
-    /// The jobs that the owner has not taken yet.
+    /// The jobs that the store's actor has not taken yet.
     pub(crate) jobs: Vec<ScriptJob>,
     /// The store waits for the lent keyspaces, so no more are lent.
     pub(crate) is_recalling: bool,
     /// Set by the command that is running, if it has to be blocked.
     pub(super) retry: Option<Retry>,
-    /// A script of the request that is running has reached beyond its range.
+    /// A script of the running request has accessed a key outside its range.
     pub(super) has_escaped: bool,
     /// The command that was just blocked needs a thread.
     pub(super) needs_thread: bool,

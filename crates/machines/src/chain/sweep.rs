@@ -16,7 +16,7 @@ use keyval_types::Instant;
 
 use crate::chain::{Context, RangeReplica, garbage};
 
-/// A smaller debt waits for the next step.
+/// Fewer owed deletions than this wait for the next step.
 const MIN_DEBT: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default)]

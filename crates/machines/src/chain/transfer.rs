@@ -1,13 +1,12 @@
-//! A copy for a joiner: streamed in chunks beside clients' writes, and then a gate, so that it lacks nothing that is
-//! acknowledged.
+//! Full copies for joiners. The source streams its keyspace in chunks while clients keep writing. It then closes the *catch-up gate*: from
+//! there on it acknowledges only writes that the joiner has.
 //!
-//! Chunks and the writes that happen meanwhile go down one lane in the order in which the source read and applied them (G8).
-//! When all is read, the source sends nothing until the joiner has received every part; what was written in between stays
-//! in the backlog and follows as an ordinary forward, on the data lane. So the two lanes never overtake each other.
+//! Chunks and concurrent writes (both called *parts*) travel on the bulk lane, in the order in which the source read and applied them (G8).
+//! After the last chunk, the source waits until the joiner has received every part. Writes from that interval stay in the backlog and follow
+//! as ordinary `Forward` messages on the data lane. So the two lanes never overtake each other.
 //!
-//! Flow is bounded by what the joiner has received: a few parts for each range, and so many for many ranges (`window`). Where clients
-//! write faster than that, their writes wait now and then, at a head by not being numbered, elsewhere by not being
-//! acknowledged.
+//! Flow control limits the unacknowledged parts of each range, and of many ranges together (`window`). If clients write faster than the
+//! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
 
 use std::time::Duration;
 
@@ -25,45 +24,48 @@ use keyval_messages::ownership::Holder;
 use keyval_messages::writes::Writes;
 use keyval_types::{Instant, Sequence, Stamp, Timing};
 
-/// What an entry costs a copy over the bytes of its key and value.
+/// The per-entry overhead charged to a transfer, on top of the key and value.
 const ENTRY_BYTES: usize = 128;
-/// After so many chunks of writes alone, new writes wait for a part with keys.
+/// After this many chunks' worth of writes without a chunk of keys, new writes wait for one.
 const WRITES_IN_A_ROW: usize = 4;
 
-/// How many times faster a range that lacks a copy is streamed than one that merely moves.
+/// How many times faster an under-replicated range is copied than one that only moves.
 const REPAIR: u64 = 2;
 
-/// A budget is spent in about so many parts a second: clients wait for one part at most, and timers allow no more.
+/// The bandwidth budget is split into about this many parts per second. Clients wait for at most one part, and timers are no finer.
 const TURNS_A_SECOND: u64 = 512;
 
-/// A streaming under way, at its source.
+/// The source's state of a full copy in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
-    /// Which of this epoch.
+    /// Identifies the transfer within this epoch.
     number: u32,
+    /// The flow-control window that its parts count toward.
     share: Share,
+    /// The number of parts sent.
     next_part: u32,
+    /// The number of parts that the joiner has confirmed.
     received: u32,
     /// The last record read.
     after: Option<RecordKey>,
-    /// The value that is on its way in pieces.
+    /// The large value that is being sent in pieces.
     large: Option<Large>,
     /// All keys were read and sent.
     read: bool,
-    /// Bytes of writes sent since the last keys.
+    /// Bytes of writes sent since the last chunk of keys.
     writes: usize,
-    /// The last write that went down with it, or was there when it began.
+    /// The last write that the parts sent so far reflect.
     sent: Stamp,
-    /// When the joiner was last heard of it.
+    /// When the joiner last confirmed a part.
     heard: Instant,
 }
 
-/// The source's vow to a joiner: acknowledges nothing that the joiner has not. Ends with the epoch only (G16).
+/// The source's commitment to acknowledge only writes that its joiner has. It lasts until the epoch ends (G16).
 #[derive(Clone, Debug)]
 pub(super) struct Gate {
-    /// All that may have been acknowledged before the vow.
+    /// The last write that may have been acknowledged before the gate closed. The joiner has caught up once it has this one.
     bound: Sequence,
-    /// When the commander was last told that the joiner has caught up.
+    /// When the joiner was last reported to the commander as caught up.
     said: Option<Instant>,
 }
 
@@ -73,15 +75,15 @@ impl Gate {
     }
 }
 
-/// After so long a silence a streaming is taken for lost, though no link was seen to break. Longer than a single large value
-/// takes on a slow link: links that break are noticed otherwise, this is for what nobody noticed.
+/// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
+/// one large value takes on a slow link.
 pub(super) fn stall(timing: &Timing) -> Duration {
     timing.seat_timeout() * 6
 }
 
 impl Stream {
-    /// The share in which the next part needs room. What has begun goes on whatever others take, or its joiner would take it for lost; so do writes
-    /// and the keys behind them, or clients would wait.
+    /// The window in which the next part needs room, if any. A started transfer may always send one part, or its joiner would time out.
+    /// Writes and the chunk after them are exempt too, because clients would wait.
     fn share_needed(&self, writes: bool) -> Option<Share> {
         let stands_still = self.next_part > 0 && self.received == self.next_part;
         (!stands_still && !writes && self.writes == 0).then_some(self.share)
@@ -134,7 +136,7 @@ impl Stream {
     }
 }
 
-/// Strings go in a chunk, which nodes of every feature level understand.
+/// Plain strings are sent as a `Chunk`, which nodes of every feature level understand.
 fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Option<Stamp>) -> ChainMessage {
     if records.iter().any(|record| ChangeRef::from(record).needs_data_types()) {
         return ChainMessage::Records { streaming, part, records, complete };
@@ -144,7 +146,7 @@ fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Op
 }
 
 impl RangeReplica {
-    /// Streams the whole copy anew, unless a streaming is on its way to the joiner that it has not seen fail.
+    /// Starts a full copy, unless one is in progress that has neither stalled nor been refused by the joiner.
     pub(super) fn begin_stream(&mut self, refused: u32, ctx: &mut Context) {
         let Some(successor) = &self.successor else { return };
         if let Some(stream) = &successor.stream {
@@ -161,7 +163,7 @@ impl RangeReplica {
         let share = if self.lacks(ctx) { Share::Repairs } else { Share::Moves };
         let Some(successor) = &mut self.successor else { return };
         successor.in_step = false;
-        // What it acknowledged belongs to the copy that it drops now.
+        // The joiner's acknowledgements were for the copy that it is about to drop.
         if !planted::is(Bug::DroppedCopyCounts) {
             (successor.asked, successor.acks) = (None, false);
             (successor.acked, successor.kept) = (Sequence(0), Sequence(0));
@@ -187,35 +189,35 @@ impl RangeReplica {
         ctx.around.window.give_back(stream.share, stream.next_part - stream.received);
     }
 
-    /// What a whole copy costs, about.
+    /// The approximate cost of a full copy, in bytes.
     pub(super) fn copy_bytes(&self) -> usize {
         self.keyspace.data_bytes() + self.keyspace.record_count() * ENTRY_BYTES
     }
 
-    /// The writes behind this place are still needed for a joiner that is being streamed.
+    /// The writes after this sequence number must stay in the backlog for the transfer in progress.
     pub(super) fn streaming_floor(&self) -> Option<Sequence> {
         let stream = self.successor.as_ref()?.stream.as_ref()?;
         (stream.next_part > 0).then_some(stream.sent.sequence)
     }
 
-    /// Whether clients write faster than a joiner takes it in: then new writes wait until it has the next keys. Without
-    /// that, a joiner would never be through.
+    /// Whether clients write faster than the joiner receives. New writes then wait for the next chunk of keys, or the transfer would
+    /// never finish.
     pub(super) fn is_pressed(&self, limits: &Limits) -> bool {
         let stream = self.successor.as_ref().and_then(|successor| successor.stream.as_ref());
         stream.is_some_and(|stream| stream.writes >= WRITES_IN_A_ROW * limits.chunk_bytes)
     }
 
-    /// Sends parts as far as the joiner and the store have room.
+    /// Sends as many parts as flow control and the bandwidth budget allow.
     pub(super) fn stream(&mut self, ctx: &mut Context) {
         if self.is_lent() {
             return;
         }
         let limits = ctx.around.limits;
         while let Some(stream) = self.successor.as_ref().and_then(|successor| successor.stream.as_ref()) {
-            // Before the first part nothing is missed: it holds all that was applied until then.
+            // Before the first part the joiner misses no writes, because that part will reflect everything applied by then.
             let behind = if stream.next_part == 0 { 0 } else { self.backlog.bytes_after(stream.sent.sequence) };
             if behind > limits.streaming_bytes {
-                // It does not keep up with the writes; what it lacks cannot be kept for ever.
+                // The joiner cannot keep up, and the writes that it lacks cannot be buffered for ever.
                 self.restart_stream(ctx);
                 continue;
             }
@@ -228,7 +230,7 @@ impl RangeReplica {
             if open >= limits.parts_a_range || stream.read && !writes {
                 return;
             }
-            // Behind a gate clients wait for all of it.
+            // Once the gate is closed, clients wait for the transfer, so the per-joiner window does not apply.
             let share = stream.share_needed(writes).filter(|_| self.gate.is_none());
             if !ctx.around.window.may_send(share, self.range, &limits) || !writes && !self.has_turn(ctx) {
                 return;
@@ -237,34 +239,34 @@ impl RangeReplica {
         }
     }
 
-    /// Whether a part of a copy may be sent now: when it is this range's turn, when clients wait for it, and when its joiner would
-    /// take it for lost.
+    /// Whether the bandwidth budget allows a part now. The budget is bypassed if clients wait for the transfer, or if the joiner would
+    /// otherwise time out.
     pub(super) fn has_turn(&self, ctx: &mut Context) -> bool {
         !self.takes_turns(ctx)
             || self.impatient_at(ctx).is_some_and(|at| at <= ctx.instant())
             || ctx.around.budget.may_send(ctx.instant(), self.range, self.lacks(ctx))
     }
 
-    /// Whether a budget holds this copy back: there is one, and no client waits for the copy.
+    /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
     fn takes_turns(&self, ctx: &Context) -> bool {
         let limits = &ctx.around.limits;
         limits.moving.is_some() && !self.is_pressed(limits) && self.has_copies(ctx) && self.gate.is_none()
     }
 
-    /// Bytes of keys and values for the next part: down to a quarter of a chunk where they take turns.
+    /// Bytes of keys and values for the next part. A throttled transfer uses smaller parts, down to a quarter of a chunk.
     fn part_bytes(&self, ctx: &Context) -> usize {
         let most = ctx.around.limits.chunk_bytes;
         let Some(a_second) = self.pace(ctx).filter(|_| self.takes_turns(ctx)) else { return most };
         usize::try_from(a_second / TURNS_A_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
     }
 
-    /// When a joiner that has heard nothing for so long gets a part, whoever's turn it is.
+    /// When a part must be sent regardless of the budget, so that the joiner does not time out.
     fn impatient_at(&self, ctx: &Context) -> Option<Instant> {
         let stream = self.successor.as_ref()?.stream.as_ref()?;
         (!stream.read && ctx.around.limits.moving.is_some()).then(|| stream.heard + stall(&ctx.around.timing) / 2)
     }
 
-    /// When a streaming that waits for its turn is to be looked at.
+    /// The deadline of a transfer that is waiting for the bandwidth budget.
     pub(super) fn next_turn(&self, ctx: &Context) -> Option<Instant> {
         self.impatient_at(ctx).filter(|at| *at > ctx.instant())
     }
@@ -273,14 +275,14 @@ impl RangeReplica {
         self.chain.serving().count() < ctx.around.factor
     }
 
-    /// Bytes a second for this range: copies that are lacking, or will be once those have left who are to, are made faster.
+    /// This range's bandwidth in bytes per second. It is higher if the range is under-replicated, or has a replica on a leaving node.
     fn pace(&self, ctx: &Context) -> Option<u64> {
         let moving = ctx.around.limits.moving?;
         let leaves = |holder: &Holder| ctx.around.leavers.contains(&holder.node);
         Some(if self.lacks(ctx) || self.chain.serving().any(leaves) { moving.saturating_mul(REPAIR) } else { moving })
     }
 
-    /// What was sent in this range's turn is paid for by waiting for the next.
+    /// Charges sent bytes to the bandwidth budget, which delays the next part.
     pub(super) fn pay(&self, bytes: usize, ctx: &mut Context) {
         if let Some(a_second) = self.pace(ctx) {
             ctx.around.budget.spend(ctx.now.instant, bytes, a_second);
@@ -306,7 +308,7 @@ impl RangeReplica {
             let previous = std::mem::replace(&mut stream.sent, run.last);
             ChainMessage::Streamed { streaming, part, previous, writes: run.writes }
         } else {
-            // Read now, so it holds all that was applied until now; what was applied before has been sent.
+            // The chunk is read now, so it reflects every write applied so far. Earlier writes have already been sent.
             stream.sent = applied;
             stream.writes = 0;
             let before = ctx.around.transfers;
@@ -323,7 +325,7 @@ impl RangeReplica {
         }
     }
 
-    /// The joiner has received all that was sent on the bulk lane: from here on, forwards on the data lane (G8).
+    /// Switches to forwarding on the data lane, once the joiner has received everything sent on the bulk lane (G8).
     fn end_stream(&mut self, ctx: &mut Context) {
         let bind_at = self.applied.sequence;
         let Some(successor) = &mut self.successor else { return };
@@ -338,7 +340,7 @@ impl RangeReplica {
         }
     }
 
-    /// From a joiner: parts up to this one have arrived.
+    /// Handles the joiner's confirmation of all parts up to `part`.
     pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
         successor.seen = successor.seen.max(streaming.min(successor.streamings));
@@ -351,7 +353,7 @@ impl RangeReplica {
         stream.heard = ctx.instant();
     }
 
-    /// From the source: strings.
+    /// Handles a chunk of plain strings from the source.
     pub(super) fn on_chunk(
         &mut self,
         streaming: u32,
@@ -370,7 +372,7 @@ impl RangeReplica {
         self.finish_records(complete, ctx);
     }
 
-    /// From the source: records of any kind.
+    /// Handles a chunk of records of any type from the source.
     pub(super) fn on_records(
         &mut self,
         streaming: u32,
@@ -387,7 +389,7 @@ impl RangeReplica {
 
     /// Prepares for a part with records. Returns false if the part is to be ignored.
     fn accept_records(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
-        // A serving replica never takes a write back, so it takes no copy either (G5).
+        // A serving replica never discards a write, so it never accepts a full copy (G5).
         if self.serves() || !self.is_next_part(streaming, part, ctx) {
             return false;
         }
@@ -401,7 +403,7 @@ impl RangeReplica {
             self.applied = stamp;
             self.copy_untold();
             self.backlog.begin_after(stamp);
-            // Which of these are clean, the next acknowledgement tells.
+            // All keys count as dirty until the next acknowledgement shows which writes are clean.
             self.dirty.note_all(stamp.sequence);
             self.whole = true;
             self.note(ctx);
@@ -409,7 +411,7 @@ impl RangeReplica {
         self.took_part(complete.is_some(), ctx);
     }
 
-    /// From the source: writes that happened while it streams.
+    /// Handles writes that the source applied during the transfer.
     pub(super) fn on_streamed(
         &mut self,
         streaming: u32,
@@ -431,7 +433,7 @@ impl RangeReplica {
         self.took_part(false, ctx);
     }
 
-    /// Whether a part is the one expected. The first of a newer streaming begins it, and drops what was there (G6).
+    /// Whether a part is the expected one. Part 0 of a newer transfer starts that transfer and drops the existing copy (G6).
     pub(super) fn is_next_part(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
         let Some(predecessor) = &mut self.predecessor else { return false };
         if streaming > predecessor.streaming && part == 0 {
@@ -440,7 +442,7 @@ impl RangeReplica {
             return true;
         }
         let is_next = streaming == predecessor.streaming && predecessor.next_part == Some(part);
-        // Once in a streaming, so that large copies are complete one day too.
+        // This fault is injected at only one part of a transfer, so that large copies still finish eventually.
         if is_next && part == 1 && sites::fires(Site::CopyRefused) {
             self.refuse_half_copy(ctx);
             return false;
@@ -455,7 +457,7 @@ impl RangeReplica {
         self.say_received(ctx);
     }
 
-    /// Says that a part has arrived, so that more is sent; not while the archive has more than enough to do.
+    /// Confirms the last part, so that the source sends more. The confirmation is withheld while the archive is too far behind.
     pub(super) fn say_received(&mut self, ctx: &mut Context) {
         if ctx.around.keeping.is_full(&ctx.around.limits) {
             return;
@@ -468,13 +470,13 @@ impl RangeReplica {
         self.send(to, ChainMessage::Received { streaming, part }, ctx);
     }
 
-    /// Binds the source to its joiner once little is missing (G15), and then says, each beat, that it has caught up (G17).
+    /// Closes the gate once the joiner is nearly caught up (G15). Once it has caught up, reports that every heartbeat (G17).
     pub(super) fn bind(&mut self, ctx: &mut Context) {
         let Some(joiner) = self.successor.as_ref().filter(|successor| !successor.serves && self.serves()) else {
             return;
         };
         if self.gate.is_none() && joiner.in_step && joiner.acks && joiner.acked.min(joiner.kept) >= joiner.bind_at {
-            // Bound first, said later: what was acknowledged before is at most what was applied before.
+            // The gate closes before the report. Everything acknowledged without the joiner is at or before the last write applied.
             self.gate = Some(Gate { bound: self.applied.sequence, said: None });
         }
         let Some(gate) = &mut self.gate else { return };

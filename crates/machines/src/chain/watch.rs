@@ -78,7 +78,7 @@ impl Watches {
         }
     }
 
-    /// Drops the entries of the keys that a write changes. A change of an element comes with one of its key.
+    /// Drops the entries of the keys that a write changes. Elements are skipped, because their collection's key changes too.
     #[inline(never)]
     pub(super) fn note_write(&mut self, range: RangeId, write: WriteRef<'_>) {
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {

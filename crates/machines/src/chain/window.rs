@@ -1,34 +1,34 @@
-//! How many parts of copies a store has on their way, and which range sends next when one has arrived.
+//! Flow control for full copies: limits a store's unacknowledged parts, and picks the range that sends next when one is confirmed.
 //!
-//! What is on its way stands in front of clients: it was read in one step here, and is taken in at once there. So a joiner is sent no more than
-//! keeps it busy, however many ranges it loads. Each has a share of its own, so one that is slow holds up no other; and one more for ranges that lack
-//! a copy, which wait for nothing that merely moves.
+//! Parts in flight delay clients, because the source reads them in one step and the joiner applies them at once. So a joiner gets just
+//! enough to stay busy, however many ranges it loads. Each joiner has its own window, so that a slow one blocks no other. It has a second
+//! window for under-replicated ranges, so that they never wait for ranges that only move.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::Limits;
 use keyval_types::{NodeId, RangeId};
 
-/// What the parts of a streaming count for, from its first to its last.
+/// The window that a transfer's parts count toward. It is fixed when the transfer starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Share {
-    /// Ranges that lack a copy, and get it at this node.
+    /// The under-replicated ranges that this node loads.
     Repairs(NodeId),
-    /// All others that it loads.
+    /// All other ranges that this node loads.
     Moves(NodeId),
 }
 
-/// Parts on their way, and those who wait for room.
+/// The parts in flight, and the ranges that wait for room.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
-    /// Only shares that have some.
+    /// The number of parts in flight for each window that has any.
     parts: BTreeMap<Share, u32>,
-    /// In the order in which they came, by the share in which they need room; only those for which somebody waits.
+    /// The waiting ranges in order of arrival, by the window in which they need room. No queue is empty.
     waiting: BTreeMap<Option<Share>, VecDeque<RangeId>>,
 }
 
 impl Window {
-    /// Whether a range may send a part now; it is called when it may, else. Without a share the store's bound alone holds for it.
+    /// Whether a range may send a part now. If not, the range is queued. Without a `share`, only the store's overall limit applies.
     pub(super) fn may_send(&mut self, share: Option<Share>, range: RangeId, limits: &Limits) -> bool {
         let may = self.has_room(share, limits);
         if !may {
@@ -40,12 +40,12 @@ impl Window {
         may
     }
 
-    /// A part leaves.
+    /// Counts a part as in flight.
     pub(super) fn take(&mut self, share: Share) {
         *self.parts.entry(share).or_default() += 1;
     }
 
-    /// So many have arrived, or never will.
+    /// Frees the room of parts that were confirmed or lost.
     pub(super) fn give_back(&mut self, share: Share, count: u32) {
         let left = self.parts.remove(&share).unwrap_or(0) - count;
         if left > 0 {
@@ -53,7 +53,7 @@ impl Window {
         }
     }
 
-    /// A range that has waited, if there is room for it: one that needs no share first, then one that lacks a copy.
+    /// The next waiting range that has room. Ranges exempt from the per-joiner windows go first, then under-replicated ones.
     pub fn call(&mut self, limits: &Limits) -> Option<RangeId> {
         let share = self.waiting.keys().copied().find(|share| self.has_room(*share, limits))?;
         let ranges = self.waiting.get_mut(&share)?;

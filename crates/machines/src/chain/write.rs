@@ -1,4 +1,4 @@
-//! Numbering, forwarding, and what is clean.
+//! The write path: assigns sequence numbers, forwards writes, acknowledges them, and advances the commit point (`clean`).
 
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -8,36 +8,36 @@ use keyval_types::{Sequence, Stamp};
 
 use crate::chain::{Archiving, Context, Limits, RangeReplica};
 
-/// Bytes of recent writes that stay where nobody will ask for any: with none, each write would need memory anew.
+/// The backlog size in bytes when no replica can ask for old writes. Without any backlog, each write would allocate.
 const FOR_NOBODY: usize = 2 << 10;
 
-/// Bytes of recent writes that stay however small the copy is: so few are sent sooner than a streaming is begun and ended.
+/// The smallest backlog in bytes, however small the range is. Resending this much is faster than starting and finishing a full copy.
 const FOR_ANY_COPY: usize = 16 << 10;
 
-/// One in so many recent writes goes when they are too many.
+/// A backlog that exceeds its limit is trimmed to the limit minus the limit divided by this.
 const AT_A_TIME: usize = 8;
 
 impl RangeReplica {
-    /// Whether this node can do anything for clients now.
+    /// Whether this replica may execute client commands now.
     pub(super) fn carries_out(&mut self, ctx: &Context) -> bool {
         self.answers(ctx) || self.works_ahead(ctx)
     }
 
-    /// Whether clients' writes have to wait, whatever they write. Expiry goes on while they are paused.
+    /// Whether all client writes have to wait. Expiry continues while writes are paused.
     #[inline]
     pub(super) fn writes_wait(&mut self, ctx: &Context) -> bool {
         ctx.around.paused.is_some() || !self.has_copies(ctx) || !self.numbers(ctx)
     }
 
-    /// Whether as many members serve as the mesh wants before it says yes to a write.
+    /// Whether enough replicas are serving for a write to be accepted.
     pub(super) fn has_copies(&self, ctx: &Context) -> bool {
         self.serving >= ctx.around.min_copies
     }
 
-    /// Whether this head numbers writes now.
+    /// Whether this head may assign a sequence number to a new write now.
     #[inline]
     pub(super) fn numbers(&mut self, ctx: &Context) -> bool {
-        // G20: parked, it numbers nothing until a later epoch, whatever the time.
+        // G20: a parked head accepts no writes until a later epoch, however long that takes.
         (self.parking.numbers() || planted::is(Bug::ParkedNumbers))
             && (self.answers(ctx) || self.works_ahead(ctx))
             && self.backlog.is_less_after(self.clean, ctx.around.limits.dirty_bytes)
@@ -55,7 +55,7 @@ impl RangeReplica {
     /// The stamp of this head's next write.
     #[inline]
     pub(super) fn next_stamp(&self) -> Stamp {
-        assert!(self.heads() && self.parking.numbers(), "{}: numbers no writes: {}", self.range, self.words());
+        assert!(self.heads() && self.parking.numbers(), "{}: may not accept writes: {}", self.range, self.words());
         Stamp { epoch: self.epoch, sequence: self.applied.sequence.next() }
     }
 
@@ -97,7 +97,7 @@ impl RangeReplica {
         if self.serves() {
             self.dirty.note(stamp.sequence, write);
         } else {
-            // A joiner learns what is clean when it has become Serving; until then all is dirty.
+            // A joiner learns the commit point only once it serves. Until then all keys count as dirty.
             self.dirty.clear();
             self.dirty.note_all(stamp.sequence);
         }
@@ -114,13 +114,13 @@ impl RangeReplica {
             && !self.is_held_back(ctx)
     }
 
-    /// A write was applied alone: nobody can ask for it, and it is not dirty for longer than this.
+    /// Finishes a write that has no other replica to reach. It needs no backlog entry, and is clean right after this.
     fn forget_alone(&mut self) {
         self.backlog.begin_after(self.applied);
         self.dirty.note_all(self.applied.sequence);
     }
 
-    /// Makes changes to the keyspace alone.
+    /// Applies a write's changes to the keyspace, and to nothing else.
     pub(super) fn change(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
         for change in write.changes() {
             match change {
@@ -130,7 +130,7 @@ impl RangeReplica {
         }
     }
 
-    /// To the successor that is in step: what it has not been sent yet.
+    /// Sends the successor the writes that it has not been sent yet, once its position is known.
     pub(super) fn forward(&mut self, ctx: &mut Context) {
         while let Some(successor) = self.successor.as_ref().filter(|successor| successor.in_step) {
             if successor.sent >= self.applied {
@@ -141,8 +141,8 @@ impl RangeReplica {
             let in_turns = in_turns.filter(|_| behind > ctx.around.limits.chunk_bytes);
             if let Some(gone) = in_turns {
                 let limits = &ctx.around.limits;
-                // Where clients write as fast as turns come, that would go on for ever: what is left after a whole copy goes at
-                // once, or a streaming begins, for which they wait now and then.
+                // A throttled catch-up never ends if clients write as fast as the budget allows. So after a full copy's worth of bytes, the
+                // rest is sent unthrottled. If too much is left, a full copy starts instead, which can slow clients down.
                 let most = self.copy_bytes().max(limits.dirty_bytes).min(limits.streaming_bytes);
                 if behind > most || gone > most && behind > limits.dirty_bytes {
                     self.restart_stream(ctx);
@@ -166,7 +166,7 @@ impl RangeReplica {
             let to = successor.node;
             successor.in_turns = in_turns.map(|gone| gone + run.bytes);
             if in_turns.is_some() {
-                // Little is missing only once it has all that is there now.
+                // The joiner is nearly caught up only once it has every write applied so far.
                 successor.bind_at = applied;
             }
             self.send(to, ChainMessage::Forward { previous, writes: run.writes }, ctx);
@@ -176,12 +176,12 @@ impl RangeReplica {
         }
     }
 
-    /// Raises clean, by these rules alone (G10). Becoming head makes nothing clean.
+    /// Advances the commit point, which nothing else does (G10). In particular, becoming the head makes no write clean.
     pub(super) fn advance(&mut self, ctx: &mut Context) {
         if !self.serves() || self.clean == self.applied.sequence || self.is_held_back(ctx) {
             return;
         }
-        // The last Serving member: all it has is clean when it says so, upstream or to a client.
+        // At the last serving replica, applied writes become clean once it may acknowledge them, to its predecessor or to a client.
         if !self.waits_for_successor() && !self.may_say_so(ctx) {
             return;
         }
@@ -192,13 +192,13 @@ impl RangeReplica {
         }
     }
 
-    /// Whether what is clean depends on the member behind: it serves, or (G15) is the joiner this one is bound to.
+    /// Whether the commit point depends on the successor: that replica is serving, or is a joiner behind the catch-up gate (G15).
     pub(super) fn waits_for_successor(&self) -> bool {
         let bound = self.gate.is_some() && !planted::is(Bug::GateUnbound);
         self.successor.as_ref().is_some_and(|successor| successor.serves || bound) && !planted::is(Bug::EarlyAck)
     }
 
-    /// What all from here to the end of the chain have, as far as they have said so in this epoch.
+    /// The last write that this replica and all after it are known to have, from their acknowledgements in this epoch.
     fn held_behind(&self, limits: &Limits) -> Sequence {
         let behind = match &self.successor {
             Some(successor) if self.waits_for_successor() => successor.acked,
@@ -207,7 +207,7 @@ impl RangeReplica {
         behind.min(self.stable(limits))
     }
 
-    /// Whether writes have to wait: for a joiner that does not take them in as fast as they come, or for the archive.
+    /// Whether writes must wait for a joiner or an archive that is not keeping up.
     fn holds_off(&self, ctx: &Context) -> bool {
         self.is_pressed(&ctx.around.limits) || ctx.around.keeping.is_full(&ctx.around.limits)
     }
@@ -219,12 +219,12 @@ impl RangeReplica {
         }
     }
 
-    /// Tells the predecessor what all from here on have, when that is news or was asked for.
+    /// Acknowledges to the predecessor what this replica and all after it have, if that has advanced or was requested.
     pub(super) fn acknowledge(&mut self, ctx: &mut Context) {
         let (sequence, pressed) = (self.held_behind(&ctx.around.limits), self.holds_off(ctx));
         let kept = self.kept(&ctx.around.limits).min(sequence);
         let Some(predecessor) = &mut self.predecessor else { return };
-        // G7: nobody acknowledges before stamps were compared in this epoch.
+        // G7: a replica acknowledges nothing until stamps have been compared in this epoch.
         let is_news = sequence > predecessor.acknowledged || kept > predecessor.kept;
         if !predecessor.in_step || pressed || !is_news && !predecessor.asks {
             return;
@@ -238,19 +238,19 @@ impl RangeReplica {
         self.send(to, ChainMessage::Ack { sequence, unkept }, ctx);
     }
 
-    /// From the successor: it and all behind it have this.
+    /// Handles an acknowledgement: the successor and all replicas after it have the writes up to `sequence`.
     pub(super) fn on_ack(&mut self, sequence: Sequence, unkept: u64, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
-        // Nobody behind has what this member has not: such a word is not heard.
+        // A successor cannot have a write that this replica lacks, so such an acknowledgement is ignored.
         if sequence > self.applied.sequence {
             return;
         }
-        // While it is being streamed it has nothing: this is of the copy that it drops when the first part comes.
+        // During a full copy, an acknowledgement refers to the old copy, which the joiner drops when the first part arrives.
         if successor.stream.is_some() && !planted::is(Bug::DroppedCopyCounts) {
             return;
         }
         if !successor.in_step {
-            // It acknowledges in this epoch, so it found that it has what it was asked about (G7), and nothing behind that.
+            // An acknowledgement in this epoch confirms that the successor's last write is exactly the probed stamp (G7).
             let Some(asked) = successor.asked.take() else { return };
             if !self.backlog.knows(asked) {
                 return self.ask_successor(ctx);
@@ -264,14 +264,14 @@ impl RangeReplica {
         successor.kept = successor.kept.max(Sequence(sequence.0.saturating_sub(unkept)));
     }
 
-    /// Lets go of what nobody can ask for any more.
+    /// Drops old writes from the backlog, as far as it exceeds its limits and no replica still needs them.
     pub(super) fn trim(&mut self, ctx: &mut Context) {
         self.forget_follower(ctx);
         let limits = &ctx.around.limits;
-        // Nobody asks a joiner for anything, and it does not know what is clean.
+        // No replica asks a joiner for writes, and a joiner does not know the commit point.
         let mut clean = if self.serves() { self.clean } else { self.applied.sequence };
-        // G26: what is clean may be known a lease late, and writes go on. All behind have more than that, so nobody will ask for it. Which keys
-        // it was about is forgotten as well: all are dirty then.
+        // G26: the commit point may be frozen for a lease while writes continue. Writes that all later replicas have are never requested,
+        // so they can be dropped. The record of their keys is dropped too, so all keys count as dirty.
         let (bytes, writes) = ctx.around.backlog_limits(self.range);
         let most = bytes.saturating_add(limits.dirty_bytes);
         if !self.heads() && self.is_held_back(ctx) && self.backlog.bytes() > most && self.held_behind(limits) > clean {
@@ -283,12 +283,12 @@ impl RangeReplica {
         if self.backlog.is_within(bytes, writes) {
             return;
         }
-        // Some more go than have to: the oldest lie far away, and each write would wait for one of them.
+        // Trim in batches: the oldest writes are not in the CPU cache, so trimming one per write would cost a cache miss each time.
         let (bytes, writes) = (bytes - bytes / AT_A_TIME, writes - writes / AT_A_TIME);
         let floor = self.streaming_floor().map_or(clean, |sent| sent.min(clean));
         let in_step = self.successor.as_ref().filter(|successor| successor.in_step);
         let floor = in_step.map_or(floor, |successor| floor.min(successor.sent.sequence));
-        // Who copies the range from outside would begin anew after each large value.
+        // The last write is kept for a backup, which would otherwise have to restart after each large value.
         let last = usize::from(self.followed_until.is_some());
         let untold = self.untold_after().filter(|after| *after < floor);
         self.backlog.trim(untold.unwrap_or(floor), bytes, writes, last);
@@ -298,16 +298,16 @@ impl RangeReplica {
         }
     }
 
-    /// Bytes of recent writes beyond which none is of use to anybody, if it is clean.
+    /// The backlog size beyond which clean writes are of no use to any replica.
     fn worth_keeping(&self, ctx: &Context) -> usize {
-        // A backup that has its cut cannot begin anew without losing it. A joiner may name the last write of its copy long after it was given
-        // that: another copy would end the same way.
+        // A backup that has fixed its snapshot point cannot restart without losing it. A joiner may report its copy's last write long
+        // after receiving it, and another full copy would end the same way.
         if self.followed_until.is_some() || self.successor.as_ref().is_some_and(|successor| !successor.serves) {
             return usize::MAX;
         }
-        // The one copy of a range goes on without its holder only where another can read its archive.
+        // A range with one replica can move on without this node only if another node can read its archive.
         let nobody_returns = self.sole && ctx.around.factor == 1 && !ctx.around.limits.shared;
-        // Who has missed more than the copy is, is sooner given that.
+        // A replica that has missed more than the size of the range is faster to catch up with a full copy.
         if nobody_returns { FOR_NOBODY } else { self.copy_bytes().max(FOR_ANY_COPY) }
     }
 }

@@ -1,7 +1,7 @@
-//! Keys that will be asked for next are approached together: all that lies on the way to them is near when it is needed.
+//! Prefetches the keys of upcoming commands in groups, so that their lookups hit the CPU cache.
 //!
-//! The way to a key is a handful of reads. Each depends on the one before, and most of them wait for memory. But the reads for one key do not depend
-//! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
+//! A key lookup is a handful of dependent memory reads, most of which miss the cache. The reads for different keys are independent, and a
+//! processor overlaps misses that are issued close together. So each stage of the lookup runs for all keys before the next stage starts
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
 use crate::chain::{Archiving, RangeReplica, Touch};
@@ -12,10 +12,10 @@ use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
 use keyval_types::{Database, RangeId};
 
-/// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
+/// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
 pub const GROUP: usize = 16;
 
-/// The way to a key: which range, and where to look for it there first. The default leads nowhere.
+/// The location of a key: its range, and a hint for the lookup there. The default matches no range.
 #[derive(Clone, Copy, Debug)]
 pub struct Way {
     pub(super) range: RangeId,
@@ -53,7 +53,7 @@ impl Store {
         Some(Way { range, hint: Hint::of(key), touch })
     }
 
-    /// These will be gone next, [`GROUP`] at most: brings near what lies on them, and notes in each where its key was found.
+    /// Prefetches up to [`GROUP`] keys, and updates each hint with where its key was found.
     pub fn approach(&self, ways: &mut [Way]) {
         let keys = &mut [None; GROUP][..ways.len()];
         for (key, way) in keys.iter_mut().zip(&*ways) {
@@ -69,7 +69,7 @@ impl Store {
         }
     }
 
-    /// A batch goes on with these: the same for the first key of each, as far as they go together. One alone has nobody to wait with.
+    /// Prefetches the first key of each of the next requests of a batch. A single request has nothing to overlap with.
     pub(super) fn approach_requests(&self, requests: &[Request]) {
         if requests.len() < 2 {
             return;
@@ -81,7 +81,7 @@ impl Store {
         self.approach(ways);
     }
 
-    /// Members of chains say these next: the same for what that takes, as far as they go together.
+    /// Prefetches the replicas and keys that the next [`GROUP`] replication frames will touch.
     pub fn approach_frames(&self, frames: &[ChainFrame]) {
         let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
@@ -96,7 +96,7 @@ impl Store {
     }
 }
 
-/// The first key that is written by what a member says.
+/// The first key that a replication message writes.
 fn first_key(message: &ChainMessage) -> Option<&[u8]> {
     let ChainMessage::Forward { previous, writes } = message else { return None };
     let (_, first) = writes.behind(*previous).next()?;

@@ -44,7 +44,7 @@ impl Store {
         }
     }
 
-    /// Tells the other workers how much memory the pinned ranges of this one take, if that has changed noticeably.
+    /// Reports the memory of this worker's pinned ranges to the other workers, if it has changed noticeably.
     pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
         if self.config.workers > 1 {
             effects.extend(self.around.memory.pinned.news(self.around.limits.memory).map(Effect::PinnedBytes));

@@ -94,7 +94,7 @@ impl Store {
         }
     }
 
-    /// Executes a write. The outcome of a numbered write comes as an effect with this ticket and place.
+    /// Executes a write. The outcome of a write that must replicate comes as an effect with this ticket and place.
     #[deprecated(note = "use `keyval_machines::direct`")]
     pub fn write_at_once(&mut self, now: Now, way: Way, brief: &Brief<'_>, (ticket, place): (u64, u32)) -> Written {
         match brief.ask.writes().then(|| self.execute_brief(now, way, brief, false, (ticket, place))) {

@@ -1,5 +1,5 @@
-//! Copies of earlier lives: what a node's archive had when its process began, and what a shared one has of ranges that nobody holds any
-//! more. They are unread until a chain wants them, and forgotten if none does.
+//! Recovery from archives: loads this node's own copies at startup, and other nodes' copies from a shared archive when a range has lost all
+//! its replicas. A loaded copy serves nothing until a chain lists it, and is dropped if none does.
 
 use std::collections::BTreeSet;
 
@@ -10,33 +10,33 @@ use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Archived;
 use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
 
-/// For so many `replication.repair_after`s after a start copies of the life before are kept: what was given to others meanwhile
-/// may soon come back.
+/// Loaded copies are retained for this many times `replication.repair_after`, because ranges that were reassigned during the restart may
+/// soon come back.
 const RECALLED: u32 = 4;
 
-/// What a shared archive is asked for.
+/// A request for a range's newest copy in a shared archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lookup {
-    /// Of which range.
+    /// The range to look up.
     pub range: RangeId,
-    /// In which epoch it stands.
+    /// The range's current epoch.
     pub epoch: Epoch,
-    /// The last write of the copy that is here already: an older one is of no use.
+    /// The last write of the local copy, if any. Only a newer copy is of use.
     pub after: Option<Stamp>,
 }
 
-/// A range that ended in this epoch, as far as a shared archive was asked for it.
+/// The state of a lookup in the shared archive, for a range that lost all its replicas in `epoch`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Salvage {
     epoch: Epoch,
     is_over: bool,
 }
 
-/// Copies that the archive had when this life began, and that are still to be read.
+/// The ranges that the archive had at startup, and that are not loaded yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unread {
     ranges: BTreeSet<RangeId>,
-    /// Whether the archive was asked for them.
+    /// Whether the load has been requested.
     is_asked: bool,
 }
 
@@ -45,21 +45,21 @@ impl Unread {
         self.ranges.contains(&range)
     }
 
-    /// The archive is asked at once.
+    /// Due immediately while the load has not been requested.
     pub fn deadline(&self) -> Option<Instant> {
         (!self.is_asked && !self.ranges.is_empty()).then_some(Instant(0))
     }
 }
 
 impl Store {
-    /// The archive has copies of these, which are read while this node takes part in the mesh already. Whatever the mesh has agreed on
-    /// such a range is heard here when its copy has been read: until then this node is as one that has not heard of it.
+    /// Declares the ranges that the archive has. They are loaded while the node already takes part in the mesh. The store adopts the chain
+    /// of such a range only once it is loaded, and until then acts like a node with an outdated dictionary.
     pub fn expect(&mut self, ranges: impl Iterator<Item = RangeId>) {
         let ranges: Vec<RangeId> = ranges.filter(|range| self.owns(*range)).collect();
         self.unread.ranges.extend(ranges);
     }
 
-    /// All nodes read in the order of the ranges, so that all who had one have read it at about the same time.
+    /// Requests the load. All nodes load in range order, so the replicas of a range become ready at about the same time.
     pub(super) fn read_archive(&mut self, effects: &mut Vec<Effect>) {
         if self.unread.deadline().is_some() {
             self.unread.is_asked = true;
@@ -67,7 +67,7 @@ impl Store {
         }
     }
 
-    /// What the archive has of a range was read, and the range is adopted as it stands now.
+    /// Installs a range that was loaded from the archive, and adopts its current chain.
     pub(super) fn on_recalled(
         &mut self,
         now: Now,
@@ -80,7 +80,7 @@ impl Store {
         }
         match copy.filter(|(archived, _)| archived.whole) {
             Some((archived, keyspace)) => self.recall(range, archived, keyspace),
-            // The next life is not to find it either.
+            // The copy is unusable. Delete it, so that the next restart does not find it either.
             None => self.around.keeping.forget(range, now.instant, &self.limits),
         }
         let Some(adoption) = self.adoption.clone() else { return };
@@ -89,7 +89,7 @@ impl Store {
         self.adopt_chain(now, range, chain, &adoption.promises, effects);
     }
 
-    /// Takes what the archive had of a range when this life began, before its chain is adopted. Nobody reads it until that wants it.
+    /// Installs a copy from the archive, before the range's chain is adopted. It serves nothing until the chain lists it.
     pub fn recall(&mut self, range: RangeId, archived: Archived, keyspace: Keyspace) {
         if !archived.whole || !self.owns(range) {
             return;
@@ -102,13 +102,13 @@ impl Store {
         self.replicas[place] = Some(Box::new(replica));
     }
 
-    /// What is told of now may be wanted in a while.
+    /// Extends the time for which loaded copies are retained.
     pub(super) fn expect_recall(&mut self, now: Now, dictionary: &Dictionary) {
         let until = now.instant + dictionary.settings.repair_after * RECALLED;
         self.around.recall_until = self.around.recall_until.max(Some(until));
     }
 
-    /// Copies of an earlier life that no chain has wanted by now are of no use any more.
+    /// Drops the loaded copies that no chain needs, once their retention time has passed.
     pub(super) fn forget_recalled(&mut self, now: Now, effects: &mut Vec<Effect>) {
         if self.around.recall_until.is_none_or(|until| now.instant < until) {
             return;
@@ -122,9 +122,9 @@ impl Store {
         }
     }
 
-    /// Which write each copy ends with, for a commander that looks for the newest. Of an epoch that is not known here yet nothing
-    /// is said: the copy may be one that the chain has given up. Nor before a shared archive was asked: whatever this node has kept, another
-    /// may have kept more, nor before this node's own was read.
+    /// Reports the last write of each copy to a commander that is looking for the newest one. A range is left out if its epoch differs
+    /// here, because the chain may have discarded the copy. It is also left out until this node's archive is loaded, and until the shared
+    /// archive has been searched, where another node may have stored a newer copy.
     pub(super) fn on_recollect(&mut self, now: Now, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let Some(adoption) = self.adoption.clone() else {
             return effects.push(Effect::Recollected { id, copies: Vec::new() });
@@ -153,7 +153,7 @@ impl Store {
         effects.push(Effect::Recollected { id, copies });
     }
 
-    /// What a shared archive has of a range that nobody serves: it is a copy of an earlier life here, as if it had been this node's.
+    /// Installs a copy found in the shared archive, as if it came from this node's own archive.
     pub(super) fn on_salvaged(
         &mut self,
         now: Now,
@@ -161,28 +161,28 @@ impl Store {
         copy: Option<(Archived, Keyspace)>,
         effects: &mut Vec<Effect>,
     ) {
-        // One that was asked for in an earlier epoch knows nothing of what was written since.
+        // A lookup from an earlier epoch may miss the writes since then.
         let asked = self.salvages.get_mut(&range).filter(|salvage| salvage.epoch == epoch);
         let Some(salvage) = asked else { return };
         salvage.is_over = true;
         let (Some((archived, keyspace)), Some(adoption)) = (copy, self.adoption.clone()) else { return };
         let dictionary = &adoption.published.dictionary;
-        // The range has gone on meanwhile, which this node may not know yet, and whoever serves it has more; or what this has was agreed to be
-        // lost.
+        // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer data.
+        // Also ignore it if its writes were declared lost.
         let Some(chain) = chain_of(&adoption, range) else { return };
         if chain.epoch != epoch || archived.epoch > epoch || chain.has_lost(archived.applied) {
             return;
         }
         self.expect_recall(now, dictionary);
         if self.replica(range).is_some() {
-            // It was to get its copy from those who are gone.
+            // This node was a joiner, and its source has failed.
             return self.with(now, range, effects, |replica, ctx| replica.salvage(archived, keyspace, ctx));
         }
         self.recall(range, archived, keyspace);
-        // The archive is not asked twice in one epoch.
+        // Retain the copy, because the shared archive is searched only once per epoch.
         self.replica_mut(range).into_iter().for_each(|replica| replica.keep_in(epoch));
         self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
-        // The archive has it as another node's.
+        // The archive has the copy under another node's name, so store it as this node's too.
         self.with(now, range, effects, RangeReplica::keep_anew);
     }
 }

@@ -1,9 +1,9 @@
-//! Making room: which ranges of a store give way, when, and how much in one step.
+//! Eviction: which ranges of a store evict keys, when, and how many in one step.
 //!
-//! Ranges are drawn by how much they hold, keys within one by chance, and of some keys the one goes whose turn it is
-//! (`chain::memory`): so each key of the store is as likely to be looked at as any other. Where ranges have few keys, those of several are
-//! compared; and what is chosen must not come later than a few keys of other ranges, for those of one `{tag}` may all be young.
-//! What there is to draw from is looked up once a beat or when it is used up, and only while something has to give way.
+//! A range is drawn with a probability proportional to its size, and keys are sampled at random within it, so every key of the store is
+//! equally likely to be sampled. The policy picks the victim from the sample (`chain::memory`). If ranges have few keys, a sample spans
+//! several. Victims are also compared with a few keys of other ranges, because the keys of one `{tag}` may all be recent. The ranges' weights
+//! are recomputed once per heartbeat or when they are exhausted, and only while there is something to evict.
 
 use std::time::Duration;
 
@@ -15,45 +15,46 @@ use crate::chain::{Around, Context, Turn};
 use crate::store::Effect;
 use keyval_types::{Instant, Now};
 
-/// Keys that give way in one step.
+/// The most keys evicted in one step.
 const A_STEP: usize = 512;
-/// Between two steps, where one was not enough.
+/// The pause before the next step, if one was not enough.
 const BETWEEN: Duration = Duration::from_millis(1);
-/// Of what is held beyond a bound a part goes with each beat: others do theirs at the same time, and it takes a beat or two until
-/// that is heard.
+/// Each heartbeat evicts the excess over a memory limit divided by this. Other heads evict at the same time, and it takes a heartbeat or
+/// two until the reports reflect that.
 const PART: usize = 4;
-/// One key goes of so many that are looked at: then it is about the same one as if all were.
+/// One key is evicted for this many sampled, which approximates the exact policy closely.
 const SAMPLE: usize = 16;
-/// Keys of one range that go at a time.
+/// The most keys evicted from one range in one write.
 const AT_ONCE: usize = 8;
-/// So many ranges at most are drawn to have a sample.
+/// The most ranges drawn to fill one sample.
 const DRAWS: usize = 2 * SAMPLE;
-/// So many other ranges are asked whether they have a key that should go sooner.
+/// The number of other ranges that are checked for a better victim.
 const RIVALS: usize = 2;
-/// So many keys of each of them are looked at.
+/// The number of keys sampled from each of those ranges.
 const RIVAL_SAMPLE: usize = 4;
 
-/// Keys of one range that are to go, in their order, and where that range stands.
+/// The keys to evict from one range, in eviction order, and the index of that range.
 type Chosen = (Vec<(Turn, Bytes)>, usize);
 
-/// What is known of the ranges that can give way.
+/// Draws the ranges to evict from, weighted by their evictable bytes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Relief {
-    /// Where each stands, with what it and those before it can give.
+    /// For each range that can evict: the cumulative evictable bytes up to and including it, and its index.
     from: Vec<(usize, usize)>,
-    /// When that was looked up for the first time in this beat.
+    /// When the weights were first computed in the current heartbeat interval.
     surveyed: Option<Instant>,
-    /// Keys have given way since the last look.
+    /// Keys were evicted since the weights were computed.
     has_given: bool,
-    /// More was held then than may be, whoever writes.
+    /// A node was over its limit at that time, so eviction must continue even without new writes.
     excess: bool,
+    /// When to evict again.
     due: Option<Instant>,
-    /// How often chance was asked: it comes from that alone, the same in every run.
+    /// The number of random draws so far. It is the generator's only state, so runs are reproducible.
     draws: u64,
 }
 
 impl Relief {
-    /// When more has to give way.
+    /// When to evict again.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
     }
@@ -63,14 +64,14 @@ impl Relief {
         XxHash3_64::oneshot_with_seed(self.draws, &[])
     }
 
-    /// The place of a range, drawn by what it can give.
+    /// Draws the index of a range, weighted by its evictable bytes.
     fn draw_range(&mut self) -> Option<usize> {
         let (all, _) = *self.from.last()?;
         let at = (self.draw() % all as u64) as usize;
         self.range_at(at)
     }
 
-    /// The same of all but this one.
+    /// Draws the index of any range but `than`, with the same weights.
     fn draw_other(&mut self, than: usize) -> Option<usize> {
         let (all, _) = *self.from.last()?;
         let own = self.from.partition_point(|(_, place)| *place < than);
@@ -86,7 +87,7 @@ impl Relief {
 }
 
 impl Store {
-    /// Tells others how full this store is by now, if that is news. What was held and has just been carried out is made room for soon.
+    /// Reports this store's memory use if it has changed. Also schedules eviction for held writes that ran late in this step.
     pub(super) fn tell_filled(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let Around { memory, limits, .. } = &mut self.around;
         effects.extend(memory.news(limits).map(Effect::Filled));
@@ -95,7 +96,7 @@ impl Store {
         }
     }
 
-    /// Has keys give way where room is lacking.
+    /// Evicts keys if this store or another replica is out of memory.
     pub(super) fn relieve(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.relief.due = None;
         if self.around.memory.has_room(&self.around.limits) {
@@ -107,7 +108,7 @@ impl Store {
             return;
         }
         let beat = self.around.timing.beat();
-        // Who became full since then may hold other ranges.
+        // The weights age, because a node that has become full since may hold other ranges.
         let is_old = self.relief.surveyed.is_none_or(|at| now.instant >= at + beat);
         let is_nothing = self.relief.from.is_empty() && self.around.memory.has_to_pay();
         if is_old {
@@ -119,7 +120,7 @@ impl Store {
         let mut left = A_STEP;
         while self.around.memory.has_to_pay() && !self.around.memory.has_room(&self.around.limits) && left > 0 {
             match self.evict_some(now, left, effects) {
-                // What was found is used up, and others were written meanwhile.
+                // The known ranges are exhausted, but others may have been written to since.
                 0 if self.relief.has_given => self.survey(false),
                 0 => break,
                 count => left -= count,
@@ -130,8 +131,8 @@ impl Store {
         self.relief.due = goes_on.then_some(next);
     }
 
-    /// Looks up what can give way, and what has to, whoever writes. That becomes debt only at the first look of a beat: until the next, others
-    /// are as full as they said, whatever has gone since.
+    /// Computes each range's evictable bytes, and the excess over the limits. The excess becomes debt only once per heartbeat, because other
+    /// nodes' reports do not reflect evictions until their next one.
     fn survey(&mut self, is_first: bool) {
         self.relief.has_given = false;
         self.relief.from.clear();
@@ -150,21 +151,21 @@ impl Store {
             (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(PART)), 0);
         }
         if self.relief.from.is_empty() {
-            // Where any key may go and none is left, nothing that this store has added takes room any more.
+            // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
             if !limits.eviction.spares_lasting() {
                 memory.debt = 0;
             }
             memory.unpayable = memory.debt;
         }
-        // For a little nobody is refused: a head that takes no keys with an end would never have any to give.
+        // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
         memory.stuck = self.relief.from.is_empty() && memory.debt > 0 && !memory.owes_little();
     }
 
-    /// Has some keys give way, so many at most. Says how many.
+    /// Evicts up to `most` keys. Returns how many.
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
         let Some(chosen) = self.choose(now, most, effects) else { return 0 };
         let (keys, place) = (0..RIVALS).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
-        let replica = self.replicas[place].as_deref_mut().expect("it was just looked at");
+        let replica = self.replicas[place].as_deref_mut().expect("the range was just sampled");
         let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
         replica.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
         self.touched.push(replica.range());
@@ -172,7 +173,7 @@ impl Store {
         count
     }
 
-    /// Draws ranges until a sample's worth of keys was looked at. The one goes whose turn it is, or one of each such sample where its range had several.
+    /// Draws ranges until a full sample has been seen. Picks its best victim, or one victim per full sample if a range supplied several.
     fn choose(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> Option<Chosen> {
         let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
         let (mut best, mut seen): (Option<Chosen>, _) = (None, 0);
@@ -194,7 +195,7 @@ impl Store {
         best
     }
 
-    /// Looks at a few keys of another range. Those chosen stay whose turn comes after one of these; if all stay, that one goes.
+    /// Samples a few keys of another range, and spares the victims that rank after the best of those. If all are spared, evicts that key.
     fn challenge(&mut self, (mut keys, place): Chosen, now: Now, effects: &mut Vec<Effect>) -> Chosen {
         let Some(other) = self.relief.draw_other(place) else { return (keys, place) };
         let Some(replica) = self.replicas[other].as_deref_mut() else { return (keys, place) };

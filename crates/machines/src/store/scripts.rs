@@ -1,7 +1,7 @@
-//! Hands long scripts to the store's owner, and defers the inputs that need a keyspace while a script has it (`chain::script`).
+//! Hands long scripts to the store's actor, and defers the inputs that need a keyspace while a script has it (`chain::script`).
 //!
 //! A deferred input is like one that waits in the mailbox. The later inputs from the control plane wait behind it, so that no lease
-//! is seen before the chain that it was given for.
+//! is seen before the chain that it was granted for.
 
 use keyval_engine::commands::scripting::Clock;
 use keyval_types::{Now, RangeId};

@@ -5,7 +5,7 @@ use keyval_engine::commands::tally::Tally;
 use crate::store::Store;
 
 impl Store {
-    /// The hits, misses and samples since the owner last collected them.
+    /// The hits, misses and samples since the store's actor last collected them.
     #[inline]
     pub fn tally(&mut self) -> &mut Tally {
         &mut self.around.change_log().tally

@@ -1,4 +1,4 @@
-//! What a store machine can be told, and what it can ask for.
+//! The configuration, inputs and effects of the store machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,119 +18,118 @@ use keyval_messages::heartbeat::Full;
 use keyval_messages::pubsub::Announcement;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
 
-/// What became of commands that follow each other in a batch. Writes that waited for their chain come one by one, and take no memory of their own.
+/// The outcomes of consecutive commands of a batch. Replicated writes finish one by one, so a single outcome needs no allocation.
 pub type Outcomes = SmallVec<[Outcome; 1]>;
 
-/// Who this store is.
+/// The identity and fixed settings of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
     /// This node.
     pub me: NodeId,
-    /// Its life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Which worker, counted from 0.
+    /// The index of this store's worker, from 0.
     pub worker: usize,
-    /// How many there are. This store owns the ranges that are `worker` modulo `workers`.
+    /// The number of workers. This store owns the ranges that are `worker` modulo `workers`.
     pub workers: usize,
     /// How long a command is held before it is refused as not applied (`client.park`).
     pub park: Duration,
 }
 
-/// What a store machine can be told.
+/// An input of the store machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The store's deadline has passed.
     Timer,
-    /// This is agreed now (from the heartbeat machine).
+    /// A newly committed dictionary, from the heartbeat machine.
     Adopt(Arc<Adoption>),
-    /// These leases are held now (from the heartbeat machine).
+    /// The leases that this node now holds, from the heartbeat machine.
     Leases(Arc<Leases>),
-    /// Carry these out, in order, for ranges of this store (others are refused). Answered by one or more `Effect::Outcomes`.
+    /// Commands to execute in order. Those for other stores' ranges are refused. One or more `Effect::Outcomes` follow.
     Batch {
-        /// Names the batch; chosen by the asker.
+        /// Identifies the batch. The sender chooses it.
         ticket: u64,
-        /// The node by whose door they came: with a session's name it is one session of the mesh.
+        /// The node whose router sent the batch. Together with a request's session id, it identifies a session in the mesh.
         from: NodeId,
         /// The commands.
         requests: Vec<Request>,
     },
-    /// Another member of a chain says something.
+    /// A replication message from another replica.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// In which life.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// What.
+        /// The message, with its range and epoch.
         frame: ChainFrame,
     },
-    /// The link to a peer, its data or its bulk lane, was had again, or is new: say Hello where it is a neighbour.
+    /// The data or bulk connection to a peer was established. The ranges in which that peer is a neighbour resynchronise.
     LinkUp(NodeId),
-    /// The link to a peer, its data or its bulk lane, broke: what was sent and not acknowledged may be lost.
+    /// The data or bulk connection to a peer broke. Unacknowledged messages may be lost.
     LinkDown(NodeId),
-    /// Hand this range over (G20).
+    /// Asks the head to stop accepting writes, so that the range can be handed over (G20).
     Park {
-        /// Which range.
+        /// The range to hand over.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch for which the request is valid.
         epoch: Epoch,
     },
-    /// These nodes hold as much as they may, and how full each is, in thousandths (from the heartbeat machine).
+    /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat machine.
     Full(Arc<Full>),
-    /// Do you serve these? (G19)
+    /// Asks this store to confirm that it serves these ranges (G19).
     Vouch {
-        /// Names the asking.
+        /// Identifies the request.
         id: u64,
-        /// Range and epoch.
+        /// The ranges, each with the epoch in which it must be served.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// All records handed over up to this number are stable.
+    /// All batches of archive records up to this number are durable.
     Archived(u64),
-    /// Hand over what the archive has to know, whatever the time, and answer nothing any more that it has not: this process is about to
-    /// end.
+    /// The process is about to exit: flush all changes to the archive now, and from here on acknowledge only durable writes.
     KeepNow,
-    /// What the archive had of this range is damaged: tell it all.
+    /// The archived copy of this range is damaged, and must be written again in full.
     KeepAnew(RangeId),
-    /// Nobody who served these ranges is left: up to which write have you a copy of them?
+    /// Asks for the last write of this node's copies of ranges that have lost all their serving replicas.
     Recollect {
-        /// Names the asking.
+        /// Identifies the request.
         id: u64,
-        /// Range and epoch.
+        /// The ranges, each with its current epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// What the archive had of a range when this life began; none if it cannot be used.
+    /// A range was loaded from this node's archive after startup.
     Recalled {
-        /// Which range.
+        /// The range that was loaded.
         range: RangeId,
-        /// As it was kept.
+        /// The archived state and data. None if the copy is unusable.
         copy: Option<Box<(Archived, Keyspace)>>,
     },
-    /// What the archive that all nodes share has of a range that nobody serves any more; none if it has nothing newer.
+    /// The result of searching the shared archive for a range that has lost all its serving replicas.
     Salvaged {
-        /// Which range.
+        /// The range that was looked up.
         range: RangeId,
-        /// The epoch in which it was asked for.
+        /// The epoch in which the lookup was requested.
         epoch: Epoch,
-        /// As one of those who held it had it.
+        /// The archived state and data of a former replica. None if the archive has nothing newer than the local copy.
         copy: Option<Box<(Archived, Keyspace)>>,
     },
-    /// Somebody compares copies, and asks the head of a range.
+    /// Asks the head to start comparing an interval of the range across its replicas.
     Count {
-        /// Who.
+        /// The node that compares the results.
         asker: NodeId,
-        /// Its name for the asking.
+        /// Identifies the request.
         id: u64,
-        /// Which range.
+        /// The range to compare.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch for which the request is valid.
         epoch: Epoch,
-        /// From which place on.
+        /// The position in the keyspace at which the interval starts.
         from: u64,
     },
     /// These nodes are busy with large values.
     LargeTransfers(Arc<LargeTransfers>),
     /// The [`Effect::PinnedBytes`] of another worker of this node.
     PinnedBytes {
-        /// Which worker.
+        /// The index of that worker.
         worker: usize,
         /// The bytes of its pinned ranges.
         bytes: usize,
@@ -141,81 +140,81 @@ pub enum Input {
     FlushArchive,
 }
 
-/// What a store machine can ask for.
+/// An effect that the store machine asks its actor to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// What became of commands of a batch. Every command of a batch is answered once.
+    /// The outcomes of some commands of a batch. Every command gets exactly one outcome.
     Outcomes {
-        /// Which batch.
+        /// Identifies the batch.
         ticket: u64,
-        /// Place in the batch of the first outcome here.
+        /// The index in the batch of the first outcome here.
         from: u32,
-        /// One a command, neighbours in the batch.
+        /// The outcomes of consecutive commands.
         outcomes: Outcomes,
     },
-    /// Say this to another member of a chain; in order on a link, lost only with it.
+    /// Sends a message to another replica. Messages on one link stay in order, and are lost only if the link breaks.
     Send {
-        /// To whom.
+        /// The receiver.
         to: NodeId,
-        /// What.
+        /// The message, with its range and epoch.
         frame: ChainFrame,
     },
-    /// A joiner has all, and this source is bound to it (G15; to ownership here, and to the commander).
+    /// A joiner has caught up, and this source now waits for its acknowledgements (G15). For the ownership machine and the commander.
     CaughtUp {
-        /// Which range.
+        /// The range that the joiner loads.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch for which the report is valid.
         epoch: Epoch,
-        /// Who.
+        /// The node that has caught up.
         joiner: NodeId,
-        /// In which life.
+        /// The joiner's incarnation.
         incarnation: Incarnation,
-        /// What the range takes here.
+        /// The size of the range on this node.
         bytes: u64,
     },
-    /// This store is so full, in thousandths of what it may hold (to the heartbeat machine).
+    /// This store's memory use in thousandths of its limit, for the heartbeat machine.
     Filled(u16),
-    /// A range is parked and clean (G20; to ownership).
+    /// The head has stopped accepting writes and all are replicated, so the range can be handed over (G20). For the ownership machine.
     Parked {
-        /// Which range.
+        /// The range that can be handed over.
         range: RangeId,
-        /// In which epoch.
+        /// The epoch for which the report is valid.
         epoch: Epoch,
     },
-    /// The answer to `Vouch`.
+    /// The response to `Vouch`.
     Vouched {
-        /// Which asking.
+        /// The id of the request.
         id: u64,
-        /// For these.
+        /// The requested ranges that this store serves.
         ranges: Vec<RangeId>,
     },
-    /// The answer to `Recollect`, for the ranges whose epoch is known here: the last write of a whole copy, if there is one.
+    /// The response to `Recollect`, for the ranges whose epoch matches here.
     Recollected {
-        /// Which asking.
+        /// The id of the request.
         id: u64,
-        /// For these.
+        /// Each range with the last write of its copy, or None if there is no complete copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
     },
-    /// Keep these in the archive, and say `Archived` when they are stable.
+    /// Writes records to the archive. The actor responds with `Archived` once they are durable.
     Archive {
-        /// Counts from 1.
+        /// The number of the batch, counted from 1.
         number: u64,
         /// What changed, range by range.
         records: Vec<Record>,
-        /// Clients are answered only then.
+        /// Whether replies to clients are waiting for this batch.
         is_awaited: bool,
     },
-    /// Read these from the archive, in this order, and say `Recalled` of each.
+    /// Loads these ranges from the archive, in this order. The actor responds with `Recalled` for each.
     Recall(Vec<RangeId>),
-    /// Look for these in the archive that all nodes share, and say `Salvaged` of each.
+    /// Searches the shared archive for these ranges. The actor responds with `Salvaged` for each.
     Salvage(Vec<Lookup>),
-    /// What this member holds of an interval, for who compares copies (to ownership here, and to the asker).
+    /// This replica's digest of an interval, for the ownership machine of the node that compares replicas.
     Counted {
-        /// Who asked.
+        /// The node that requested the comparison.
         asker: NodeId,
-        /// Its name for the asking.
+        /// The id of the request.
         id: u64,
-        /// What.
+        /// The digest, with the stamp at which it was taken.
         counted: Counted,
     },
     /// This store's pinned ranges take this many bytes (to the other stores of this node).

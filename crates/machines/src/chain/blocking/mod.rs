@@ -1,4 +1,4 @@
-//! The head's part of blocking commands.
+//! The head's part in blocking commands such as `BLPOP`. A blocked client is called a *waiter*.
 //!
 //! A client waits in its session. The head only keeps the order of the waiters and wakes them (`waiters`), so it never pops for a client
 //! that has gone. A woken session makes another attempt, which is an ordinary write with a receipt (`receipts`).
@@ -194,7 +194,7 @@ impl RangeReplica {
         self.answer_listeners(listener, BlockingReply::Woken, ctx);
     }
 
-    /// Wakes the waiters whose turn has come, and renews or drops those whose time is over.
+    /// Wakes the waiters that are first in line for a ready key, and renews or drops those that have timed out.
     pub(super) fn wake_waiters(&mut self, ctx: &mut Context) {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);

@@ -65,7 +65,7 @@ impl RangeReplica {
         Receipt::decode(self.keyspace.receipt(&name(caller))?)
     }
 
-    /// Whether an attempt arrives after its session has asked for the result, or has gone on.
+    /// Whether an attempt is stale: its session has already asked for the result, or has made a later attempt.
     pub(super) fn is_fenced(&self, caller: Caller, attempt: u64) -> bool {
         self.receipt_of(caller).is_some_and(|receipt| receipt.attempt >= attempt)
     }

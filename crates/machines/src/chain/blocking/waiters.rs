@@ -1,7 +1,7 @@
 //! The waiters of one range, in lines by key and condition.
 //!
 //! Only the first waiter of a line is woken, unless the condition is not exclusive. It stays first until its attempt succeeds, it leaves,
-//! or its time is over. Every waiter has a deadline that its session must keep extending, so one that vanishes holds up nobody for long.
+//! or it times out. Every waiter has a deadline that its session must keep extending, so a client that vanishes blocks the line only briefly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::chain::{Context, ReplyTo};
 /// How long a waiter keeps its place between the reply to one request and the arrival of the next.
 pub(in crate::chain) const GRACE: Duration = Duration::from_secs(1);
 
-/// About what a waiter takes, and each of its keys besides the name.
+/// The approximate memory of a waiter, and of each of its keys besides the name.
 const WAITER_BYTES: usize = 200;
 const KEY_BYTES: usize = 200;
 
@@ -71,7 +71,7 @@ impl Waiters {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// Notes the keys with waiters that a write changes. A change of an element comes with one of its key.
+    /// Notes the keys with waiters that a write changes. Elements are skipped, because their collection's key changes too.
     #[inline(never)]
     pub fn note_write(&mut self, write: WriteRef<'_>) {
         for change in write.changes().filter(|change| !ChangeRef::is_element(*change)) {
@@ -193,7 +193,7 @@ impl Waiters {
         listeners
     }
 
-    /// Wakes the waiters whose turn has come. Returns their `AWAIT` requests.
+    /// Wakes the waiters that are first in line for a ready key. Returns their `AWAIT` requests.
     pub(super) fn wake(&mut self, keyspace: &Keyspace, now: Now) -> Vec<ReplyTo> {
         let (mut listeners, mut behind) = (Vec::new(), BTreeSet::new());
         for key in std::mem::take(&mut self.changed) {
@@ -201,7 +201,7 @@ impl Waiters {
                 if behind.contains(&arrival)
                     || self.is_behind(arrival, &self.waiters[&arrival].conditions, keyspace, now.wall_ms)
                 {
-                    // Its turn may come through a change of another key.
+                    // A change of another key may put this waiter first, so its key is checked again next time.
                     behind.insert(arrival);
                     self.changed.insert(key.clone());
                     continue;

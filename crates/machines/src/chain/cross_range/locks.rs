@@ -1,4 +1,4 @@
-//! The locks of one range, and who has to wait for whom.
+//! The transaction locks of one range, and the rules for resolving conflicts.
 //!
 //! Conflicts are settled by *wound-wait* (Rosenkrantz, Stearns and Lewis, 1978). A request waits for intents and for older attempts, and
 //! takes the locks of younger ones away. A request that waits also reserves its keys against younger attempts.
@@ -26,7 +26,7 @@ use super::overdue::Audit;
 use super::waiting::Waiters;
 use crate::chain::{Context, Invocation, Operation, RangeReplica};
 
-/// Locks that nobody wants are dropped this many failure timeouts after the end of their lease.
+/// Uncontended locks are dropped this many failure timeouts after the end of their lease.
 const KEPT_TIMEOUTS: u32 = 3;
 
 /// What the ranges of a store share for transactions.
@@ -43,14 +43,17 @@ pub(crate) struct Counters {
 /// The state of a head whose range takes part in transactions.
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain) struct Locks {
+    /// The attempts that hold locks.
     pub(super) holders: BTreeMap<AttemptId, Holder>,
+    /// The requests that wait for locks or intents.
     pub(super) waiters: Waiters,
-    /// What the waiters wait for.
+    /// The keys that each waiting request needs, oldest request first.
     pub(super) claims: BTreeMap<Rank, Claim>,
-    /// Why the request that is running has been blocked.
+    /// The rank and claim of the running request, if a lock has blocked it.
     pub(super) refused: Option<(Rank, Claim)>,
     /// The rank of the request that is running, if it has waited.
     pub(super) retrying: Option<Rank>,
+    /// The search for abandoned intents and decisions.
     pub(super) audit: Audit,
 }
 
@@ -59,7 +62,7 @@ pub(in crate::chain) struct Locks {
 pub(super) struct Holder {
     rank: Rank,
     pub token: LockToken,
-    /// From then on the locks yield to anybody.
+    /// After this instant any request may take the locks away.
     pub lease_until: Instant,
     /// The time at which the attempt's steps run.
     pub wall_ms: u64,

@@ -2,7 +2,7 @@
 //!
 //! An attempt first holds *locks*, which live in the head's memory together with its uncommitted changes (`locks`). The head may take
 //! them away at any time, and the attempt then restarts. `Prepare` turns them into an *intent*, which is replicated like any record and
-//! which only the decision removes. Commands that meet either wait in a queue of their own (`waiting`), so that they hold up nobody else.
+//! which only the decision removes. Commands that meet either wait in a queue of their own (`waiting`), so that they block no other commands.
 //! `overdue` finds the intents and decisions that their coordinator has left behind.
 
 mod locks;
@@ -64,7 +64,7 @@ impl RangeReplica {
             }
         });
         let released = match (request, answer) {
-            // The steps have run, and nobody will learn their results.
+            // The steps have run, but the coordinator will never receive their results.
             (Some(ParticipantRequest::Run { id, .. }), Some(_)) if status == Status::Blocked => Some(id),
             (
                 Some(
@@ -120,7 +120,7 @@ impl RangeReplica {
         }
         let missing = match token.map(|token| self.holder(id, token)) {
             Some(None) if planted::is(Bug::LocksRegained) => wanted,
-            // T3: an attempt never regains what it has lost.
+            // T3: an attempt never regains locks that it has lost.
             Some(None) => return Some(ParticipantReply::Lost),
             Some(Some(holder)) => holder.draft.missing(wanted),
             None => {

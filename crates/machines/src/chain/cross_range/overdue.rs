@@ -55,7 +55,7 @@ impl Check {
 }
 
 impl RangeReplica {
-    /// Reports what is overdue. Returns when to look again, if there is anything to look at.
+    /// Reports the overdue records. Returns when to check again, unless there are no records.
     pub(super) fn audit(&mut self, ctx: &mut Context) -> Option<Instant> {
         let (is_head, range, now) = (self.heads(), self.range, ctx.instant());
         let audit = &mut self.locks.get_or_insert_default().audit;

@@ -80,7 +80,7 @@ impl RangeReplica {
     pub(super) fn retry_waiters(&mut self, ctx: &mut Context) {
         // A request that ends may free an earlier one, which its claim has held up.
         while self.has_lock_waiters() && self.retry_each_waiter(ctx) {}
-        // A long script has the keyspace now, and its own request goes ahead of these if it must run again.
+        // A long script has borrowed the keyspace. The waiters move to the range's queue, so that the script can go first if it must rerun.
         if self.is_lent() {
             self.take_lock_waiters(ctx).into_iter().rev().for_each(|pending| self.queue.hold_first(pending, ctx));
         }

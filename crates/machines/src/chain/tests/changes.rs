@@ -1,4 +1,4 @@
-//! Each guard of joining, losing and handing over (G15 to G25), told as the run that it prevents.
+//! The guards for joins, failures and handovers (G15 to G26). Each test plays the run that its guard prevents.
 
 use super::guards::{forge, not_head};
 use super::*;
@@ -6,14 +6,14 @@ use keyval_messages::chain::ChainMessage;
 use keyval_types::Generation;
 
 #[test]
-fn g15_bound_first_and_said_later() {
+fn g15_the_gate_closes_before_the_joiner_is_reported() {
     let mut world = World::chain_of(&[A], 2, 2);
     world.at_once(A, "SET a 1");
     world.join(B);
     assert_eq!(world.nodes[&A].caught_up.len(), 1);
     assert!(world.see(A).gate);
     world.lease(A);
-    // A is the only one that serves, and still answers nothing that B does not have.
+    // A is the only serving replica, yet it acknowledges nothing that B lacks.
     let ticket = world.ask(A, "SET a 2");
     assert_eq!(world.outcome(ticket), None);
     world.deliver();
@@ -21,14 +21,14 @@ fn g15_bound_first_and_said_later() {
 }
 
 #[test]
-fn g15_said_when_the_joiner_has_all_that_was_acknowledged_before_the_vow() {
+fn g15_a_joiner_is_reported_once_it_has_all_writes_from_before_the_gate() {
     let mut world = World::chain_of(&[A], 2, 2);
     world.at_once(A, "SET a 1");
     world.commit_join(B);
     world.adopt(A);
     world.adopt(B);
     world.lease(A);
-    // Written and acknowledged while the last word of the joiner is on its way.
+    // These writes are acknowledged while the joiner's last acknowledgement is in flight.
     let mut said = 0;
     for n in 0..20 {
         let ticket = world.ask(A, &format!("SET k{n} v"));
@@ -78,11 +78,11 @@ fn g16_the_gate_outlives_the_link() {
     world.grant_sole(A);
     assert!(world.see(A).gate);
     assert_eq!(world.outcome(ticket), None);
-    // The commander decides: with B...
+    // The commander decides to go on with B...
     world.mend_link(A, B);
     world.deliver();
     assert!(world.ok(ticket));
-    // ... or, in a later epoch, without.
+    // ... or, in a later epoch, without B.
     world.break_link(A, B);
     let ticket = world.ask(A, "SET a 3");
     world.serving(&[A]);
@@ -93,14 +93,14 @@ fn g16_the_gate_outlives_the_link() {
 }
 
 #[test]
-fn g17_caught_up_is_said_again_in_each_epoch_and_each_beat() {
+fn g17_caught_up_is_reported_again_in_each_epoch_and_each_heartbeat() {
     let mut world = World::chain_of(&[A, B], 3, 3);
     world.join(C);
     let first = world.chain().epoch;
     assert_eq!(world.nodes[&B].caught_up, vec![(first, C, Incarnation(1))]);
     world.advance(250);
     assert_eq!(world.nodes[&B].caught_up.len(), 3);
-    // A is the source now. The word of the last epoch is not its own.
+    // A is the source now, and cannot reuse another source's report from the previous epoch.
     world.commit(&[(A, HolderState::Serving), (C, HolderState::Loading)], Cause::Dropped(B));
     world.adopt(A);
     world.lease(A);
@@ -114,7 +114,7 @@ fn g17_caught_up_is_said_again_in_each_epoch_and_each_beat() {
 }
 
 #[test]
-fn g18_a_half_streamed_copy_is_dropped_with_its_source() {
+fn g18_a_partial_copy_is_dropped_when_its_source_changes() {
     let limits = Limits { chunk_bytes: 60, ..unhurried() };
     let mut world = World::with_limits(3, 3, limits);
     world.adopt_all();
@@ -142,7 +142,7 @@ fn g18_a_half_streamed_copy_is_dropped_with_its_source() {
 }
 
 #[test]
-fn g19_a_member_vouches_for_exactly_the_epoch_it_serves_in() {
+fn g19_a_replica_confirms_only_the_exact_epoch_it_serves_in() {
     let mut world = World::chain_of(&[A, B], 3, 3);
     world.join(C);
     let epoch = world.chain().epoch;
@@ -152,7 +152,7 @@ fn g19_a_member_vouches_for_exactly_the_epoch_it_serves_in() {
     }
     assert_eq!(world.nodes[&A].vouched, vec![(5, vec![R, RangeId(1)])]);
     assert_eq!(world.nodes[&B].vouched, vec![(5, vec![R])]);
-    // Loading is not Serving; Leaving is.
+    // A loading replica does not count as serving, but a leaving one does.
     assert_eq!(world.nodes[&C].vouched, vec![(5, vec![])]);
     world.promote(C);
     let members = [(A, HolderState::Serving), (B, HolderState::Serving), (C, HolderState::Leaving)];
@@ -171,12 +171,12 @@ fn g20_parked_lasts_until_a_later_epoch() {
     world.tell(A, Input::Park { range: R, epoch: Epoch(epoch.0 - 1) });
     assert!(!world.see(A).parked);
     world.tell(A, Input::Park { range: R, epoch });
-    // Not said before all is clean.
+    // The head does not report that it is parked until all writes are clean.
     assert!(world.nodes[&A].parked.is_empty());
     world.deliver();
     assert!(world.ok(before));
     assert_eq!(world.nodes[&A].parked, vec![epoch]);
-    // Nothing is numbered, for however long; the client's patience is another matter.
+    // A parked head accepts no write, even if the client times out meanwhile.
     let ticket = world.ask(A, "SET k 2");
     for _ in 0..20 {
         world.advance(100);
@@ -186,7 +186,7 @@ fn g20_parked_lasts_until_a_later_epoch() {
     assert_eq!(world.see(A).applied.sequence, Sequence(1));
     assert_eq!(world.outcome(ticket), Some(&held()));
     assert!(world.nodes[&A].parked.len() > 10);
-    // Called off: a new epoch of the old chain.
+    // The handover is cancelled by a new epoch with the same chain.
     let ticket = world.ask(A, "SET k 3");
     world.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::CalledOff);
     world.adopt_all();
@@ -196,7 +196,7 @@ fn g20_parked_lasts_until_a_later_epoch() {
 }
 
 #[test]
-fn g20_who_is_parked_and_cannot_release_still_numbers_nothing() {
+fn g20_a_parked_head_that_cannot_release_still_accepts_no_writes() {
     let mut world = World::chain_of(&[A], 1, 1);
     let epoch = world.chain().epoch;
     world.at_once(A, "SET k 1");
@@ -204,12 +204,12 @@ fn g20_who_is_parked_and_cannot_release_still_numbers_nothing() {
     assert_eq!(world.nodes[&A].parked, vec![epoch]);
     let ticket = world.ask(A, "SET k 2");
     assert_eq!((world.outcome(ticket), world.see(A).held), (None, 1));
-    // Nor does it let keys expire, for that is a write too.
+    // A parked head deletes no expired keys either, because that is a write too.
     assert_eq!(world.see(A).applied.sequence, Sequence(1));
 }
 
 #[test]
-fn g20_what_was_held_goes_to_the_next_head() {
+fn g20_held_commands_are_redirected_to_the_next_head() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let epoch = world.chain().epoch;
     world.at_once(A, "SET k 1");
@@ -227,7 +227,7 @@ fn g20_what_was_held_goes_to_the_next_head() {
 }
 
 #[test]
-fn g21_who_has_released_never_answers_again_in_that_epoch() {
+fn g21_a_head_that_has_released_never_replies_again_in_that_epoch() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let epoch = world.chain().epoch;
     world.tell(A, Input::Park { range: R, epoch });
@@ -239,7 +239,7 @@ fn g21_who_has_released_never_answers_again_in_that_epoch() {
     world.advance(1400);
     world.lease(A);
     assert_eq!(world.outcome(ticket), None);
-    // A head in its quiet time has nothing to release yet: others may still answer.
+    // A head in its lease wait cannot release the range yet, because an earlier head may still reply.
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.lease(A);
     world.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
@@ -259,7 +259,7 @@ fn g21_a_release_counts_for_the_epoch_right_after_it() {
     world.lease(A);
     world.tell(A, Input::Park { range: R, epoch });
     world.deliver();
-    // Called off, then handed over after all, all unseen by B until it is done.
+    // The handover is cancelled and then done after all. B sees only the final epoch.
     world.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::CalledOff);
     world.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::HandedOver { from: A, to: B });
     world.adopt(B);
@@ -276,7 +276,7 @@ fn g21_a_head_parks_once_the_next_has_been_in_its_epoch() {
     let epoch = world.chain().epoch;
     world.tell(A, Input::Park { range: R, epoch });
     world.deliver();
-    // B still takes itself for a joiner. Should it lead now, it would be quiet for the time of a lease, and clients would wait.
+    // B still believes that it is a joiner. If it became the head now, clients would wait for a whole lease.
     assert!(!world.see(A).parked);
     world.adopt(B);
     world.deliver();
@@ -299,7 +299,7 @@ fn g21_a_release_may_come_later_than_the_dictionary() {
         world.adopt(B);
         assert!(world.see(B).quiet_until > world.now.instant);
         if !hears {
-            // Nor does it count once another epoch has come: who headed in between may still answer.
+            // A release is void once a further epoch has begun, because the head in between may still reply.
             world.commit(&[(B, HolderState::Serving), (A, HolderState::Serving)], Cause::CalledOff);
             world.adopt(B);
         }
@@ -314,7 +314,7 @@ fn g21_a_release_may_come_later_than_the_dictionary() {
 
 #[test]
 fn g23_a_higher_generation_drops_the_copy_and_waits() {
-    // e1 [A B C], e2 [B C], e3 [C]; C restarts; e4 begins anew. A knows only e1.
+    // Epoch 1 is [A B C], 2 is [B C], 3 is [C]. C restarts, and epoch 4 restarts the range. A knows only epoch 1.
     let mut world = World::chain_of(&[A, B, C], 3, 1);
     world.at_once(A, "SET k v");
     world.break_link(A, B);
@@ -337,11 +337,11 @@ fn g23_a_higher_generation_drops_the_copy_and_waits() {
 }
 
 #[test]
-fn g22_g23_the_one_whose_copy_is_revived_keeps_it_whatever_it_slept_through() {
+fn g22_g23_the_copy_that_a_range_restarts_from_is_kept_across_skipped_epochs() {
     let mut world = World::chain_of(&[A, B], 3, 2);
     world.at_once(A, "SET k v");
     world.break_link(A, B);
-    // B is dropped, then A, the last holder, is lost; B still has the newest copy.
+    // B is dropped, and then A, the last replica, is lost. B has the newest surviving copy.
     world.serving(&[A]);
     world.adopt(A);
     world.restart(A);
@@ -358,7 +358,7 @@ fn g22_g23_the_one_whose_copy_is_revived_keeps_it_whatever_it_slept_through() {
 }
 
 #[test]
-fn g24_past_its_silence_nothing_is_answered() {
+fn g24_a_node_out_of_touch_with_the_commander_stops_replying() {
     let mut world = World::chain_of(&[A], 1, 1);
     world.at_once(A, "SET k v");
     let mut leases = world.nodes[&A].leases.clone();
@@ -373,7 +373,7 @@ fn g24_past_its_silence_nothing_is_answered() {
 }
 
 #[test]
-fn g25_what_was_numbered_is_uncertain_and_what_was_not_is_not_applied() {
+fn g25_executed_writes_are_uncertain_and_held_commands_are_not_applied() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET k 1");
     world.break_link(A, B);
@@ -388,31 +388,31 @@ fn g25_what_was_numbered_is_uncertain_and_what_was_not_is_not_applied() {
 }
 
 #[test]
-fn g26_what_a_former_member_lacks_waits_until_that_one_is_read_no_more() {
+fn g26_a_write_waits_until_a_removed_replica_has_stopped_serving_reads() {
     let mut world = read_anywhere(World::new(2, 2));
     let written = world.ask(A, "SET k 1");
     world.deliver();
     assert!(world.ok(written));
     let until = world.nodes[&B].leases.members[&A].last().expect("a lease").until;
-    // B does not hear that its chain goes on without it.
+    // B does not learn that it was removed from the chain.
     world.serving(&[A]);
     world.adopt(A);
     world.lease(A);
     let written = world.ask(A, "SET k 2");
     assert_eq!(world.read(B, "k").as_deref(), Some("1"));
     while !world.ok(written) {
-        assert!(world.now.instant < until + Duration::from_secs(1), "nobody is read any more");
+        assert!(world.now.instant < until + Duration::from_secs(1), "the removed replica's lease has expired");
         world.advance(1);
     }
-    assert!(world.now.instant > until, "acknowledged while B was still read");
+    assert!(world.now.instant > until, "acknowledged while B still served reads");
     assert!(!matches!(world.at_once(B, "GET k"), Some(Outcome::Replied(_))));
 }
 
 #[test]
-fn g26_what_is_called_clean_late_is_not_kept_until_then() {
+fn g26_the_backlog_stays_bounded_while_the_commit_point_is_frozen() {
     let limits = Limits { backlog_bytes: 200, dirty_bytes: 1000, ..unhurried() };
     let mut world = read_anywhere(World::with_limits(3, 2, limits));
-    // B hears of an epoch no more before the next: so it owes a whole lease to whoever may have been read meanwhile.
+    // B skips an epoch, so it must wait a whole lease for any replica that may have served reads meanwhile.
     world.commit_join(C);
     world.adopt(A);
     world.serving(&[A, B]);
@@ -436,7 +436,7 @@ fn g26_what_is_called_clean_late_is_not_kept_until_then() {
 }
 
 #[test]
-fn g17_a_late_word_of_one_that_has_caught_up_takes_no_copy_from_it() {
+fn g17_a_stale_hello_from_a_caught_up_joiner_starts_no_new_copy() {
     let world =
         World::with_limits(2, 2, Limits { backlog_bytes: 0, backlog_writes: 0, chunk_bytes: 10, ..unhurried() });
     let mut world = world.chained(&[A]);
@@ -447,17 +447,17 @@ fn g17_a_late_word_of_one_that_has_caught_up_takes_no_copy_from_it() {
     world.deliver();
     let said = world.nodes[&A].caught_up.len();
     assert!(said > 0);
-    // Its first word, which was on its way on an older connection all the while.
+    // The joiner's first Hello arrives, after being delayed on an older connection.
     let epoch = world.chain().epoch;
     forge(&mut world, B, A, epoch, ChainMessage::Hello { applied: Stamp::default(), refused: 0 });
-    assert!(!world.deliver_one(A, B, true), "it would drop what it has");
+    assert!(!world.deliver_one(A, B, true), "the joiner would drop its copy");
     world.promote(B);
     world.deliver();
     world.equal(&[A, B]);
 }
 
 #[test]
-fn g26_nobody_waits_for_a_head_that_has_released_the_range() {
+fn g26_no_write_waits_for_a_head_that_has_released_the_range() {
     let mut world = read_anywhere(World::new(2, 2));
     let epoch = world.chain().epoch;
     world.tell(A, Input::Park { range: R, epoch });
@@ -472,7 +472,7 @@ fn g26_nobody_waits_for_a_head_that_has_released_the_range() {
 }
 
 #[test]
-fn g26_who_joins_when_reading_anywhere_was_just_switched_off_waits_for_those_who_do_not_know() {
+fn g26_a_new_replica_waits_for_nodes_that_do_not_know_that_replica_reads_are_off() {
     let mut world = read_anywhere(World::new(3, 2));
     let written = world.ask(A, "SET k 1");
     world.deliver();
@@ -480,7 +480,7 @@ fn g26_who_joins_when_reading_anywhere_was_just_switched_off_waits_for_those_who
     world.apply(&Command::Configure { key: "replication.read_any".into(), value: "false".into() });
     world.adopt(C);
     world.advance(600);
-    // B hears nothing more, and has a lease of A, who has not heard either.
+    // B learns nothing more, and holds a lease from A, which does not know of the change either.
     world.lease(B);
     world.serving(&[A]);
     world.adopt(A);
@@ -501,5 +501,5 @@ fn g26_who_joins_when_reading_anywhere_was_just_switched_off_waits_for_those_who
     let written = world.ask(C, "SET k 2");
     world.deliver();
     assert_eq!(world.read(B, "k").as_deref(), Some("1"));
-    assert!(!world.ok(written), "acknowledged while B is still read");
+    assert!(!world.ok(written), "acknowledged while B still serves reads");
 }

@@ -70,13 +70,13 @@ const COMMANDS: &[&str] = &[
     "OBJECT ENCODING a",
 ];
 
-/// What may happen besides commands.
+/// Injects an event other than a command.
 fn happen(world: &mut World, what: u32, random: &mut ChaCha8Rng) {
     match what {
         0..40 => world.deliver(),
         40..70 => world.advance(random.gen_range(1..60)),
         70..80 => world.lease_all(),
-        // The leases end.
+        // The leases expire.
         80..84 => world.advance(3_000),
         84..88 => world.break_link(A, B),
         88..94 => world.mend_link(A, B),

@@ -1,11 +1,10 @@
-//! Every order in which a few things can happen to one range of three drones, up to a number of things: messages on each lane
-//! are delivered or lost with their link, chains are agreed and adopted or slept through, processes start anew, leases are
-//! asked for and run out, clients write and read. What the commander may do is bounded by its guards alone, not by sense.
+//! A bounded model check of one range on three drones. It explores every order of a few events: messages are delivered or lost with their
+//! link, chains are committed and adopted or skipped, processes restart, leases are granted and expire, clients write and read. The commander
+//! may do anything that its guards allow, however pointless.
 //!
-//! Worlds that look the same are gone on with once, so this is a search through states (breadth first: what it finds is the
-//! shortest run). `KEYVAL_SCOPE` says how much may happen, as six digits: writes, reads, faults, changes of the chain, rounds of
-//! leases, times in which all leases run out; `KEYVAL_STATES` how many states are looked at; `KEYVAL_PLANT` names a bug of `planted`
-//! which is to be found. What was seen is in docs/proof.md.
+//! Equivalent states are explored once. The search is breadth first, so it finds a shortest failing run. `KEYVAL_SCOPE` bounds the events
+//! with six digits: writes, reads, faults, chain changes, lease rounds, and waits in which all leases expire. `KEYVAL_STATES` limits the
+//! number of states. `KEYVAL_PLANT` names a bug from `planted` that the search should find. The results are in docs/proof.md.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::DefaultHasher;
@@ -15,22 +14,22 @@ use std::hash::Hasher;
 use super::*;
 use crate::chain::RangeReplica;
 
-/// What may still happen.
+/// How many events of each kind may still happen.
 #[derive(Clone, Copy, Debug)]
 struct Budget {
     writes: u8,
     reads: u8,
-    /// Processes that start anew, links that break.
+    /// Restarts and broken links.
     faults: u8,
     /// Changes of the chain.
     changes: u8,
     /// Rounds of leases.
     leases: u8,
-    /// Times in which all leases run out.
+    /// Waits in which all leases expire.
     passes: u8,
 }
 
-/// One thing that happens.
+/// One event of a run.
 #[derive(Clone, Copy, Debug)]
 enum Act {
     Deliver(NodeId, NodeId, bool),
@@ -39,7 +38,7 @@ enum Act {
     Adopt(NodeId),
     Lease(NodeId),
     Restart(NodeId),
-    /// The commander learns that a process has started anew.
+    /// The commander learns that a process has restarted.
     Admit(NodeId),
     Break(NodeId, NodeId),
     Pass,
@@ -51,14 +50,14 @@ enum Act {
     BeginAnew,
 }
 
-/// What a client has asked, and what it was told, and when.
+/// A client's request and its reply, with the steps at which they happened.
 #[derive(Clone, Copy, Debug)]
 struct Operation {
     ticket: u64,
-    /// The value of a write, 0 of a read.
+    /// The value of a write, or 0 for a read.
     value: u64,
     asked: u64,
-    /// When it was answered, and what a read was told.
+    /// The step of the reply, and the value that a read returned.
     told: Option<(u64, Option<u64>)>,
 }
 
@@ -68,14 +67,14 @@ struct State {
     budget: Budget,
     operations: Vec<Operation>,
     steps: u64,
-    /// All who served are dead: nothing that was written before is promised any more.
+    /// All serving replicas have died, so earlier writes are no longer guaranteed.
     lost: bool,
-    /// What each version of the dictionary says, in this run.
+    /// The hash of each dictionary version in this run.
     dictionaries: BTreeMap<Version, u64>,
 }
 
 impl State {
-    /// A and B hold the range, C may join. `anywhere`: any member that serves is read.
+    /// A and B hold the range, and C may join. `anywhere` enables replica reads.
     fn first(budget: Budget, anywhere: bool) -> Self {
         let mut world = World::with_workers(3, 2, unhurried(), 16);
         let mut dictionary = Dictionary::clone(&world.dictionary);
@@ -93,7 +92,7 @@ impl State {
         first
     }
 
-    /// Everything that could happen next.
+    /// All events that could happen next.
     fn acts(&self) -> Vec<Act> {
         let (world, left) = (&self.world, &self.budget);
         let mut acts: Vec<Act> = world
@@ -137,11 +136,11 @@ impl State {
         acts
     }
 
-    /// What the commander's guards allow.
+    /// The chain changes that the commander's guards allow.
     fn changes(&self) -> Vec<Act> {
         let (chain, nodes) = (self.world.chain(), &self.world.nodes);
         let mut acts = Vec::new();
-        let last = chain.holders.last().expect("somebody");
+        let last = chain.holders.last().expect("a chain has a member");
         let is_member = |id: &NodeId| chain.holders.iter().any(|holder| holder.node == *id);
         if last.state.serves() {
             acts.extend(nodes.keys().filter(|id| !is_member(id)).map(|id| Act::Join(*id)));
@@ -163,7 +162,7 @@ impl State {
         acts
     }
 
-    /// G19: another who serves says so, in its listed life and this epoch.
+    /// G19: whether another replica would confirm that it serves, in its listed incarnation and this epoch.
     fn is_vouched_without(&self, lost: &Holder) -> bool {
         let chain = self.world.chain();
         chain.serving().filter(|other| other.node != lost.node).any(|other| {
@@ -237,7 +236,7 @@ impl State {
                 Cause::Placement
             }
             Act::Promote(node) => {
-                holders.last_mut().expect("somebody").state = HolderState::Serving;
+                holders.last_mut().expect("a chain has a member").state = HolderState::Serving;
                 Cause::CaughtUp(node)
             }
             Act::Drop(node) => {
@@ -261,7 +260,7 @@ impl State {
         let anew = matches!(cause, Cause::BegunAnew { .. });
         let change = SetChain { range: R, expected: chain.epoch, holders, anew, cause };
         let mut dictionary = Dictionary::clone(&self.world.dictionary);
-        // What the commander may propose is not yet lawful: it may not know yet who has started anew.
+        // The dictionary may reject the proposal, for example because the commander does not know of a restart yet.
         if matches!(dictionary.apply(&Command::SetChains(vec![change])).0, Applied::Changed(_)) {
             self.world.dictionary = Arc::new(dictionary);
             self.lost |= anew;
@@ -284,15 +283,15 @@ impl State {
         }
     }
 
-    /// Panics if a rule is broken.
+    /// Panics if an invariant is violated.
     fn check(&self) {
         let answering: Vec<NodeId> = self.world.nodes.keys().copied().filter(|id| self.world.answers(*id)).collect();
         assert!(answering.len() <= 1, "{answering:?} answer");
         if self.lost {
             return;
         }
-        assert!(explained(&self.operations), "no order explains {:?}", self.operations);
-        // Whoever is listed as serving, and lives, could have to answer for all that was acknowledged.
+        assert!(explained(&self.operations), "not linearizable: {:?}", self.operations);
+        // Any live serving replica could become the head, so each must have every acknowledged write.
         for holder in self.world.chain().serving() {
             let node = &self.world.nodes[&holder.node];
             if node.incarnation != holder.incarnation {
@@ -307,8 +306,8 @@ impl State {
         }
     }
 
-    /// States of which this is equal go on in the same way: what only counts is left out, and what is over. Where no time
-    /// passes any more it makes no difference how long something lasts.
+    /// States with the same fingerprint behave the same from here on. Counters and expired deadlines are left out. Once no more time can
+    /// pass, all future deadlines count as equal.
     fn fingerprint(&self) -> u64 {
         let Self { world, budget, operations, lost, dictionaries, .. } = self;
         let mut print = Print::default();
@@ -322,7 +321,7 @@ impl State {
             self.print_promises(node, &mut print);
             self.print_holding(node, &mut print);
         }
-        // When something was asked and told matters only as an order.
+        // Only the order of requests and replies matters, not their exact steps.
         for one in operations {
             let before =
                 operations.iter().map(|it| it.told.is_some_and(|(told, _)| told < one.asked)).collect::<Vec<_>>();
@@ -331,13 +330,13 @@ impl State {
         print.0.finish()
     }
 
-    /// When something ends that is not over.
+    /// A deadline as the fingerprint sees it. None if it has passed.
     fn ahead(&self, instant: Instant) -> Option<Instant> {
         let end = if self.budget.passes > 0 { instant } else { Instant(u64::MAX) };
         (instant > self.world.now.instant).then_some(end)
     }
 
-    /// What a node has promised and was promised, and what it has said to the commander of this epoch.
+    /// Hashes the leases that a node has granted and holds, and its reports to the commander in this epoch.
     fn print_promises(&self, node: &Node, print: &mut Print) {
         for (to, until) in &node.promises {
             let _ = self.ahead(*until).map(|until| write!(print, "{to:?}{until:?}"));
@@ -354,16 +353,16 @@ impl State {
         let _ = write!(print, "{caught_up:?}{}", node.parked.contains(&epoch));
     }
 
-    /// All fields of a holding are named here, so that who adds one decides whether it tells states apart.
+    /// Hashes a replica. Every field is named here, so that the author of a new field must decide whether it distinguishes states.
     fn print_holding(&self, node: &Node, print: &mut Print) {
         let (around, replica) = node.store.look_into(R);
         let Some(replica) = replica else { return };
-        assert!(replica.remembers_well(around), "leases are remembered wrongly");
+        assert!(replica.remembers_well(around), "the cached lease expiry is stale");
         #[rustfmt::skip]
         let RangeReplica {
             quiet_until, held_back_until, role, parking, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
             head_released, awaited, is_recalled, kept_in, followed_until, alarm,
-            // These follow from others, count, or are for an archive; no key ends, no script runs and no client blocks here.
+            // These are derived, are counters, or serve the archive. In this model no key expires, no script runs and no client blocks.
             right: _, serving: _, sole: _, range: _, epoch: _, weight: _, tape: _, expires_at: _, ending: _, sweep: _, loan: _,
             waiters: _, purge: _, unannounced: _, locks: _,
         } = replica;
@@ -376,7 +375,7 @@ impl State {
     }
 }
 
-/// What is written into it, as a number.
+/// Hashes formatted text.
 #[derive(Default)]
 struct Print(DefaultHasher);
 
@@ -402,8 +401,8 @@ fn number(reply: &Reply) -> Option<u64> {
     }
 }
 
-/// Whether some order of all operations explains every answer: one register, at first empty. A write that was not answered
-/// may have happened at any time after it was asked, or never.
+/// Whether the history is linearizable for one register that starts empty. A write without a reply may take effect at any time after its
+/// request, or never.
 fn explained(operations: &[Operation]) -> bool {
     fn go_on(left: &[Operation], value: Option<u64>) -> bool {
         if left.iter().all(|operation| operation.told.is_none()) {
@@ -425,7 +424,7 @@ fn explained(operations: &[Operation]) -> bool {
     go_on(operations, None)
 }
 
-/// Looks at so many states. Returns how many there were, and after how many things the last of them came.
+/// Explores up to `most` states. Returns how many it found, and the depth of the last.
 fn search(budget: Budget, anywhere: bool, most: usize) -> (usize, u64) {
     let first = State::first(budget, anywhere);
     let mut known = BTreeSet::from([first.fingerprint()]);
@@ -471,15 +470,14 @@ fn budget([writes, reads, faults, changes, leases, passes]: [u8; 6]) -> Budget {
     Budget { writes, reads, faults, changes, leases, passes }
 }
 
-/// All of one scope, and the beginning of a larger one, unless another is named.
+/// By default, searches one scope completely and the start of a larger one.
 #[test]
-fn no_order_of_a_few_things_breaks_a_rule() {
+fn no_interleaving_violates_an_invariant() {
     search_scopes("111011 111211", false);
 }
 
-/// The same where any member that serves is read.
 #[test]
-fn no_order_of_a_few_things_breaks_a_rule_where_all_are_read() {
+fn no_interleaving_violates_an_invariant_with_replica_reads() {
     search_scopes("110120", true);
 }
 
@@ -495,13 +493,13 @@ fn search_scopes(usual: &str, anywhere: bool) {
         let budget = budget(scope.try_into().expect("six digits"));
         let (states, deepest) = search(budget, anywhere, most);
         let all = if states < most { "all" } else { "the first" };
-        eprintln!("{all} {states} states, up to {deepest} things that happen: {budget:?}");
+        eprintln!("{all} {states} states, up to {deepest} events: {budget:?}");
         assert!(deepest > 4, "{budget:?} allows nothing");
     }
 }
 
 #[test]
-fn what_no_order_explains_is_found() {
+fn a_history_that_is_not_linearizable_is_detected() {
     let write =
         |ticket, value, asked, told: Option<u64>| Operation { ticket, value, asked, told: told.map(|at| (at, None)) };
     let read = |ticket, asked, told, value| Operation { ticket, value: 0, asked, told: Some((told, value)) };

@@ -1,4 +1,4 @@
-//! Somebody outside of the chain copies a range while clients write: the copy and what was written since are what the head has.
+//! A backup client copies a range while other clients write. Its copy plus the later writes must equal the head's data.
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -18,7 +18,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Asks once, for no later write than `last`. Says whether more is missing.
+    /// Sends one `MESH FOLLOW` for the writes up to `last`. Returns whether more is missing.
     fn ask(&mut self, world: &mut World, at: NodeId, last: Option<Sequence>) -> bool {
         let words = question(Slot(0), self.place.as_ref(), last);
         let ticket = world.tickets;
@@ -70,7 +70,7 @@ fn heads_alone(limits: Limits) -> World {
 }
 
 #[test]
-fn a_copy_and_what_was_written_since_are_what_the_head_has() {
+fn a_copy_plus_the_later_writes_equals_the_heads_data() {
     for (seed, joined) in (0..40).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut world = heads_alone(small(10_000));
         if joined {
@@ -93,7 +93,7 @@ fn a_copy_and_what_was_written_since_are_what_the_head_has() {
 }
 
 #[test]
-fn the_next_head_goes_on_where_the_last_one_was() {
+fn the_next_head_continues_from_the_followers_position() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET a 1");
     let mut follower = Follower::default();
@@ -110,7 +110,7 @@ fn the_next_head_goes_on_where_the_last_one_was() {
 }
 
 #[test]
-fn who_asks_too_late_begins_anew() {
+fn a_follower_that_falls_behind_the_backlog_restarts() {
     let mut world = World::with_limits(2, 2, small(3));
     world.adopt_all();
     world.advance(600);
@@ -125,7 +125,7 @@ fn who_asks_too_late_begins_anew() {
 }
 
 #[test]
-fn no_later_write_is_told_than_is_wanted() {
+fn no_write_after_the_requested_one_is_sent() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let mut follower = Follower::default();
     while follower.ask(&mut world, A, None) {}
@@ -137,7 +137,7 @@ fn no_later_write_is_told_than_is_wanted() {
 }
 
 #[test]
-fn a_head_alone_remembers_writes_only_while_somebody_asks_for_them() {
+fn a_sole_head_keeps_a_backlog_only_while_it_is_followed() {
     let mut world = heads_alone(unhurried());
     let kept = |world: &World| world.nodes[&A].store.progress(R).expect("it holds the range").backlog;
     world.at_once(A, "SET a 1");
@@ -153,7 +153,7 @@ fn a_head_alone_remembers_writes_only_while_somebody_asks_for_them() {
 }
 
 #[test]
-fn a_head_says_how_far_it_is_and_whether_writes_are_paused() {
+fn a_head_reports_its_stamp_and_whether_writes_are_paused() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET a 1");
     let stamps = |world: &mut World| match world.at_once(A, "MESH STAMPS") {
@@ -164,7 +164,7 @@ fn a_head_says_how_far_it_is_and_whether_writes_are_paused() {
     world.apply(&Command::Pause(Some(Pause { by: B, since_ms: 7, for_ms: Some(9) })));
     world.adopt_all();
     assert_eq!(stamps(&mut world).paused, Some((7, B.0)));
-    // What is not clean is not told: its copies could yet be lost.
+    // A write that is not clean is not reported, because it could still be lost.
     world.apply(&Command::Pause(None));
     world.adopt_all();
     world.break_link(A, B);
@@ -174,7 +174,7 @@ fn a_head_says_how_far_it_is_and_whether_writes_are_paused() {
 }
 
 #[test]
-fn a_head_that_was_asked_keeps_more_writes_than_its_copy_is_worth() {
+fn a_followed_head_keeps_a_backlog_larger_than_its_copy() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let mut follower = Follower::default();
     while follower.ask(&mut world, A, None) {}

@@ -1,4 +1,4 @@
-//! Each guard of members, writes, answers and leases (G1 to G14), told as the run that it prevents. Those of changes stand in `changes`.
+//! The guards for membership, writes, replies and leases (G1 to G14). Each test plays the run that its guard prevents. `changes` has the rest.
 
 use super::*;
 use keyval_messages::chain::ChainMessage;
@@ -7,7 +7,7 @@ fn frame(epoch: Epoch, message: ChainMessage) -> ChainFrame {
     ChainFrame { range: R, epoch, message }
 }
 
-/// Something arrives at a node as if from a peer.
+/// Injects a message into a node as if a peer had sent it.
 pub(super) fn forge(world: &mut World, from: NodeId, to: NodeId, epoch: Epoch, message: ChainMessage) {
     let incarnation = world.nodes[&from].incarnation;
     world.tell(to, Input::Peer { from, incarnation, frame: frame(epoch, message) });
@@ -31,7 +31,7 @@ fn a_chain_of_one_and_a_chain_of_three_serve() {
     assert!(world.ok(ticket));
     assert_eq!(world.read(A, "k").as_deref(), Some("v"));
     world.equal(&[A, B, C]);
-    // Who is not the head says so, and in which epoch.
+    // A replica that is not the head refuses the command, and names its epoch.
     let ticket = world.ask(B, "GET k");
     assert_eq!(world.outcome(ticket), Some(&Outcome::NotApplied(NotApplied::NotHead(world.chain().epoch))));
 }
@@ -47,7 +47,7 @@ fn g1_a_restarted_node_is_no_member() {
     let epoch = world.chain().epoch;
     world.tell(B, Input::Vouch { id: 1, ranges: vec![(R, epoch)] });
     assert_eq!(world.nodes[&B].vouched, vec![(1, vec![])]);
-    // A lease that the new life grants counts for nothing, and nothing it says is heard.
+    // Leases and messages from the new incarnation are ignored.
     world.advance(600);
     world.lease(A);
     assert!(!world.answers(A));
@@ -58,7 +58,7 @@ fn g1_a_restarted_node_is_no_member() {
 }
 
 #[test]
-fn g3_g4_frames_of_another_epoch_are_not_heard() {
+fn g3_g4_frames_of_another_epoch_are_ignored() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET k v");
     let epoch = world.chain().epoch;
@@ -69,7 +69,7 @@ fn g3_g4_frames_of_another_epoch_are_not_heard() {
         forge(&mut world, A, B, other, ChainMessage::Forward { previous, writes });
     }
     assert_eq!(world.see(B), before);
-    // Nor is a stranger, or a member that is no neighbour.
+    // Frames from a non-member, or from a member that is not a neighbour, are ignored too.
     let mut world = World::chain_of(&[A, B, C], 4, 3);
     let (epoch, previous) = (world.chain().epoch, world.see(C).applied);
     let writes = a_write(epoch.0 - previous.epoch.0, "k", "forged");
@@ -80,7 +80,7 @@ fn g3_g4_frames_of_another_epoch_are_not_heard() {
 }
 
 #[test]
-fn g4_an_acknowledgement_of_a_former_life_is_not_counted() {
+fn g4_an_acknowledgement_from_an_earlier_incarnation_is_ignored() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     for n in 0..7 {
         world.at_once(A, &format!("SET k{n} v"));
@@ -98,7 +98,7 @@ fn g4_an_acknowledgement_of_a_former_life_is_not_counted() {
     assert!(world.nodes[&A].caught_up.iter().all(|(epoch, ..)| *epoch != world.chain().epoch));
 }
 
-/// A joiner whose source has begun to stream, and that has not seen the first part yet, says that it has all.
+/// Whether the source accepts a joiner's acknowledgement of everything, sent before the joiner saw the first part of a full copy.
 fn acknowledged_before_the_first_part(then: impl FnOnce(&mut World, Epoch)) -> bool {
     let mut world = World::chain_of(&[A], 2, 1);
     world.at_once(A, "SET k v");
@@ -115,9 +115,9 @@ fn acknowledged_before_the_first_part(then: impl FnOnce(&mut World, Epoch)) -> b
 }
 
 #[test]
-fn g7_what_a_joiner_has_counts_only_once_it_has_seen_the_newest_streaming() {
+fn g7_a_joiners_acknowledgement_counts_only_once_it_has_seen_the_newest_transfer() {
     assert!(!acknowledged_before_the_first_part(|_, _| {}));
-    // A Hello that was under way when the streaming began tells of the copy that the joiner is about to drop.
+    // A Hello that was in flight when the transfer started describes the copy that the joiner is about to drop.
     let hello = |refused| {
         move |world: &mut World, epoch| {
             let applied = world.see(A).applied;
@@ -125,18 +125,18 @@ fn g7_what_a_joiner_has_counts_only_once_it_has_seen_the_newest_streaming() {
         }
     };
     assert!(!acknowledged_before_the_first_part(hello(0)));
-    // The link breaks, and with it the streaming ends; its first part may come all the same, by the lane of its own.
+    // A broken link ends the transfer, but its first part may still arrive on the bulk lane.
     assert!(!acknowledged_before_the_first_part(|world, _| {
         world.tell(A, Input::LinkUp(B));
     }));
-    // Who has seen it counts with what it has now.
+    // Once the joiner has seen the transfer, its acknowledgements count.
     assert!(acknowledged_before_the_first_part(hello(1)));
 }
 
-/// A joiner had all, and said so. Another streaming begins and comes to nothing, and it is sent what it lacks from the first
-/// write on: what it acknowledges then is what it has now (asserted where it does).
+/// A joiner has acknowledged everything. Another transfer starts and fails, and the joiner is resent all writes from the first. It must
+/// then acknowledge only what it has now, which `acknowledge` asserts.
 #[test]
-fn g7_a_joiner_that_drops_its_copy_acknowledges_anew() {
+fn g7_a_joiner_that_drops_its_copy_acknowledges_from_the_start() {
     let mut world = World::chain_of(&[A], 2, 1);
     for n in 0..9 {
         world.at_once(A, &format!("SET k{n} v"));
@@ -160,7 +160,7 @@ fn g7_a_joiner_that_drops_its_copy_acknowledges_anew() {
 fn g6_stamps_are_compared_by_epoch_too() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET k old");
-    // A numbers a write that B never gets.
+    // A applies a write that B never gets.
     world.break_link(A, B);
     let lost = world.ask(A, "SET k lost");
     world.serving(&[B]);
@@ -169,7 +169,7 @@ fn g6_stamps_are_compared_by_epoch_too() {
     world.lease(B);
     assert!(matches!(world.at_once(B, "SET k new"), Some(Outcome::Replied(_))));
     assert_eq!(world.see(A).applied.sequence, world.see(B).applied.sequence);
-    // A returns with a write of the same number, and another value.
+    // A returns with a different write under the same sequence number.
     world.mend_link(A, B);
     world.commit_join(A);
     world.adopt_all();
@@ -181,7 +181,7 @@ fn g6_stamps_are_compared_by_epoch_too() {
 }
 
 #[test]
-fn g6_who_was_away_for_a_short_time_gets_only_what_it_missed() {
+fn g6_a_replica_that_was_away_briefly_gets_only_the_writes_it_missed() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     for n in 0..100 {
         world.at_once(A, &format!("SET k{n} v"));
@@ -194,7 +194,7 @@ fn g6_who_was_away_for_a_short_time_gets_only_what_it_missed() {
     for n in 0..5 {
         world.at_once(A, &format!("SET k{n} w"));
     }
-    // Dropped, it keeps its copy unread and answers nothing.
+    // The removed replica keeps its copy, but serves nothing.
     assert_eq!(world.see(B).state, None);
     assert_eq!(world.nodes[&B].store.keys(R), 100);
     let ticket = world.ask(B, "GET k1");
@@ -212,7 +212,7 @@ fn g6_a_gap_is_never_applied() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET a 1");
     world.ask(A, "SET b 2");
-    // The frame is lost, and nobody has noticed.
+    // The frame is lost, and neither side notices.
     world.links.clear();
     world.ask(A, "SET c 3");
     world.deliver();
@@ -222,14 +222,14 @@ fn g6_a_gap_is_never_applied() {
 
 #[test]
 #[should_panic(expected = "which its predecessor")]
-fn g6_who_serves_with_what_its_predecessor_lacks_ends_the_process() {
+fn g6_a_serving_replica_ahead_of_its_predecessor_causes_a_panic() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let epoch = world.chain().epoch;
     forge(&mut world, B, A, epoch, ChainMessage::Hello { applied: stamp(epoch.0, 9), refused: 0 });
 }
 
 #[test]
-fn g7_no_word_is_said_for_a_joiner_before_stamps_were_compared() {
+fn g7_a_joiner_is_not_reported_before_stamps_were_compared() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET k old");
     world.break_link(A, B);
@@ -237,7 +237,7 @@ fn g7_no_word_is_said_for_a_joiner_before_stamps_were_compared() {
     world.serving(&[B]);
     world.adopt(B);
     world.commit_join(A);
-    // B knows the epoch, A does not yet, and its old copy still holds the lost write.
+    // B has adopted the epoch. A has not, and its old copy still holds the lost write.
     world.adopt(B);
     world.advance(2000);
     assert!(world.nodes[&B].caught_up.is_empty());
@@ -264,7 +264,7 @@ fn g8_the_bulk_lane_and_the_data_lane_never_overtake_each_other() {
     world.lease(A);
     let mut written = 0;
     while !world.see(B).whole {
-        // Clients go on, with keys that were sent and keys that were not; the data lane is always ahead of the bulk lane.
+        // Clients keep writing, both to keys that were copied and to others. The data lane is always delivered before the bulk lane.
         world.ask(A, &format!("SET k{} new{written}", written * 7 % 200));
         written += 1;
         while world.deliver_one(A, B, false) || world.deliver_one(B, A, false) {}
@@ -281,7 +281,7 @@ fn g8_the_bulk_lane_and_the_data_lane_never_overtake_each_other() {
 }
 
 #[test]
-fn g8_a_joiner_that_is_streamed_in_vain_is_streamed_anew() {
+fn g8_a_failed_transfer_is_restarted() {
     let limits = Limits { chunk_bytes: 100, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
@@ -297,7 +297,7 @@ fn g8_a_joiner_that_is_streamed_in_vain_is_streamed_anew() {
         assert!(world.deliver_one(B, A, false) || world.deliver_one(A, B, false));
     }
     assert!(!world.see(B).whole);
-    // Some parts are lost with the link, and some of the old ones come late.
+    // Some parts are lost with the link, and some arrive late.
     let late: Vec<_> = world.links.values().flatten().cloned().collect();
     world.break_link(A, B);
     assert_eq!(world.see(B).len, 0);
@@ -316,7 +316,7 @@ fn g9_only_the_head_lets_keys_expire() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.at_once(A, "SET k v PX 100");
     world.advance(50);
-    // A link that holds everything back: the deletion is not clean yet.
+    // No frames are delivered, so the deletion is not clean yet.
     world.lease(A);
     world.now.wall_ms += 200;
     let ticket = world.ask(A, "GET k");
@@ -325,7 +325,7 @@ fn g9_only_the_head_lets_keys_expire() {
     world.deliver();
     assert_eq!(world.outcome(ticket), Some(&Outcome::Replied(Reply::Null)));
     assert_eq!(world.see(B).len, 0);
-    // Nobody asks: it goes by itself, at the head and so everywhere.
+    // An expired key that no client reads is deleted by the head, and so on all replicas.
     world.at_once(A, "SET k v PX 100");
     world.advance(50);
     world.lease(A);
@@ -348,7 +348,7 @@ fn g10_becoming_head_makes_nothing_clean() {
     world.adopt_all();
     world.advance(600);
     world.lease_all();
-    // B has the write and leads. What it does not know to be clean it does not answer.
+    // B has the write and is the head, but does not return a value that it does not know to be clean.
     assert!(world.answers(B));
     let ticket = world.ask(B, "GET k");
     assert_eq!(world.outcome(ticket), None);
@@ -359,13 +359,13 @@ fn g10_becoming_head_makes_nothing_clean() {
 }
 
 #[test]
-fn g11_a_write_too_is_answered_under_lease_only() {
+fn g11_a_write_is_acknowledged_only_under_valid_leases() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let ticket = world.ask(A, "SET k v");
     world.deliver_one(A, B, false);
     world.pass_to(world.now.instant + Duration::from_millis(600));
     world.deliver();
-    // Clean, but the lease has run out.
+    // The write is clean, but the lease has expired.
     assert_eq!(world.see(A).clean, world.see(A).applied.sequence);
     assert_eq!(world.outcome(ticket), None);
     world.serving(&[B]);
@@ -388,7 +388,7 @@ fn g11_a_dirty_key_is_not_read_and_a_clean_one_is() {
 }
 
 #[test]
-fn g12_all_other_members_are_givers() {
+fn g12_all_other_members_are_grantors() {
     let mut world = World::chain_of(&[A, B], 3, 3);
     world.join(C);
     // In the epoch with C as Loading, the leases of B and the commander are not enough.
@@ -427,7 +427,7 @@ fn a_lease_counts_from_the_version_of_the_chain_to_the_version_adopted() {
 }
 
 #[test]
-fn g13_the_next_head_waits_out_what_it_promised_to_the_last() {
+fn g13_the_next_head_waits_out_the_lease_it_granted_to_the_previous_one() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.lease(A);
     let until = world.nodes[&A].leases.members[&B].last().expect("a lease").until;
@@ -436,19 +436,19 @@ fn g13_the_next_head_waits_out_what_it_promised_to_the_last() {
     world.adopt(B);
     world.lease(B);
     assert!(!world.answers(B));
-    // In quiet time nothing is answered, though the sole holder has its lease.
+    // The head sends no reply during its lease wait, although it has the commander's lease.
     let ticket = world.ask(B, "GET k");
     while !world.answers(B) {
         assert!(world.outcome(ticket).is_none());
         world.advance(1);
     }
-    assert!(world.now.instant > until, "the promise ended before the lease");
+    assert!(world.now.instant > until, "the grantor's wait ended before the lease");
     assert!(world.outcome(ticket).is_some());
 }
 
 #[test]
-fn g14_who_becomes_serving_promises_as_if_it_had_granted() {
-    // B grants A in e1; all that follows lies within that lease, and C leads at its end.
+fn g14_a_promoted_replica_waits_as_if_it_had_granted_a_lease() {
+    // B grants A a lease in epoch 1. All later changes happen within that lease, and make C the head.
     let mut world = World::chain_of(&[A, B], 3, 2);
     world.lease(A);
     world.break_link(A, B);
@@ -465,16 +465,16 @@ fn g14_who_becomes_serving_promises_as_if_it_had_granted() {
 }
 
 #[test]
-fn g14_epochs_that_were_skipped_are_taken_for_the_worst() {
+fn g14_a_replica_that_skipped_epochs_waits_for_a_whole_lease() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     let before = world.see(A).quiet_until;
     assert!(before < world.now.instant);
-    // Two steps at once for A: [A B] -> [B] -> [B A(L)] would be one such, this is another.
+    // A adopts two epochs at once. It cannot tell these from a sequence like [A B] -> [B] -> [B A(Loading)].
     world.commit(&[(A, HolderState::Serving), (B, HolderState::Leaving)], Cause::Placement);
     world.commit(&[(A, HolderState::Serving), (B, HolderState::Serving)], Cause::Placement);
     world.adopt(A);
     assert!(world.see(A).quiet_until > world.now.instant);
-    // One step keeps it.
+    // Without a skipped epoch, the head keeps replying.
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.commit(&[(A, HolderState::Serving), (B, HolderState::Leaving)], Cause::Placement);
     world.adopt(A);

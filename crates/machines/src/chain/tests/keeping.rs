@@ -1,4 +1,4 @@
-//! What the archive is told, who waits for it, and what a copy is worth that comes back from it.
+//! What is archived, who waits for the archive, and how a copy loaded from it is used.
 
 use super::*;
 use crate::store::{Archiving, Lookup};
@@ -9,7 +9,7 @@ use keyval_messages::chain::Change;
 const BEHIND: Archiving = Archiving::Behind(Duration::from_millis(200));
 
 impl World {
-    /// All that was handed to the archives of these nodes becomes stable, and what follows from it.
+    /// Makes everything durable that these nodes have handed to their archives, and delivers the resulting frames.
     fn keep(&mut self, ids: &[NodeId]) {
         for id in ids {
             let node = self.nodes.get_mut(id).expect("a node");
@@ -22,7 +22,7 @@ impl World {
         self.deliver();
     }
 
-    /// The same until nobody has anything to keep.
+    /// Repeats that until these nodes have nothing left to archive.
     fn keep_all(&mut self, ids: &[NodeId]) {
         while ids.iter().any(|id| !self.nodes[id].unkept.is_empty()) {
             self.keep(ids);
@@ -30,7 +30,7 @@ impl World {
     }
 }
 
-/// What an archive makes of records of the range.
+/// The copy that an archive would rebuild from these records.
 fn mirror(records: &[Record]) -> Option<(Archived, Keyspace)> {
     let mut copy: Option<(Archived, Keyspace)> = None;
     for record in records.iter().filter(|record| record.range == R) {
@@ -47,7 +47,7 @@ fn mirror(records: &[Record]) -> Option<(Archived, Keyspace)> {
     copy
 }
 
-/// A heads the range alone, with some keys.
+/// A is the only replica of the range, and has some keys.
 fn founder(archiving: Archiving) -> World {
     let mut world = World::with_limits(3, 2, Limits { archiving, ..unhurried() });
     world.adopt_all();
@@ -57,7 +57,7 @@ fn founder(archiving: Archiving) -> World {
     world
 }
 
-/// The same, and B serves behind it.
+/// Like `founder`, with B as a second serving replica.
 fn pair(archiving: Archiving) -> World {
     let mut world = founder(archiving);
     world.join(B);
@@ -71,17 +71,17 @@ fn pair(archiving: Archiving) -> World {
 }
 
 #[test]
-fn through_a_write_is_answered_when_all_who_serve_have_kept_it() {
+fn write_through_replies_once_the_write_is_durable_on_all_serving_replicas() {
     let mut world = pair(Archiving::Through);
     let set = world.ask(A, "SET k v");
     world.deliver();
-    assert_eq!(world.see(B).applied, world.see(A).applied, "nobody waits to pass it on");
+    assert_eq!(world.see(B).applied, world.see(A).applied, "forwarding does not wait for the archive");
     assert_eq!(world.outcome(set), None);
     world.keep(&[A]);
     assert_eq!(world.outcome(set), None, "B has it in memory alone");
     world.keep(&[B]);
     assert!(world.ok(set));
-    // A read of a key that is not kept waits, one of another does not.
+    // A read of a key whose write is not durable waits. A read of another key does not.
     let set = world.ask(A, "SET k w");
     let (dirty, other) = (world.ask(A, "GET k"), world.ask(A, "GET other"));
     world.deliver();
@@ -92,7 +92,7 @@ fn through_a_write_is_answered_when_all_who_serve_have_kept_it() {
 }
 
 #[test]
-fn behind_nobody_waits_but_a_joiner_that_is_to_serve() {
+fn write_behind_delays_only_the_promotion_of_a_joiner() {
     let mut world = founder(BEHIND);
     let set = world.ask(A, "SET k v");
     assert!(world.ok(set) && world.nodes[&A].unkept.is_empty());
@@ -109,7 +109,7 @@ fn behind_nobody_waits_but_a_joiner_that_is_to_serve() {
     let set = world.ask(A, "SET other w");
     world.deliver();
     assert!(world.ok(set), "clients do not wait for a joiner's disk");
-    // What is gathered is handed over within the window.
+    // Batched changes are flushed within the window.
     world.keep_all(&[A]);
     world.at_once(A, "SET k w");
     assert!(world.nodes[&A].unkept.is_empty());
@@ -118,7 +118,7 @@ fn behind_nobody_waits_but_a_joiner_that_is_to_serve() {
 }
 
 #[test]
-fn behind_writers_wait_for_an_archive_that_does_not_keep_up() {
+fn write_behind_delays_writes_if_the_archive_does_not_keep_up() {
     let mut world = World::with_limits(1, 1, Limits { archiving: BEHIND, unarchived_bytes: 400, ..unhurried() });
     world.adopt_all();
     world.advance(600);
@@ -140,7 +140,7 @@ fn behind_writers_wait_for_an_archive_that_does_not_keep_up() {
 }
 
 #[test]
-fn what_is_kept_is_the_copy_as_it_was() {
+fn the_archive_mirrors_the_replica() {
     for archiving in [BEHIND, Archiving::Through] {
         let mut world = pair(archiving);
         for n in 0..60 {
@@ -169,7 +169,7 @@ fn what_is_kept_is_the_copy_as_it_was() {
 }
 
 #[test]
-fn what_is_written_again_and_again_is_summed_up() {
+fn a_small_range_that_is_overwritten_often_is_archived_as_a_snapshot() {
     let limits = Limits { archiving: BEHIND, chunk_bytes: 4 << 10, ..unhurried() };
     let mut world = World::with_limits(3, 2, limits).chained(&[A]);
     world.at_once(A, &format!("SET other {}", "o".repeat(2_000)));
@@ -184,14 +184,14 @@ fn what_is_written_again_and_again_is_summed_up() {
     let kept = &world.nodes[&A].kept;
     let begins = |record: &Record| record.changes.is_anew();
     let last = kept.iter().rposition(begins).expect("it began");
-    assert!(kept[..last].iter().filter(|record| begins(record)).count() > 3, "it was told anew some times");
+    assert!(kept[..last].iter().filter(|record| begins(record)).count() > 3, "several snapshots were archived");
     let since: usize = kept[last..].iter().map(|record| record.changes.iter().count()).sum();
     assert!(since < 60, "{since} changes are all that the archive needs");
     assert_eq!(mirror(kept).expect("it holds the range").1.digest(), world.see(A).digest);
 }
 
 #[test]
-fn a_member_that_was_started_anew_receives_what_it_missed() {
+fn a_restarted_replica_receives_the_writes_it_missed() {
     let mut world = pair(BEHIND);
     (0..50).for_each(|n| drop(world.at_once(A, &format!("SET k{n} v"))));
     world.advance(200);
@@ -215,9 +215,9 @@ fn a_member_that_was_started_anew_receives_what_it_missed() {
     assert_eq!((now.entries_streamed, now.writes_repaired), (sent.entries_streamed, sent.writes_repaired + 1));
 }
 
-/// The node takes part in the mesh meanwhile, and is asked what it has.
+/// The node takes part in the mesh while it loads, and the commander asks for its copies.
 #[test]
-fn a_copy_that_is_still_being_read_is_neither_named_nor_overlooked() {
+fn a_copy_that_is_still_loading_is_reported_neither_as_present_nor_as_missing() {
     let mut world = founder(BEHIND);
     world.at_once(A, "SET k v");
     world.advance(200);
@@ -228,7 +228,7 @@ fn a_copy_that_is_still_being_read_is_neither_named_nor_overlooked() {
         let (epoch, now) = (world.chain().epoch, world.now);
         let node = world.nodes.get_mut(&A).expect("a node");
         node.store.expect([R].into_iter());
-        assert_eq!(node.store.deadline(), Some(Instant(0)), "it is read at once");
+        assert_eq!(node.store.deadline(), Some(Instant(0)), "the load is requested at once");
         world.adopt(A);
         let node = world.nodes.get_mut(&A).expect("a node");
         let mut tell = |input| {
@@ -240,22 +240,22 @@ fn a_copy_that_is_still_being_read_is_neither_named_nor_overlooked() {
             })
         };
         let ask = |id| Input::Recollect { id, ranges: vec![(R, epoch)] };
-        assert_eq!(tell(ask(1)), Some(Vec::new()), "it does not know yet");
+        assert_eq!(tell(ask(1)), Some(Vec::new()), "the copy is not loaded yet");
         tell(Input::Recalled { range: R, copy: copy.map(Box::new) });
         tell(ask(2)).expect("an answer")
     };
     assert_eq!(has(Some(kept.clone())), vec![(R, Some(kept.0.applied))]);
-    assert_eq!(has(None), vec![(R, None)], "what is damaged");
+    assert_eq!(has(None), vec![(R, None)], "a damaged copy");
     let part = Archived { whole: false, ..kept.0 };
     assert_eq!(has(Some((part, kept.1))), vec![(R, None)], "it had only begun to receive its copy");
     world.advance(200);
     let told = world.nodes[&A].unkept.iter().flat_map(|(_, records)| records).next_back();
-    assert!(told.is_some_and(|record| record.range == R && record.copy.is_none()), "no later life finds it");
+    assert!(told.is_some_and(|record| record.range == R && record.copy.is_none()), "the copy is deleted from the archive");
 }
 
-/// Each time the range went on with this very copy, and ended again before the archive had heard of it.
+/// The range repeatedly restarts from this copy, and the node fails again before the archive has recorded that.
 #[test]
-fn a_copy_is_worth_as_much_however_often_its_holder_was_started_anew() {
+fn an_archived_copy_stays_valid_across_repeated_restarts() {
     let mut world = founder(BEHIND);
     world.at_once(A, "SET k v");
     world.advance(200);
@@ -281,9 +281,9 @@ fn a_copy_is_worth_as_much_however_often_its_holder_was_started_anew() {
     assert!(effects.contains(&Effect::Recollected { id: 1, copies }), "{effects:?}");
 }
 
-/// B had the range before A, which is gone, and has its own old copy from its archive.
+/// B held the range before A, which has failed. B's own archive still has its old copy.
 #[test]
-fn an_old_copy_of_ones_own_is_not_taken_for_what_all_who_are_gone_had() {
+fn an_old_local_copy_does_not_hide_a_newer_one_in_the_shared_archive() {
     let limits = Limits { archiving: Archiving::Through, shared: true, ..unhurried() };
     let mut world = World::with_limits(2, 1, limits);
     world.adopt_all();
@@ -291,7 +291,7 @@ fn an_old_copy_of_ones_own_is_not_taken_for_what_all_who_are_gone_had() {
     let mut write = |value: &str| {
         world.at_once(A, &format!("SET k {value}"));
         world.keep_all(&[A]);
-        mirror(&world.nodes[&A].kept).expect("it is kept")
+        mirror(&world.nodes[&A].kept).expect("the range was archived")
     };
     let (old, new) = (write("old"), write("new"));
     let mut recollected = |salvaged: Option<&(Archived, Keyspace)>| {
@@ -320,10 +320,10 @@ fn an_old_copy_of_ones_own_is_not_taken_for_what_all_who_are_gone_had() {
     assert_eq!(recollected(Some(&new)), Some(new.0.applied));
     assert_eq!(recollected(None), Some(old.0.applied), "better than nothing");
     let later = (Archived { epoch: Epoch(99), ..new.0 }, new.1.clone());
-    assert_eq!(recollected(Some(&later)), Some(old.0.applied), "the range has gone on, and B does not know it yet");
+    assert_eq!(recollected(Some(&later)), Some(old.0.applied), "the range is in a later epoch that B does not know");
 }
 
-/// Of A, which is gone, the archive has what it held before its last writes. B had received a part of its copy, and the rest is on its way.
+/// A has failed, and the shared archive lacks its last writes. B has received part of a full copy from A, and the rest is in flight.
 fn half_loaded() -> (World, Archived, Keyspace) {
     let (archiving, shared) = (Archiving::Through, true);
     let limits = Limits { archiving, shared, chunk_bytes: 1, parts_a_range: 1, ..unhurried() };
@@ -339,7 +339,7 @@ fn half_loaded() -> (World, Archived, Keyspace) {
         }
     };
     write(&mut world, "old");
-    let (archived, keyspace) = mirror(&world.nodes[&A].kept).expect("it is kept");
+    let (archived, keyspace) = mirror(&world.nodes[&A].kept).expect("the range was archived");
     write(&mut world, "new");
     world.commit_join(B);
     world.adopt(A);
@@ -358,7 +358,7 @@ fn half_loaded() -> (World, Archived, Keyspace) {
 }
 
 #[test]
-fn what_a_lost_source_had_sent_does_not_mix_with_what_the_archive_has() {
+fn parts_from_a_failed_source_do_not_mix_with_the_archived_copy() {
     let (mut world, archived, keyspace) = half_loaded();
     let epoch = world.chain().epoch;
     world.tell(B, Input::Salvaged { range: R, epoch, copy: Some(Box::new((archived, keyspace))) });
@@ -369,7 +369,7 @@ fn what_a_lost_source_had_sent_does_not_mix_with_what_the_archive_has() {
 }
 
 #[test]
-fn what_the_archive_has_comes_too_late_once_the_range_has_gone_on() {
+fn an_archived_copy_is_ignored_once_the_range_has_moved_on() {
     let (mut world, archived, keyspace) = half_loaded();
     let epoch = world.chain().epoch;
     world.serving(&[A]);
@@ -405,7 +405,7 @@ fn the_archive_has_every_write_however_few_the_backlog_keeps() {
             world.advance(200);
             world.keep_all(&[A, B]);
             for id in [A, B] {
-                let (archived, keyspace) = mirror(&world.nodes[&id].kept).expect("it was told of");
+                let (archived, keyspace) = mirror(&world.nodes[&id].kept).expect("the range was archived");
                 let held = world.nodes[&id].store.keyspace(R).expect("it holds it");
                 assert_eq!((archived.applied, format!("{keyspace:?}")), (world.see(id).applied, format!("{held:?}")));
             }

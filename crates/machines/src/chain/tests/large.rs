@@ -1,4 +1,4 @@
-//! Values larger than a chunk: how they reach a joiner, and what may happen to them on the way.
+//! Values larger than a chunk: how they reach a joiner, even if they change during the transfer.
 
 use super::*;
 use keyval_wire::codec;
@@ -22,7 +22,7 @@ fn world() -> World {
     world
 }
 
-/// One frame each way; says whether anything was said.
+/// Delivers one frame on each lane. Returns whether there was any.
 fn exchange(world: &mut World) -> bool {
     world.deliver_one(B, A, false) | world.deliver_one(A, B, true) | world.deliver_one(A, B, false)
 }
@@ -41,7 +41,7 @@ fn no_frame_to_a_joiner_is_much_larger_than_a_chunk() {
 }
 
 #[test]
-fn a_long_key_is_said_once() {
+fn a_long_key_is_sent_once() {
     let mut world = world();
     let (key, mut sent) = ("k".repeat(20_000), 0);
     world.at_once(A, &format!("SET {key} {}", "z".repeat(20_000)));
@@ -50,12 +50,12 @@ fn a_long_key_is_said_once() {
         sent += waiting.map(|(_, frame)| codec::encode(frame).len()).sum::<usize>();
     }
     world.equal(&[A, B]);
-    // Up to three parts wait at the same time, and are seen so many times.
+    // Up to three parts are in flight at once, so each is counted up to three times.
     assert!(sent < 4 * 60_000, "{sent} bytes");
 }
 
 #[test]
-fn whatever_is_written_to_it_meanwhile_the_joiner_ends_with_the_same() {
+fn the_joiner_matches_the_source_whatever_is_written_during_the_transfer() {
     let other = "z".repeat(5_000);
     let writes = [
         "SET large small",
@@ -86,7 +86,7 @@ fn whatever_is_written_to_it_meanwhile_the_joiner_ends_with_the_same() {
 }
 
 #[test]
-fn a_streaming_that_breaks_in_the_middle_of_a_value_begins_anew() {
+fn a_transfer_that_breaks_in_the_middle_of_a_value_restarts() {
     let mut world = world();
     for _ in 0..12 {
         exchange(&mut world);

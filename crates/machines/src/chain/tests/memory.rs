@@ -1,4 +1,4 @@
-//! Stores that may hold only so much: what is refused, what gives way, and how well it is chosen.
+//! Stores with a memory limit: which commands are refused, which keys are evicted, and how close that is to the exact policy.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ fn held(world: &World, node: NodeId) -> usize {
     world.nodes[&node].store.held()
 }
 
-/// Writes keys until one is refused; says how many were taken.
+/// Writes keys until one is refused. Returns how many were accepted, and the error.
 fn fill(world: &mut World, rest: &str) -> (usize, String) {
     let value = "v".repeat(100);
     for number in 0..10_000 {
@@ -53,8 +53,8 @@ fn a_full_node_refuses_growth_and_nothing_else() {
         assert!((MAX..MAX + 1_000).contains(&held(&world, A)), "{}", held(&world, A));
         assert_eq!(world.see(A).len, taken, "what was acknowledged is there, what was refused is not");
         assert!(world.read(A, "k7").is_some());
-        assert!(refusal(world.at_once(A, "APPEND k7 more")).is_some(), "a command that may need more");
-        assert_eq!(refusal(world.at_once(A, "PEXPIRE k7 100000")), None, "a write that needs none");
+        assert!(refusal(world.at_once(A, "APPEND k7 more")).is_some(), "a command that may need memory");
+        assert_eq!(refusal(world.at_once(A, "PEXPIRE k7 100000")), None, "a write that needs no memory");
         for number in 0..taken / 2 {
             assert_eq!(refusal(world.at_once(A, &format!("DEL k{number}"))), None);
         }
@@ -64,17 +64,17 @@ fn a_full_node_refuses_growth_and_nothing_else() {
 }
 
 #[test]
-fn a_full_follower_is_named() {
+fn the_error_names_the_full_replica() {
     let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::No) });
     world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into()), (C, 1_200.into())]))));
     let why = refusal(world.at_once(A, "SET k v")).expect("it is refused");
     assert!(why.starts_with(OOM) && why.contains("n2 is full"), "{why}");
     world.tell(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200.into())]))));
-    assert_eq!(refusal(world.at_once(A, "SET k v")), None, "who does not hold the range does not matter");
+    assert_eq!(refusal(world.at_once(A, "SET k v")), None, "a full node without a replica does not matter");
 }
 
 #[test]
-fn nothing_gives_way_for_a_store_of_a_follower_in_which_the_range_does_not_lie() {
+fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
     for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
         let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
         (0..100).for_each(|number| drop(world.at_once(A, &format!("SET k{number} v"))));
@@ -90,13 +90,13 @@ fn nothing_gives_way_for_a_store_of_a_follower_in_which_the_range_does_not_lie()
 }
 
 #[test]
-fn keys_give_way_and_copies_stay_the_same() {
+fn eviction_keeps_the_replicas_equal() {
     for (name, policy) in Eviction::ALL.into_iter().filter(|(_, policy)| policy.evicts()) {
         for members in [&[A][..], &[A, B]] {
             let mut world = chain_of(members, limits(policy));
             let value = "v".repeat(100);
             for number in 0..3_000 {
-                // Keys without an end are few, and stay where the policy spares them.
+                // A few keys have no TTL. They survive under the `volatile-*` policies.
                 let end = if number >= 20 { " PX 10000000" } else { "" };
                 let outcome = world.at_once(A, &format!("SET k{number} {value}{end}"));
                 assert_eq!(outcome, Some(Outcome::Replied(Reply::ok())), "{name}");
@@ -112,12 +112,12 @@ fn keys_give_way_and_copies_stay_the_same() {
 }
 
 #[test]
-fn what_may_not_give_way_is_not_taken() {
+fn keys_that_the_policy_protects_are_not_evicted() {
     let mut world = chain_of(&[A], limits(Eviction::EndingIdlest));
     let (taken, why) = fill(&mut world, "");
     assert!(why.starts_with(OOM), "{why}");
     assert_eq!(world.see(A).len, taken);
-    // Once there is something that may go, it goes.
+    // As soon as a key is evictable, it is evicted.
     world.at_once(A, "PEXPIRE k3 1000000");
     world.advance(200);
     world.lease_all();
@@ -126,11 +126,11 @@ fn what_may_not_give_way_is_not_taken() {
 }
 
 #[test]
-fn a_head_whose_keys_with_an_end_have_all_gone_still_takes_such() {
+fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
     let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
     (0..500).for_each(|number| set_anywhere(&mut world, &format!("lasting{number}")));
     world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-    // It owes a little from here on.
+    // From here on the head has a small eviction debt.
     assert_eq!(refusal(world.at_once(A, &format!("SET one {}", "v".repeat(700)))), None);
     for number in 0..50 {
         world.lease_all();
@@ -139,16 +139,16 @@ fn a_head_whose_keys_with_an_end_have_all_gone_still_takes_such() {
     }
     let value = "v".repeat(1_000);
     let taken = (0..50).take_while(|number| refusal(world.at_once(A, &format!("SET more{number} {value}"))).is_none());
-    assert!(taken.count() < 5, "what lasts is refused soon");
+    assert!(taken.count() < 5, "keys without a TTL are soon refused");
 }
 
 #[test]
-fn who_has_keys_with_an_end_gives_until_a_follower_has_room_though_nobody_writes() {
+fn a_head_evicts_volatile_keys_until_its_replica_has_room_even_without_writes() {
     let mut world = chain_of(&[A, B], limits(Eviction::EndingIdlest));
     let value = "v".repeat(100);
     (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value} PX 10000000"))));
     let (bound, mut beats) = (held(&world, B), 0);
-    // Who was full says so until it holds no more than that.
+    // A full node keeps reporting full until its usage has dropped to 98%.
     while held(&world, B) > bound * 98 / 100 {
         world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
         world.lease_all();
@@ -162,12 +162,12 @@ fn who_has_keys_with_an_end_gives_until_a_follower_has_room_though_nobody_writes
 }
 
 #[test]
-fn a_head_makes_room_at_a_smaller_follower() {
+fn a_head_evicts_for_a_replica_with_a_lower_limit() {
     let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
     let value = "v".repeat(100);
     (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value}"))));
     let before = world.see(A).len;
-    // B may hold a quarter less than it does, says so each beat, and is heard.
+    // B's limit is a quarter below its usage, and A gets its report every heartbeat.
     let bound = held(&world, B) * 3 / 4;
     for _ in 0..40 {
         let level = (held(&world, B) * 1_000 / bound) as u16;
@@ -182,7 +182,7 @@ fn a_head_makes_room_at_a_smaller_follower() {
     world.equal(&[A, B]);
 }
 
-/// Writes 1,000 bytes to a key in its own range, of sixteen.
+/// Writes 1,000 bytes to a key, in whichever of the sixteen ranges it belongs to.
 fn set_anywhere(world: &mut World, key: &str) {
     let (ticket, range) = (world.tickets, RangeId::of_key(key.as_bytes(), 16));
     world.tickets += 1;
@@ -193,19 +193,19 @@ fn set_anywhere(world: &mut World, key: &str) {
 }
 
 #[test]
-fn where_ranges_have_few_keys_those_of_several_are_compared() {
+fn a_sample_spans_several_ranges_if_they_have_few_keys() {
     let mut world = chain_of(&[A], limits(Eviction::Idlest));
     let mut lost = 0;
     for number in 0..600 {
         world.advance(1_000);
         world.lease(A);
         set_anywhere(&mut world, &format!("k{number}"));
-        // There is room for about fifty, three in a range.
+        // There is room for about fifty keys, or three per range.
         let young = format!("k{}", number.max(15) - 15);
         let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(young.as_bytes(), 16)).expect("it is held");
         lost += usize::from(keyspace.peek(young.as_bytes()).is_none());
     }
-    assert!(lost <= 3, "{lost} of 600 went while they were among the youngest third");
+    assert!(lost <= 3, "{lost} of 600 were evicted while they were among the youngest third");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn young_keys_of_one_tag_outlast_old_ones_elsewhere() {
 }
 
 #[test]
-fn keys_give_way_however_many_are_written_within_a_beat() {
+fn eviction_keeps_up_with_any_number_of_writes_in_one_heartbeat() {
     let mut world = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
     for number in 0..600 {
         set_anywhere(&mut world, &format!("k{number}"));
@@ -234,7 +234,7 @@ fn keys_give_way_however_many_are_written_within_a_beat() {
 }
 
 #[test]
-fn a_head_that_holds_next_to_nothing_refuses_nothing_for_a_full_follower() {
+fn a_nearly_empty_head_refuses_nothing_for_a_full_replica() {
     let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
     world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     for _ in 0..3 {
@@ -244,7 +244,7 @@ fn a_head_that_holds_next_to_nothing_refuses_nothing_for_a_full_follower() {
     }
 }
 
-/// Exactly the key that was not used for longest goes, always.
+/// An exact LRU cache, for comparison.
 #[derive(Default)]
 struct Exact {
     uses: u64,
@@ -253,27 +253,27 @@ struct Exact {
 }
 
 impl Exact {
-    /// Reads a key, and has it when it was missing. Says whether it was there.
+    /// Reads a key, and inserts it if it was missing. Returns whether it was a hit.
     fn read(&mut self, key: usize, capacity: usize) -> bool {
         self.uses += 1;
         let before = self.last.insert(key, self.uses);
         before.map(|before| self.by_use.remove(&before));
         self.by_use.insert(self.uses, key);
         while self.last.len() > capacity {
-            let (_, idlest) = self.by_use.pop_first().expect("as many as in the other");
+            let (_, idlest) = self.by_use.pop_first().expect("both maps have the same keys");
             self.last.remove(&idlest);
         }
         before.is_some()
     }
 }
 
-/// Tries a `SET` of so many bytes as a direct call, and returns whether it ran.
+/// Tries a `SET` of `length` bytes as a direct call, and returns whether it ran.
 fn set_directly(world: &mut World, key: &str, length: usize, ticket: u64) -> bool {
     call_directly(world, &format!("SET {key} {}", "v".repeat(length)), ticket).0 != Execution::Declined
 }
 
-/// Reads keys as a cache is read, popular ones more often (Zipf), and writes what was missing. Gives the part that was found, and that
-/// which exact LRU would have found with as much room.
+/// Runs a cache workload: reads keys with a Zipf distribution, and writes those that miss. Returns the hit rate, and that of an exact LRU
+/// cache of the same size.
 fn play(policy: Eviction) -> (f64, f64) {
     const KEYS: usize = 20_000;
     const READS: usize = 150_000;
@@ -306,7 +306,7 @@ fn play(policy: Eviction) -> (f64, f64) {
 }
 
 #[test]
-fn who_ends_first_goes_first() {
+fn volatile_ttl_evicts_the_keys_that_expire_first() {
     let mut world = chain_of(&[A], limits(Eviction::EndingFirst));
     let value = "v".repeat(100);
     for n in 0..2_000 {
@@ -320,11 +320,11 @@ fn who_ends_first_goes_first() {
     let left: Vec<usize> =
         (0..2_000).filter(|n| world.read(A, &format!("k{n}")).is_some()).map(|n| n * 7_919 % 2_000).collect();
     let mean = left.iter().sum::<usize>() / left.len();
-    assert!(left.len() < 1_000 && mean > 1_300, "{} are left, with an end of {mean} s", left.len());
+    assert!(left.len() < 1_000 && mean > 1_300, "{} are left, with a mean TTL of {mean} s", left.len());
 }
 
 #[test]
-fn a_key_that_is_read_is_not_idle_though_nothing_gives_way() {
+fn a_read_resets_the_idle_time_even_without_eviction() {
     for read in ["GET k", "STRLEN k", "GETEX k EX 100", "EXPIRE k 100"] {
         let mut world = World::chain_of(&[A], 1, 1);
         world.at_once(A, "SET k v");
@@ -337,7 +337,7 @@ fn a_key_that_is_read_is_not_idle_though_nothing_gives_way() {
 }
 
 #[test]
-fn a_key_that_is_only_looked_at_stays_idle() {
+fn a_key_that_is_only_inspected_stays_idle() {
     let mut world = World::chain_of(&[A], 1, 1);
     world.at_once(A, "SET k v");
     world.advance(3_000);
@@ -349,7 +349,7 @@ fn a_key_that_is_only_looked_at_stays_idle() {
 }
 
 #[test]
-fn how_long_and_how_often_a_key_was_used_is_told_by_any_member() {
+fn any_replica_reports_idle_time_and_access_frequency() {
     for anywhere in [false, true] {
         let world = World::with_limits(2, 2, limits(Eviction::Rarest));
         let (who, mut world) = if anywhere { (B, read_anywhere(world)) } else { (A, world.chained(&[A, B])) };
@@ -375,7 +375,7 @@ fn how_long_and_how_often_a_key_was_used_is_told_by_any_member() {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the figures of decision 11")]
-fn what_is_evicted_is_nearly_what_exact_lru_would_evict() {
+fn sampled_lru_has_nearly_the_hit_rate_of_exact_lru() {
     let (lru, exact) = play(Eviction::Idlest);
     let (lfu, _) = play(Eviction::Rarest);
     let (random, _) = play(Eviction::Random);
@@ -385,7 +385,7 @@ fn what_is_evicted_is_nearly_what_exact_lru_would_evict() {
 }
 
 #[test]
-fn both_ways_obey() {
+fn direct_writes_respect_the_memory_limit() {
     let mut random = ChaCha8Rng::seed_from_u64(3);
     let mut world = chain_of(&[A, B], limits(Eviction::Random));
     let mut written = BTreeSet::new();
@@ -402,6 +402,6 @@ fn both_ways_obey() {
     }
     world.tell(A, Input::Timer);
     world.deliver();
-    assert!(written.len() > 1_000, "{} went the short way", written.len());
+    assert!(written.len() > 1_000, "{} were written directly", written.len());
     world.equal(&[A, B]);
 }

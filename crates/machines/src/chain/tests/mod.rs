@@ -1,4 +1,4 @@
-//! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
+//! The test harness: a few stores with queues for links. Tests deliver frames, dictionaries and leases explicitly.
 
 mod announcements;
 mod blocking;
@@ -45,7 +45,7 @@ use keyval_types::{Epoch, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Se
 pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
 pub(super) const C: NodeId = NodeId(3);
-/// The range that all stories are about.
+/// The range under test.
 pub(super) const R: RangeId = RangeId(0);
 
 pub(super) const PARK: Duration = Duration::from_millis(1500);
@@ -53,21 +53,21 @@ pub(super) const PARK: Duration = Duration::from_millis(1500);
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub incarnation: Incarnation,
-    /// How its clock runs, in parts per million of the world's.
+    /// The speed of the node's clock, in parts per million of real time.
     pub rate_ppm: u64,
     pub store: Store,
     /// The dictionary this node has adopted.
     pub dictionary: Option<Arc<Dictionary>>,
-    /// What this node has promised to heads.
+    /// Until when this node is bound by the leases that it has granted, by grantee.
     pub promises: BTreeMap<NodeId, Instant>,
     pub leases: Leases,
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
     pub parked: Vec<Epoch>,
     pub vouched: Vec<(u64, Vec<RangeId>)>,
     pub counted: Vec<Counted>,
-    /// What was handed to its archive, and is not stable there.
+    /// The batches that were handed to the node's archive and are not durable yet.
     pub unkept: Vec<(u64, Vec<Record>)>,
-    /// What is stable.
+    /// The records that are durable.
     pub kept: Vec<Record>,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct World {
     pub now: Now,
     pub dictionary: Arc<Dictionary>,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// By sender, receiver, and whether it is the bulk lane.
+    /// The frames in flight, by sender, receiver, and whether they are on the bulk lane.
     pub links: BTreeMap<(NodeId, NodeId, bool), VecDeque<(Incarnation, ChainFrame)>>,
     /// Links that lose everything, in both directions.
     pub cut: BTreeSet<(NodeId, NodeId)>,
@@ -87,13 +87,13 @@ pub(super) struct World {
     workers: usize,
 }
 
-/// No budget: messages are delivered one by one here, and time stands still meanwhile.
+/// Limits without a bandwidth budget, because time stands still while these tests deliver messages.
 pub fn unhurried() -> Limits {
     Limits { moving: None, ..Limits::default() }
 }
 
 impl World {
-    /// So many nodes; the first founds the mesh and heads all ranges alone.
+    /// A mesh of `nodes` nodes. The first founds it, and is the only replica of all ranges.
     pub fn new(nodes: u64, factor: u8) -> Self {
         Self::with_limits(nodes, factor, unhurried())
     }
@@ -102,7 +102,7 @@ impl World {
         Self::with_workers(nodes, factor, limits, 1)
     }
 
-    /// The same, as the first worker of each node sees it: of sixteen it has [`R`] alone.
+    /// Like `with_limits`, simulating only the first worker of each node. With sixteen workers, that one has only [`R`].
     pub fn with_workers(nodes: u64, factor: u8, limits: Limits, workers: usize) -> Self {
         let settings = MeshSettings { ranges: 16, factor, ..MeshSettings::default() };
         let mut dictionary = Dictionary::found(MeshId(7), settings, candidate(A, Incarnation(1)));
@@ -129,12 +129,12 @@ impl World {
         world
     }
 
-    /// A, B, ... in a chain, all serving, with leases and past their quiet time.
+    /// A mesh whose chain has these members, all serving, with valid leases and past their lease wait.
     pub fn chain_of(members: &[NodeId], nodes: u64, factor: u8) -> Self {
         Self::new(nodes, factor).chained(members)
     }
 
-    /// The same of a world that has just begun.
+    /// Builds such a chain in a new mesh.
     pub fn chained(mut self, members: &[NodeId]) -> Self {
         let world = &mut self;
         world.adopt_all();
@@ -148,7 +148,7 @@ impl World {
         self
     }
 
-    /// What a node's clock shows.
+    /// The time on a node's clock.
     pub fn now_of(&self, id: NodeId) -> Now {
         clock(self.now, self.nodes[&id].rate_ppm)
     }
@@ -176,7 +176,7 @@ impl World {
         self.nodes.insert(id, node);
     }
 
-    /// The process ends and starts again, with nothing.
+    /// Restarts a node without any data.
     pub fn restart(&mut self, id: NodeId) {
         let incarnation = self.nodes[&id].incarnation.next();
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|peer| *peer != id).collect();
@@ -185,7 +185,7 @@ impl World {
         peers.iter().for_each(|peer| self.mend_link(id, *peer));
     }
 
-    /// Tells one node something, and takes what it says.
+    /// Steps one node's store with an input, and records its effects.
     pub fn tell(&mut self, id: NodeId, input: Input) {
         let mut effects = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node");
@@ -200,7 +200,7 @@ impl World {
                     }
                 }
                 Effect::Send { to, frame } => {
-                    assert!(to != id, "says something to itself: {frame:?}");
+                    assert!(to != id, "a node sends to itself: {frame:?}");
                     if !self.cut.contains(&(id, to)) {
                         self.links.entry((id, to, frame.is_bulk())).or_default().push_back((incarnation, frame));
                     }
@@ -220,7 +220,7 @@ impl World {
                 Effect::Archive { number, records, .. } => {
                     self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
                 }
-                // Who has to know of it is told by hand.
+                // Tests that need these reports pass them on explicitly.
                 Effect::Filled(_) | Effect::PinnedBytes(_) => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
@@ -229,7 +229,7 @@ impl World {
         }
     }
 
-    /// Delivers the next frame of one lane. Says whether there was one.
+    /// Delivers the next frame of one lane. Returns whether there was one.
     pub fn deliver_one(&mut self, from: NodeId, to: NodeId, bulk: bool) -> bool {
         let Some(queue) = self.links.get_mut(&(from, to, bulk)) else { return false };
         let Some((incarnation, frame)) = queue.pop_front() else { return false };
@@ -239,7 +239,7 @@ impl World {
         true
     }
 
-    /// Delivers everything until nothing more is said.
+    /// Delivers frames until none is in flight.
     pub fn deliver(&mut self) {
         for _ in 0..100_000 {
             let lanes: Vec<_> =
@@ -251,10 +251,10 @@ impl World {
                 self.deliver_one(from, to, bulk);
             }
         }
-        panic!("they never stop talking");
+        panic!("frames keep flowing");
     }
 
-    /// Lets time pass, and rings who wants to be rung.
+    /// Advances time, and fires the timers that become due.
     pub fn advance(&mut self, ms: u64) {
         let end = self.now.instant + Duration::from_millis(ms);
         loop {
@@ -333,7 +333,7 @@ impl World {
         self.dictionary.chain(R)
     }
 
-    /// Commits a node as Loading, and lets it load.
+    /// Commits a node as Loading, and lets it load its copy.
     pub fn join(&mut self, joiner: NodeId) {
         self.commit_join(joiner);
         self.adopt_all();
@@ -345,7 +345,7 @@ impl World {
         self.commit(&members, Cause::Placement);
     }
 
-    /// Commits the joiner as Serving, because its source has said so in this epoch.
+    /// Commits the joiner as Serving. Its source must have reported it as caught up in this epoch.
     pub fn promote(&mut self, joiner: NodeId) {
         let (epoch, incarnation) = (self.chain().epoch, self.nodes[&joiner].incarnation);
         let said = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
@@ -360,7 +360,7 @@ impl World {
         self.commit(&members, Cause::CaughtUp(joiner));
     }
 
-    /// One node asks all others, and the commander, for leases, and has them at once.
+    /// Grants a node leases from all other nodes and from the commander, without delay.
     pub fn lease(&mut self, id: NodeId) {
         let givers: Vec<NodeId> = self.nodes.keys().copied().filter(|giver| *giver != id).collect();
         givers.into_iter().for_each(|giver| self.grant(giver, id));
@@ -372,7 +372,7 @@ impl World {
         ids.into_iter().for_each(|id| self.lease(id));
     }
 
-    /// One member's lease to a head.
+    /// Grants one member's lease to another.
     pub fn grant(&mut self, giver: NodeId, to: NodeId) {
         let timing = self.timing();
         let Some(version) = self.nodes[&giver].dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
@@ -383,7 +383,7 @@ impl World {
         self.give(to, giver, lease);
     }
 
-    /// A lease that was granted arrives. The last few of each giver are kept, as the heartbeat machine does.
+    /// Delivers a granted lease. The last few of each grantor are kept, as in the heartbeat machine.
     pub fn give(&mut self, to: NodeId, giver: NodeId, lease: Lease) {
         let node = self.nodes.get_mut(&to).expect("a node");
         let given = node.leases.members.entry(giver).or_default();
@@ -410,12 +410,12 @@ impl World {
         self.tell(to, Input::Leases(leases));
     }
 
-    /// A client's command.
+    /// Submits a client's command, and returns the ticket of its outcome.
     pub fn ask(&mut self, at: NodeId, words: &str) -> u64 {
         self.ask_batch(at, &[words])
     }
 
-    /// Commands that came together. Their outcomes stand under the ticket and the numbers that follow it.
+    /// Submits commands as one batch. Their outcomes are stored under the returned ticket and the numbers after it.
     pub fn ask_batch(&mut self, at: NodeId, commands: &[&str]) -> u64 {
         let ticket = self.tickets;
         self.tickets += commands.len() as u64;
@@ -424,7 +424,7 @@ impl World {
         ticket
     }
 
-    /// So many writes of 1,000 bytes at A, to so many keys in turn; each is delivered before the next.
+    /// Writes 1,000-byte values at A, cycling through `keys` keys. Each write is replicated before the next.
     pub fn overwrite(&mut self, keys: usize, writes: usize) {
         for number in 0..writes {
             self.ask(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
@@ -440,14 +440,14 @@ impl World {
         self.outcome(ticket) == Some(&Outcome::Replied(Reply::ok()))
     }
 
-    /// Asks, lets everything travel, and gives what became of it.
+    /// Submits a command, delivers all frames, and returns the outcome if there is one by then.
     pub fn at_once(&mut self, at: NodeId, words: &str) -> Option<Outcome> {
         let ticket = self.ask(at, words);
         self.deliver();
         self.outcomes.get(&ticket).cloned()
     }
 
-    /// What a key holds, asked at a node that must answer.
+    /// Reads a key at a node, which must reply.
     pub fn read(&mut self, at: NodeId, key: &str) -> Option<String> {
         match self.at_once(at, &format!("GET {key}")) {
             Some(Outcome::Replied(Reply::Bulk(data))) => Some(String::from_utf8(data.to_vec()).expect("text")),
@@ -464,7 +464,7 @@ impl World {
         self.nodes[&id].store.answers(R, self.now_of(id))
     }
 
-    /// All copies of these nodes are equal.
+    /// Asserts that the copies of these nodes are equal.
     pub fn equal(&self, ids: &[NodeId]) {
         let seen: BTreeSet<_> = ids.iter().map(|id| (self.see(*id).applied, self.see(*id).digest)).collect();
         assert!(seen.len() == 1, "copies differ: {:?}", ids.iter().map(|id| self.see(*id)).collect::<Vec<_>>());
@@ -489,7 +489,7 @@ pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> Candidate {
     }
 }
 
-/// A and B hold the range, and either may be read.
+/// Makes A and B the replicas of the range, with replica reads enabled.
 pub(super) fn read_anywhere(mut world: World) -> World {
     let mut dictionary = Dictionary::clone(&world.dictionary);
     dictionary.settings.read_any = Some(Version(0));
@@ -503,7 +503,7 @@ pub(super) fn request(words: &str) -> Request {
     Request { range: R, words: words.into(), write, session: 0 }
 }
 
-/// One write, in an epoch that is by so much higher than that of the one before.
+/// One encoded write, whose epoch is `epochs` higher than that of the previous write.
 pub(super) fn a_write(epochs: u64, key: &str, data: &str) -> Writes {
     let put = ChangeRef::Put(key.as_bytes(), DataRef::Among(data.as_bytes()), None);
     let mut text = Vec::new();

@@ -1,10 +1,10 @@
-//! How fast copies move, how much of them is on its way, and who waits meanwhile.
+//! Full copies: their bandwidth, how many parts are in flight, and who waits for them.
 
 use super::*;
 use keyval_messages::chain::{ChainMessage, Value};
 
 #[test]
-fn a_large_range_is_streamed_with_a_bounded_number_of_parts_under_way() {
+fn a_large_range_is_copied_with_a_bounded_number_of_parts_in_flight() {
     let limits = Limits { chunk_bytes: 1000, parts_a_range: 3, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
@@ -25,14 +25,14 @@ fn a_large_range_is_streamed_with_a_bounded_number_of_parts_under_way() {
         let open = world.links.get(&(A, B, true)).map_or(0, VecDeque::len);
         most = most.max(open);
     }
-    assert!(most <= 3, "{most} parts were under way");
+    assert!(most <= 3, "{most} parts were in flight");
     world.deliver();
     world.equal(&[A, B]);
     assert_eq!(world.nodes[&A].store.transfers().entries_streamed, 201);
 }
 
 #[test]
-fn what_was_held_and_comes_at_once_is_kept_for_no_joiner_beyond_the_bound() {
+fn a_burst_of_held_writes_does_not_exceed_the_buffer_limit_for_a_joiner() {
     let limits =
         Limits { backlog_bytes: 200, streaming_bytes: 2000, chunk_bytes: 500, parts_a_range: 1, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
@@ -47,8 +47,8 @@ fn what_was_held_and_comes_at_once_is_kept_for_no_joiner_beyond_the_bound() {
     world.adopt(A);
     world.adopt(B);
     world.deliver_one(B, A, false);
-    assert!(world.links.get(&(A, B, true)).is_some_and(|parts| !parts.is_empty()), "a part is under way");
-    // Commands wait for a lease, and are all carried out when it comes.
+    assert!(world.links.get(&(A, B, true)).is_some_and(|parts| !parts.is_empty()), "a part is in flight");
+    // Commands wait for a lease, and all run when it arrives.
     world.advance(600);
     let held: Vec<u64> = (0..12).map(|n| world.ask(A, &format!("SET held-{n} {data}"))).collect();
     assert!(held.iter().all(|ticket| world.outcome(*ticket).is_none()));
@@ -61,8 +61,8 @@ fn what_was_held_and_comes_at_once_is_kept_for_no_joiner_beyond_the_bound() {
 }
 
 #[test]
-fn what_moves_is_streamed_within_its_budget_and_what_is_lacking_sooner() {
-    // A hundred values of a hundred bytes, each counted with what it takes in memory.
+fn a_move_stays_within_the_budget_and_a_repair_is_faster() {
+    // A hundred values of a hundred bytes, each charged with its memory overhead.
     let took = |factor: u8| {
         let limits = Limits { chunk_bytes: 500, moving: Some(10_000), ..Limits::default() };
         let mut world = World::with_limits(2, factor, limits);
@@ -92,7 +92,7 @@ fn the_smaller_the_budget_the_smaller_the_parts() {
         world.adopt_all();
         world.advance(600);
         world.lease(A);
-        // A key and its value are 1 KiB. Written twice, a copy is shorter than the writes that made it.
+        // A key and its value take 1 KiB. Each is written twice, so a full copy is smaller than the writes.
         (100..200).chain(100..200).for_each(|n| drop(world.at_once(A, &format!("SET k{n} {}", "x".repeat(1_020)))));
         world.commit_join(B);
         world.adopt_all();
@@ -101,7 +101,7 @@ fn the_smaller_the_budget_the_smaller_the_parts() {
     assert_eq!([1 << 20, 8 << 20, 16 << 20, 1 << 30].map(keys_in_first_part), [16, 16, 32, 64]);
 }
 
-/// A chain of two, each with a hundred keys of a hundred bytes, of a store that sends little at a time.
+/// A chain of two replicas with a hundred keys of a hundred bytes, and a small bandwidth budget.
 fn two_with_a_hundred_keys() -> World {
     let limits = Limits { chunk_bytes: 500, dirty_bytes: 20_000, moving: Some(10_000), ..Limits::default() };
     let mut world = World::with_limits(3, 2, limits);
@@ -114,7 +114,7 @@ fn two_with_a_hundred_keys() -> World {
     world
 }
 
-/// How many milliseconds it takes a joiner to catch up, and how many keys and writes it was sent for that.
+/// How many milliseconds a joiner takes to catch up, and how many keys and writes it is sent.
 fn catch_up(world: &mut World, joiner: NodeId, source: NodeId) -> (u128, u64, u64) {
     let node = world.nodes.get_mut(&source).expect("the source");
     node.caught_up.clear();
@@ -133,7 +133,7 @@ fn catch_up(world: &mut World, joiner: NodeId, source: NodeId) -> (u128, u64, u6
 }
 
 #[test]
-fn a_joiner_with_nothing_is_streamed_within_the_budget_though_all_writes_are_still_known() {
+fn an_empty_joiner_gets_a_throttled_copy_even_if_the_backlog_has_all_writes() {
     let mut world = two_with_a_hundred_keys();
     let (took, keys, writes) = catch_up(&mut world, C, B);
     assert_eq!((keys, writes), (100, 0));
@@ -141,7 +141,7 @@ fn a_joiner_with_nothing_is_streamed_within_the_budget_though_all_writes_are_sti
 }
 
 #[test]
-fn what_a_member_missed_is_sent_within_the_budget_too_or_a_whole_copy_if_that_is_less() {
+fn missed_writes_are_throttled_too_or_replaced_by_a_smaller_full_copy() {
     let away = |writes: u64, keys: u64| {
         let mut world = two_with_a_hundred_keys();
         world.break_link(A, B);
@@ -157,17 +157,17 @@ fn what_a_member_missed_is_sent_within_the_budget_too_or_a_whole_copy_if_that_is
     };
     let (took, keys, writes) = away(30, 30);
     assert_eq!((keys, writes), (0, 30));
-    // A copy is lacking, so it is twice the budget.
+    // The range is under-replicated, so it gets twice the budget.
     assert!((100..300).contains(&took), "{took} ms");
     let (_, keys, writes) = away(300, 3);
     assert_eq!((keys, writes), (100, 0));
-    // So little goes at once.
+    // So few writes are sent without waiting for the budget.
     let (took, keys, writes) = away(2, 2);
     assert_eq!((keys, writes), (0, 2));
     assert!(took <= 10, "{took} ms");
 }
 
-/// The same while clients write, every ten milliseconds. How often a copy was streamed, and how much the joiner lacked in the end.
+/// Lets a joiner catch up while a client writes every 10 ms. Returns the number of full copies, and how many writes it lacks in the end.
 fn catch_up_under_load(world: &mut World, joiner: NodeId, source: NodeId, write: &str) -> (u64, u64) {
     world.nodes.get_mut(&source).expect("the source").caught_up.clear();
     let before = world.nodes[&source].store.transfers().streamings;
@@ -192,8 +192,8 @@ fn catch_up_under_load(world: &mut World, joiner: NodeId, source: NodeId, write:
 }
 
 #[test]
-fn what_is_written_while_a_copy_is_streamed_does_not_wait_for_a_turn_behind_it() {
-    // One such write is more than a batch, and all keys together are hardly more.
+fn writes_during_a_transfer_are_not_throttled() {
+    // One such write is larger than a batch, and almost as large as all keys together.
     let mut world = two_with_a_hundred_keys();
     let write = format!("SET k1 {}", "z".repeat(2_000));
     let (streamings, lacks) = catch_up_under_load(&mut world, C, B, &write);
@@ -201,7 +201,7 @@ fn what_is_written_while_a_copy_is_streamed_does_not_wait_for_a_turn_behind_it()
 }
 
 #[test]
-fn the_source_is_bound_when_little_is_missing_however_much_is_written_meanwhile() {
+fn the_gate_closes_when_the_joiner_is_nearly_caught_up_at_any_write_rate() {
     for size in [10, 100, 1_000] {
         let mut world = two_with_a_hundred_keys();
         world.break_link(A, B);
@@ -220,7 +220,7 @@ fn the_source_is_bound_when_little_is_missing_however_much_is_written_meanwhile(
 }
 
 #[test]
-fn clients_of_a_range_that_waits_for_its_turn_do_not_wait_with_it() {
+fn clients_do_not_wait_for_a_throttled_transfer() {
     let limits = Limits { chunk_bytes: 500, moving: Some(10), ..Limits::default() };
     let mut world = World::with_limits(2, 1, limits);
     world.adopt_all();
@@ -238,7 +238,7 @@ fn clients_of_a_range_that_waits_for_its_turn_do_not_wait_with_it() {
 }
 
 #[test]
-fn who_gives_up_half_a_copy_says_so_before_it_hears_a_forward() {
+fn a_joiner_that_drops_a_partial_copy_sends_hello_before_it_accepts_writes() {
     let mut world = World::new(2, 2);
     world.adopt_all();
     world.advance(600);
@@ -260,7 +260,7 @@ fn who_gives_up_half_a_copy_says_so_before_it_hears_a_forward() {
     say(&mut world, ChainMessage::Chunk { streaming: 1, part: 0, entries, complete: None });
     world.tell(B, Input::LinkDown(A));
     said(&mut world);
-    // From before the streaming. Who heard it would have all, and its source, which waits for the next part, would never know.
+    // A Forward from before the transfer. If the joiner applied it, it would count as complete while its source still waits for it.
     let writes = a_write(1, "key", "value");
     say(&mut world, ChainMessage::Forward { previous: Stamp::default(), writes });
     assert_eq!(said(&mut world), []);
@@ -270,8 +270,8 @@ fn who_gives_up_half_a_copy_says_so_before_it_hears_a_forward() {
 }
 
 #[test]
-fn no_more_recent_writes_are_kept_than_the_copy_is_worth() {
-    // An eighth goes at a time, and up to one write more.
+fn the_backlog_is_no_larger_than_a_full_copy() {
+    // An eighth of the backlog is trimmed at a time, and up to one more write.
     for (keys, kept) in [(1, 13 << 10..=16 << 10), (100, 97_000..=114_000)] {
         let mut world = World::chain_of(&[A, B], 2, 2);
         world.overwrite(keys, 400);
@@ -283,14 +283,14 @@ fn no_more_recent_writes_are_kept_than_the_copy_is_worth() {
 }
 
 #[test]
-fn a_joiner_that_hears_late_what_followed_its_copy_is_not_given_another() {
+fn a_joiner_that_gets_the_writes_after_its_copy_late_needs_no_second_copy() {
     let mut world = World::chain_of(&[A], 2, 2);
     world.overwrite(1, 100);
     world.commit_join(B);
     world.adopt(A);
     world.adopt(B);
     world.lease_all();
-    // The copy arrives, and its source hears that; nothing that follows it does.
+    // The copy arrives and is confirmed to the source, but the writes after it are not delivered.
     while !world.see(B).whole || world.links.get(&(B, A, false)).is_some_and(|link| !link.is_empty()) {
         assert!(world.deliver_one(B, A, false) || world.deliver_one(A, B, true) || world.deliver_one(A, B, false));
     }
@@ -298,7 +298,7 @@ fn a_joiner_that_hears_late_what_followed_its_copy_is_not_given_another() {
         world.ask(A, &format!("SET k0 {}", "w".repeat(1_000)));
     }
     world.advance(world.timing().beat().as_millis() as u64 + 1);
-    assert!(world.deliver_one(B, A, false), "it says again what it has");
+    assert!(world.deliver_one(B, A, false), "the joiner repeats its Hello");
     world.deliver();
     world.equal(&[A, B]);
     assert_eq!(world.nodes[&A].store.transfers().streamings, 1);

@@ -1,14 +1,14 @@
-//! Random worlds: a toy commander that keeps its guards, links that delay and break, clocks that run apart, pauses and
-//! restarts. No acknowledged write is lost, and at most one node answers at any instant.
+//! Randomised runs with a toy commander that obeys its guards, slow and broken links, clock drift, pauses and restarts. They check that no
+//! acknowledged write is lost, and that at most one node may reply at any instant.
 
 use super::*;
 use rand::{Rng, SeedableRng, seq::IteratorRandom, seq::SliceRandom};
 use rand_chacha::ChaCha8Rng;
 
-/// What a key may hold, as far as its clients know. None: anything, since all holders were lost.
+/// The values that a key may have, as far as its clients know. None for any value, after all replicas were lost.
 type Possible = Option<BTreeSet<Option<u64>>>;
 
-/// Leases on their way: the asking, and the granting.
+/// A lease request or grant in flight.
 enum Beat {
     Ask { at: Instant },
     Grant { lease: Lease },
@@ -26,7 +26,7 @@ struct Story {
     random: ChaCha8Rng,
     beats: BTreeMap<(NodeId, NodeId), VecDeque<Beat>>,
     next_beat: BTreeMap<NodeId, Instant>,
-    /// Nodes that the commander does not reach.
+    /// The nodes that are partitioned from the commander.
     cut_off: BTreeSet<NodeId>,
     paused: BTreeSet<NodeId>,
     caught_up: BTreeSet<(Epoch, NodeId, Incarnation)>,
@@ -36,9 +36,9 @@ struct Story {
     asking: BTreeMap<u64, Asking>,
     keys: Vec<Possible>,
     values: u64,
-    /// How often the commander does something, in a thousand events.
+    /// How many of a thousand events are actions of the commander.
     busy: u32,
-    /// How many milliseconds pass at most at a time.
+    /// The most milliseconds that pass in one event.
     hurry: u64,
     acknowledged: u64,
     answered: u64,
@@ -152,7 +152,7 @@ impl Story {
                 let node = self.world.nodes.get_mut(&to).expect("a node");
                 let Some(version) = node.dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
                 node.promises.insert(from, now + timing.giver(timing.lease()));
-                // The asker counts by its own clock, from the instant of asking.
+                // The requester measures the lease on its own clock, from the instant of its request.
                 let lease = Lease { giver: node.incarnation, version, until: at + timing.holder(timing.lease()) };
                 self.say(to, from, Beat::Grant { lease });
             }
@@ -181,7 +181,7 @@ impl Story {
                     self.say(id, other, Beat::Ask { at: now });
                 }
                 if !self.cut_off.contains(&id) {
-                    // Asked, confirmed and heard of in one, at the version that is newest then.
+                    // The commander's lease is requested, granted and delivered at once, at the newest version.
                     let timing = self.world.timing();
                     let until = now + timing.holder(timing.sole_lease());
                     let version = self.world.dictionary.version;
@@ -224,10 +224,10 @@ impl Story {
         self.hear();
     }
 
-    /// What was said to clients and to the commander.
+    /// Collects the replies to clients and the reports to the commander.
     fn hear(&mut self) {
         for (ticket, outcome) in std::mem::take(&mut self.world.outcomes) {
-            let asking = self.asking.remove(&ticket).expect("somebody asked");
+            let asking = self.asking.remove(&ticket).expect("every outcome has a request");
             self.learn(&asking, outcome);
         }
         for (id, node) in &mut self.world.nodes {
@@ -274,7 +274,7 @@ impl Story {
             return;
         }
         self.beats.retain(|(from, to), _| (*from, *to) != (one, other) && (*from, *to) != (other, one));
-        // A link that breaks for a moment, or for longer.
+        // The link breaks either for a moment or until it is restored later.
         let mended = self.world.cut.contains(&(one, other));
         self.world.break_link(one, other);
         if mended || self.random.gen_bool(0.5) {
@@ -283,7 +283,7 @@ impl Story {
         self.hear();
     }
 
-    /// Faults end a little faster than they come.
+    /// Ends some faults. They end a little faster than they start.
     fn mend_one(&mut self) {
         let id = self.any_node();
         self.cut_off.remove(&id);
@@ -306,7 +306,7 @@ impl Story {
             self.world.break_link(one, other);
         }
         self.hear();
-        // Its clients hear nothing more.
+        // The node's clients never get their replies.
         let lost: Vec<u64> =
             self.asking.iter().filter(|(_, asking)| asking.at == id).map(|(ticket, _)| *ticket).collect();
         for asking in lost.iter().filter_map(|ticket| self.asking.remove(ticket)) {
@@ -327,7 +327,7 @@ impl Story {
         let possible = match self.random.gen_range(0..10) {
             0 => return self.admit(),
             1 => return self.park(),
-            // Whatever can be done now, so that much happens within one lease.
+            // Choose among all possible changes, so that many happen within one lease.
             2..6 => {
                 vec![self.join(), self.promote(), self.drop_one(), self.drop_dead(), self.swap(), self.begin_anew()]
             }
@@ -387,7 +387,7 @@ impl Story {
         Some((holders, Cause::CaughtUp(said.1)))
     }
 
-    /// G19: a remaining member that serves has answered now, in its listed life and this epoch.
+    /// G19: whether a remaining replica confirms now that it serves, in its listed incarnation and this epoch.
     fn is_vouched_without(&mut self, lost: NodeId) -> bool {
         let epoch = self.world.chain().epoch;
         let others: Vec<NodeId> = self.world.chain().serving().map(|h| h.node).filter(|id| *id != lost).collect();
@@ -442,7 +442,7 @@ impl Story {
         Some((holders, Cause::HandedOver { from, to }))
     }
 
-    /// G22: all who served are known to be dead.
+    /// G22: restarts the range if all its serving replicas are known to be dead.
     fn begin_anew(&mut self) -> Option<(Vec<Holder>, Cause)> {
         let dictionary = &self.world.dictionary;
         let chain = self.world.chain();
@@ -471,7 +471,7 @@ impl Story {
         }
     }
 
-    /// Everything works again: the mesh must come to rest, serving, with equal copies.
+    /// Ends all faults, and checks that the mesh converges to a serving chain with equal copies.
     fn heal(&mut self) {
         self.cut_off.clear();
         self.paused.clear();
@@ -530,7 +530,7 @@ fn play(seed: u64, steps: usize) -> (u64, u64) {
 }
 
 #[test]
-fn random_worlds_lose_nothing_and_have_one_head() {
+fn random_runs_lose_no_write_and_have_one_head() {
     let runs = std::env::var("KEYVAL_CHAIN_RUNS").ok().and_then(|runs| runs.parse().ok()).unwrap_or(200);
     let first = std::env::var("KEYVAL_CHAIN_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
     let (mut acknowledged, mut epochs) = (0, 0);
@@ -543,6 +543,6 @@ fn random_worlds_lose_nothing_and_have_one_head() {
         acknowledged += writes;
         epochs += epoch;
     }
-    // Runs in which nothing is ever answered or changed prove nothing.
+    // Runs with hardly any writes or chain changes would prove nothing.
     assert!(acknowledged > 8 * runs && epochs > 10 * runs, "{acknowledged} writes, {epochs} epochs in {runs} runs");
 }

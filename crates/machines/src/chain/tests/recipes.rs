@@ -1,10 +1,10 @@
-//! Commands in place of the values they made: what travels, who may follow, and what becomes of a copy that cannot.
+//! Replicating commands instead of values: when that happens, which replicas replay them, and what a diverged replica does.
 
 use super::*;
 use keyval_messages::chain::{ChainMessage, Change, Value, Write};
 use keyval_messages::ownership::ReplicationMode;
 
-/// Three members that serve, or two with a joiner, in a mesh that sends commands.
+/// A chain of these members, in a mesh that replicates commands.
 fn chain_of(members: &[NodeId]) -> World {
     let mut world = World::chain_of(members, 4, 3);
     let mut dictionary = Dictionary::clone(&world.dictionary);
@@ -19,7 +19,7 @@ fn long() -> String {
     "x".repeat(900)
 }
 
-/// The writes of all forwards that wait on a link.
+/// The writes in all `Forward` messages that are in flight on a link.
 fn under_way(world: &World, from: NodeId, to: NodeId) -> Vec<Write> {
     let frames = world.links.get(&(from, to, false)).into_iter().flatten();
     let writes = frames.filter_map(|(_, frame)| match &frame.message {
@@ -35,7 +35,7 @@ fn counters(world: &World, node: NodeId) -> (u64, u64) {
 }
 
 #[test]
-fn a_command_travels_where_it_is_shorter_than_what_it_made() {
+fn a_command_is_replicated_if_it_is_shorter_than_its_changes() {
     let mut world = chain_of(&[A, B, C]);
     world.at_once(A, &format!("SET k {}", long()));
     world.at_once(A, "SET n 41");
@@ -55,11 +55,11 @@ fn a_command_travels_where_it_is_shorter_than_what_it_made() {
 }
 
 #[test]
-fn it_is_carried_out_by_the_clock_of_the_head() {
+fn a_command_is_replayed_with_the_clock_of_the_head() {
     let mut world = chain_of(&[A, B]);
     world.at_once(A, &format!("SET k {} PX 5000", long()));
     world.ask(A, "APPEND k y");
-    // For the member its time has come before the command does.
+    // By the replica's own clock, the key expires before the command arrives.
     world.now.wall_ms += 10_000;
     world.deliver_one(A, B, false);
     assert_eq!((world.see(B).len, counters(&world, B)), (1, (0, 0)));
@@ -67,7 +67,7 @@ fn it_is_carried_out_by_the_clock_of_the_head() {
 }
 
 #[test]
-fn a_joiner_and_who_missed_something_are_sent_values() {
+fn joiners_and_lagging_replicas_are_sent_values() {
     let mut world = chain_of(&[A, B]);
     world.at_once(A, &format!("SET k {}", long()));
     world.break_link(A, B);
@@ -76,7 +76,7 @@ fn a_joiner_and_who_missed_something_are_sent_values() {
     world.deliver();
     assert_eq!(counters(&world, A), (0, 0));
     world.equal(&[A, B]);
-    // From there on it follows again; behind it a joiner does not.
+    // From here on the replica is sent commands again, but a joiner after it is not.
     world.lease(A);
     world.commit_join(C);
     world.adopt_all();
@@ -87,7 +87,7 @@ fn a_joiner_and_who_missed_something_are_sent_values() {
 }
 
 #[test]
-fn a_copy_that_makes_something_else_asks_for_values() {
+fn a_replica_that_gets_a_different_result_asks_for_values() {
     let mut world = chain_of(&[A, B, C]);
     world.at_once(A, &format!("SET k {}", long()));
     let value = Value { data: Bytes::from_static(b"damaged"), expires_ms: None };

@@ -1,10 +1,10 @@
-//! What waits, for how long, and what a store at rest costs; and a range on its way from one sole holder to another.
+//! Queues, timeouts and timers: what waits and for how long, and that an idle store stays idle. Also moves a range with one replica.
 
 use super::*;
 use keyval_messages::chain::Contents;
 use keyval_messages::ownership::Pause;
 
-/// A world of one holder and no leases: nothing can be answered.
+/// A mesh with one replica and no leases, so that no command gets a reply.
 fn without_leases() -> World {
     let mut world = World::chain_of(&[A], 1, 1);
     world.advance(5000);
@@ -54,7 +54,7 @@ fn commands_are_held_in_order_and_resumed() {
 }
 
 #[test]
-fn what_is_held_for_too_long_is_not_applied() {
+fn a_command_that_is_held_for_too_long_is_not_applied() {
     let mut world = without_leases();
     let early = world.ask(A, "SET k 1");
     world.advance(700);
@@ -67,7 +67,7 @@ fn what_is_held_for_too_long_is_not_applied() {
 }
 
 #[test]
-fn a_numbered_write_is_uncertain_to_its_client_after_a_while_and_stays_numbered() {
+fn an_unreplicated_write_times_out_as_uncertain_and_stays_applied() {
     let mut world = World::chain_of(&[A, B], 2, 2);
     world.break_link(A, B);
     let ticket = world.ask(A, "SET k v");
@@ -87,7 +87,7 @@ fn a_numbered_write_is_uncertain_to_its_client_after_a_while_and_stays_numbered(
 }
 
 #[test]
-fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
+fn remote_commands_beyond_the_read_limit_of_a_step_are_refused_as_busy() {
     let mut world = World::with_limits(2, 2, Limits { read_a_step: 5, ..unhurried() }).chained(&[A, B]);
     let mut ask = |from, commands: [&str; 5]| {
         let ticket = world.tickets;
@@ -96,17 +96,17 @@ fn another_node_has_to_ask_again_for_what_is_too_much_at_once() {
         world.deliver();
         [0, 1, 2, 3, 4].map(|place| world.outcome(ticket + place) == Some(&Outcome::NotApplied(NotApplied::Busy)))
     };
-    // Answers that wait for a write count like those that are given.
+    // Replies that wait for replication count toward the limit like those that are sent.
     assert_eq!(ask(B, ["SET k blue", "GET k", "GET k", "GET k", "SET k red"]), [false, false, false, true, true]);
     assert_eq!(ask(B, ["GET k"; 5]), [false, false, true, true, true]);
     assert_eq!(ask(A, ["GET k"; 5]), [false; 5]);
-    // At this node too, what was read would be kept for its reply alone; and no read overtakes that write.
+    // A local command counts too if it writes, because the old value would be kept only for its reply. No read overtakes that write.
     assert_eq!(ask(A, ["GET k", "GET k", "GET k", "APPEND k !", "GET k"]), [false, false, false, true, true]);
     assert_eq!(world.read(A, "k").as_deref(), Some("blue"));
 }
 
 #[test]
-fn so_it_has_for_what_was_held() {
+fn held_commands_beyond_the_read_limit_of_a_step_are_refused_as_busy() {
     let mut world = World::with_limits(1, 1, Limits { read_a_step: 5, ..unhurried() }).chained(&[A]);
     assert!(world.at_once(A, "SET k blue").is_some());
     world.advance(5_000);
@@ -146,7 +146,7 @@ fn a_small_command_does_not_overtake_a_large_one_that_had_no_room() {
 }
 
 #[test]
-fn a_head_numbers_only_so_much_above_clean() {
+fn a_head_limits_its_unreplicated_writes() {
     let limits = Limits { dirty_bytes: 200, ..unhurried() };
     let mut world = World::with_limits(2, 2, limits);
     world.adopt_all();
@@ -162,7 +162,7 @@ fn a_head_numbers_only_so_much_above_clean() {
 }
 
 #[test]
-fn writes_wait_for_as_many_copies_as_the_mesh_wants() {
+fn writes_wait_for_the_minimum_number_of_replicas() {
     let mut world = World::new(2, 2);
     let mut dictionary = Dictionary::clone(&world.dictionary);
     dictionary.settings.min_copies = 2;
@@ -181,18 +181,18 @@ fn writes_wait_for_as_many_copies_as_the_mesh_wants() {
 }
 
 #[test]
-fn a_store_at_rest_does_not_wake() {
+fn an_idle_store_has_no_deadline() {
     let mut world = World::chain_of(&[A, B, C], 3, 3);
     world.at_once(A, "SET k v");
     world.advance(10_000);
     for node in world.nodes.values() {
         assert_eq!(node.store.deadline(), None);
     }
-    // A key that ends wakes its head, when it ends.
+    // A key with a TTL wakes the head when it expires.
     world.lease(A);
     world.at_once(A, "SET k v PX 60000");
     world.advance(5000);
-    let left = world.nodes[&A].store.deadline().expect("a key ends").since(world.now.instant);
+    let left = world.nodes[&A].store.deadline().expect("a key has a TTL").since(world.now.instant);
     assert!(left > Duration::from_secs(54) && left <= Duration::from_secs(55), "{left:?}");
     assert_eq!(world.nodes[&B].store.deadline(), None);
 }
@@ -204,12 +204,12 @@ fn a_parked_head_with_a_read_that_waits_does_not_spin() {
     world.adopt_all();
     world.deliver();
     let epoch = world.chain().epoch;
-    // B is in its quiet time, so that it parks without releasing, and reads wait.
+    // B is in its lease wait, so it parks without releasing the range, and reads wait.
     world.tell(B, Input::Park { range: R, epoch });
     assert_eq!(world.nodes[&B].parked, vec![epoch]);
     let ticket = world.ask(B, "GET k");
     assert_eq!(world.outcome(ticket), None);
-    // Until the read has waited for too long, which sets the head at rest, and beyond.
+    // Run past the read's timeout, which drains the head.
     for _ in 0..40 {
         world.pass_to(world.now.instant + Duration::from_millis(60));
         world.tell(B, Input::Timer);
@@ -220,7 +220,7 @@ fn a_parked_head_with_a_read_that_waits_does_not_spin() {
 }
 
 #[test]
-fn many_keys_that_end_at_once_go_in_small_steps() {
+fn keys_that_expire_together_are_deleted_in_small_steps() {
     let limits = Limits { keys_a_step: 10, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits).chained(&[A]);
     for n in 0..95 {
@@ -234,7 +234,7 @@ fn many_keys_that_end_at_once_go_in_small_steps() {
 }
 
 #[test]
-fn keys_that_end_go_as_fast_as_they_come() {
+fn expired_keys_are_deleted_as_fast_as_new_ones_are_written() {
     let limits = Limits { keys_a_step: 10, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits).chained(&[A]);
     for round in 0..100 {
@@ -247,7 +247,7 @@ fn keys_that_end_go_as_fast_as_they_come() {
 }
 
 #[test]
-fn keys_that_a_command_finds_ended_are_counted() {
+fn expired_keys_that_a_command_finds_are_counted() {
     let limits = Limits { keys_a_step: 1, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits).chained(&[A]);
     (0..50).for_each(|n| drop(world.at_once(A, &format!("SET k{n} v PX 100"))));
@@ -257,7 +257,7 @@ fn keys_that_a_command_finds_ended_are_counted() {
 }
 
 #[test]
-fn fewer_large_keys_go_in_a_step() {
+fn fewer_keys_expire_in_a_step_if_they_are_large() {
     let mut world = World::with_limits(1, 1, unhurried()).chained(&[A]);
     let value = "v".repeat(200 << 10);
     for n in 0..60 {
@@ -270,13 +270,13 @@ fn fewer_large_keys_go_in_a_step() {
         world.pass_to(deadline.max(world.now.instant));
         world.tell(A, Input::Timer);
         let now = world.see(A).len;
-        assert!(before - now <= 6, "{} went in one step", before - now);
+        assert!(before - now <= 6, "{} were deleted in one step", before - now);
         before = now;
     }
 }
 
 #[test]
-fn ranges_take_turns_where_many_have_keys_that_end() {
+fn ranges_take_turns_to_delete_expired_keys() {
     let limits = Limits { keys_a_step: 10, ..unhurried() };
     let mut world = World::with_limits(1, 1, limits).chained(&[A]);
     let ranges = || (0..16).map(RangeId);
@@ -292,7 +292,7 @@ fn ranges_take_turns_where_many_have_keys_that_end() {
         world.pass_to(deadline.max(world.now.instant));
         world.tell(A, Input::Timer);
         let now = left(&world);
-        assert!(before - now <= 40, "{} went in one step", before - now);
+        assert!(before - now <= 40, "{} were deleted in one step", before - now);
         before = now;
     }
     // Each range has two turns.
@@ -301,12 +301,12 @@ fn ranges_take_turns_where_many_have_keys_that_end() {
 }
 
 #[test]
-fn a_range_moves_from_one_sole_holder_to_another() {
+fn a_range_with_one_replica_moves_to_another_node() {
     let mut world = World::chain_of(&[A], 2, 1);
     for n in 0..1000 {
         world.at_once(A, &format!("SET k{n} v{n}"));
     }
-    // [A] -> [A B(L)] -> [A B] -> [B A(Leaving)] -> [B], and clients go on.
+    // [A] -> [A B(Loading)] -> [A B] -> [B A(Leaving)] -> [B], while clients keep writing.
     world.join(B);
     world.lease(A);
     assert!(matches!(world.at_once(A, "SET k1 moved"), Some(Outcome::Replied(_))));
@@ -322,7 +322,7 @@ fn a_range_moves_from_one_sole_holder_to_another() {
     world.commit(&[(B, HolderState::Serving), (A, HolderState::Leaving)], Cause::HandedOver { from: A, to: B });
     world.adopt_all();
     world.lease(B);
-    // The head before has released it, so there is no gap.
+    // The previous head has released the range, so the new one replies at once.
     assert!(matches!(world.at_once(B, "SET k3 moved"), Some(Outcome::Replied(_))));
     world.serving(&[B]);
     world.adopt_all();
@@ -331,7 +331,7 @@ fn a_range_moves_from_one_sole_holder_to_another() {
         let expected = if (1..=3).contains(&n) { "moved".into() } else { format!("v{n}") };
         assert_eq!(world.read(B, &format!("k{n}")), Some(expected));
     }
-    // The old holder has freed its copy, a little at a time.
+    // The old replica has freed its copy incrementally.
     assert!(world.nodes[&A].store.inspect(R, world.now).is_none());
     world.advance(100);
     assert_eq!(world.nodes[&A].store.memory(), 0);
@@ -341,27 +341,27 @@ fn a_range_moves_from_one_sole_holder_to_another() {
 }
 
 #[test]
-fn what_a_sole_holder_joined_with_is_clean_as_soon_as_it_may_say_so() {
+fn a_new_sole_head_marks_its_copy_clean_once_its_leases_allow() {
     let mut world = World::chain_of(&[A], 2, 1);
     world.at_once(A, "SET k v");
     world.join(B);
-    // It is promoted and leads before it has heard a word as a member that serves.
+    // B is promoted and becomes the head before it has received any message as a serving replica.
     world.commit_promotion(B);
     world.adopt(B);
     world.serving(&[B]);
     world.adopt_all();
     world.deliver();
-    // It does not know yet what is clean, and nobody behind it will tell; nor does any client ask.
+    // B does not know the commit point yet, and has no successor to acknowledge and no client request to trigger it.
     assert!(world.see(B).clean < world.see(B).applied.sequence);
     world.lease(B);
-    assert!(world.see(B).clean < world.see(B).applied.sequence, "it is quiet still");
+    assert!(world.see(B).clean < world.see(B).applied.sequence, "B is still in its lease wait");
     world.advance(600);
     assert_eq!(world.see(B).clean, world.see(B).applied.sequence);
     assert_eq!(world.nodes[&B].store.deadline(), None);
 }
 
 #[test]
-fn a_dropped_copy_is_kept_until_the_range_is_whole() {
+fn a_removed_replica_keeps_its_copy_until_the_range_is_fully_replicated() {
     let mut world = World::chain_of(&[A, B], 3, 2);
     world.at_once(A, "SET k v");
     world.serving(&[A]);
@@ -384,12 +384,12 @@ fn a_range_of_another_worker_is_refused() {
 }
 
 #[test]
-fn a_mark_is_heard_at_the_stamp_of_the_head() {
+fn every_replica_digests_at_the_stamp_of_the_head() {
     let mut world = World::chain_of(&[A, B, C], 4, 4);
     world.at_once(A, "SET first v");
     let epoch = world.chain().epoch;
     let count = |id| Input::Count { asker: A, id, range: R, epoch, from: 0 };
-    // Writes before and behind the question are under way when the mark is heard.
+    // Writes from before and after the request are in flight when the mark arrives.
     world.ask(A, "SET second v");
     world.tell(A, count(1));
     world.ask(A, "SET third v");
@@ -398,7 +398,7 @@ fn a_mark_is_heard_at_the_stamp_of_the_head() {
     let head = counted(&world, A)[0];
     assert_eq!((head.applied.sequence, head.contents.keys, head.to), (Sequence(2), 2, None));
     assert_eq!((counted(&world, B), counted(&world, C)), (vec![head], vec![head]));
-    // A joiner is not asked, nor does anybody answer who is no head of that epoch.
+    // A joiner gets no mark, and a node that is not the head of that epoch ignores the request.
     world.join(NodeId(4));
     world.tell(A, count(2));
     world.tell(B, Input::Count { asker: A, id: 3, range: R, epoch: world.chain().epoch, from: 0 });
@@ -410,7 +410,7 @@ fn a_mark_is_heard_at_the_stamp_of_the_head() {
 }
 
 #[test]
-fn a_large_range_is_counted_in_intervals() {
+fn a_large_range_is_digested_in_intervals() {
     let limits = Limits { counted_a_step: (10, 1 << 20), ..unhurried() };
     let mut world = World::with_limits(1, 1, limits).chained(&[A]);
     for n in 0..95 {
@@ -429,7 +429,7 @@ fn a_large_range_is_counted_in_intervals() {
     assert_eq!(all, Contents { keys: 95, digest: world.see(A).digest });
 }
 
-/// A command of one session, so that others can be told from it.
+/// Submits a command in the given session.
 fn ask_as(world: &mut World, session: u64, words: &str) -> u64 {
     let ticket = world.tickets;
     world.tickets += 1;
@@ -457,9 +457,9 @@ fn while_writes_are_paused_reads_are_answered_and_each_session_keeps_its_order()
     let other = ask_as(&mut world, 2, "GET k");
     assert_eq!((world.outcome(write), world.outcome(own)), (None, None));
     assert_eq!(replied(&world, other), Some(Reply::text("old")));
-    // Of the same name at another node's door: another session.
+    // The same session id at another node's router is a different session.
     assert_eq!(world.read(A, "k").as_deref(), Some("old"));
-    // Expiry is the head's affair, and goes on.
+    // Expiry is not a client's write, so it continues.
     world.advance(400);
     world.lease(A);
     world.deliver();
@@ -470,7 +470,7 @@ fn while_writes_are_paused_reads_are_answered_and_each_session_keeps_its_order()
 }
 
 #[test]
-fn a_paused_write_is_held_as_long_as_commands_are_and_is_then_not_applied() {
+fn a_paused_write_times_out_as_not_applied() {
     let mut world = World::chain_of(&[A], 1, 1);
     world.apply(&Command::Pause(Some(Pause { by: A, since_ms: 0, for_ms: None })));
     world.adopt_all();
@@ -497,7 +497,7 @@ fn reads_pass_writes_that_wait_for_copies() {
     world.serving(&[A]);
     world.adopt_all();
     world.lease(A);
-    // Nobody else has it now, so it is clean, and cannot be acknowledged.
+    // The head is now the only replica, so the write is clean but has too few copies to be acknowledged.
     let held = ask_as(&mut world, 3, "SET k w");
     assert_eq!((world.outcome(numbered), world.outcome(held)), (None, None));
     assert_eq!(replied(&world, dirty), Some(Reply::text("v")));
@@ -511,7 +511,7 @@ fn a_member_answers_a_read_of_several_keys_unless_one_of_them_is_dirty() {
     world.at_once(A, "SET a 1");
     world.deliver();
     assert_eq!(world.at_once(B, "EXISTS a b"), Some(Outcome::Replied(Reply::Integer(1))));
-    // The head has it, its follower not yet.
+    // The head has the write, but its successor does not yet.
     let write = world.ask(A, "SET b 2");
     let (clean, dirty) = (world.ask(A, "EXISTS a c"), world.ask(A, "EXISTS a b"));
     assert_eq!(world.outcome(clean), Some(&Outcome::Replied(Reply::Integer(1))));

@@ -1,18 +1,18 @@
-//! Many ranges are streamed at once: how much is on its way, and who waits for whom.
+//! Concurrent full copies of many ranges: how many parts are in flight, and which transfers wait for which.
 
 use std::ops::Range;
 
 use super::*;
 use keyval_messages::chain::ChainMessage;
 
-/// Keys of each range, of which each is a part.
+/// The number of keys in each range. Each key fills one part.
 const KEYS: usize = 10;
 
 fn narrow(parts_a_joiner: u32, parts_a_store: u32) -> Limits {
     Limits { chunk_bytes: 10, parts_a_range: 4, parts_a_joiner, parts_a_store, ..unhurried() }
 }
 
-/// A alone has all ranges, with their keys.
+/// A is the only replica of all ranges, which are filled with keys.
 fn filled(factor: u8, limits: Limits) -> World {
     let mut world = World::with_limits(3, factor, limits);
     world.adopt_all();
@@ -31,7 +31,7 @@ impl World {
         self.tell(A, Input::Batch { ticket: self.tickets, from: A, requests });
     }
 
-    /// These ranges are served by those, and one more shall load them. It asks, and is sent what there is room for.
+    /// Adds a joiner to these ranges. It sends its Hellos, and is sent as many parts as the windows allow.
     fn load(&mut self, ranges: Range<u16>, serving: &[NodeId], joiner: NodeId) {
         let states = serving.iter().map(|node| (*node, HolderState::Serving)).chain([(joiner, HolderState::Loading)]);
         self.set_chains(ranges, states);
@@ -49,12 +49,12 @@ impl World {
         [A, B, C].into_iter().for_each(|node| self.adopt(node));
     }
 
-    /// The ranges of the parts that are on their way to a node.
+    /// The ranges of the parts in flight to a node.
     fn under_way(&self, to: NodeId) -> Vec<u16> {
         self.links.get(&(A, to, true)).into_iter().flatten().map(|(_, frame)| frame.range.0).collect()
     }
 
-    /// A joiner takes in all that comes. Gives the most that was on its way to it.
+    /// Delivers all parts to a joiner. Returns the most that were in flight at once.
     fn take_in(&mut self, joiner: NodeId) -> usize {
         let mut most = self.under_way(joiner).len();
         while self.deliver_one(joiner, A, false)
@@ -73,7 +73,7 @@ impl World {
 }
 
 #[test]
-fn streamings_of_many_ranges_share_what_a_store_may_send_and_a_joiner_be_sent() {
+fn concurrent_transfers_share_the_windows_of_the_store_and_the_joiner() {
     for (factor, limits, most) in [(2, narrow(16, 5), 5), (1, narrow(6, 64), 6)] {
         let mut world = filled(factor, limits);
         world.load(0..16, &[A], B);
@@ -83,7 +83,7 @@ fn streamings_of_many_ranges_share_what_a_store_may_send_and_a_joiner_be_sent() 
 }
 
 #[test]
-fn a_joiner_that_takes_nothing_in_holds_up_no_other() {
+fn a_stalled_joiner_blocks_no_other() {
     let mut world = filled(1, narrow(6, 16));
     world.load(0..8, &[A], B);
     world.load(8..16, &[A], C);
@@ -93,11 +93,11 @@ fn a_joiner_that_takes_nothing_in_holds_up_no_other() {
 }
 
 #[test]
-fn a_range_that_lacks_a_copy_does_not_wait_for_those_that_move() {
+fn an_under_replicated_range_does_not_wait_for_ranges_that_move() {
     let mut world = filled(2, narrow(6, 64));
     world.load(0..8, &[A], C);
     world.take_in(C);
-    // The last of a chain is the source.
+    // The last serving replica is the source.
     for serving in [[A, C], [C, A]] {
         world.set_chains(0..8, serving.map(|node| (node, HolderState::Serving)));
         world.deliver();
@@ -109,7 +109,7 @@ fn a_range_that_lacks_a_copy_does_not_wait_for_those_that_move() {
 }
 
 #[test]
-fn a_streaming_that_has_begun_goes_on_though_another_has_taken_its_room() {
+fn a_started_transfer_continues_when_others_have_filled_its_window() {
     let mut world = filled(1, Limits { moving: Some(10_000), ..narrow(2, 64) });
     world.load(9..10, &[A], B);
     world.load(0..2, &[A], B);
@@ -117,14 +117,14 @@ fn a_streaming_that_has_begun_goes_on_though_another_has_taken_its_room() {
         world.advance(1);
     }
     assert_eq!(world.under_way(B), [9, 9]);
-    // It has to wait for its turn now.
+    // Range 9 now has to wait for the bandwidth budget.
     world.take_in(B);
     (0..200).for_each(|_| world.advance(1));
     assert_eq!(world.under_way(B), [0, 1, 9]);
 }
 
 #[test]
-fn ranges_begin_in_the_order_in_which_they_came() {
+fn transfers_start_in_the_order_of_their_requests() {
     let mut world = filled(2, narrow(1, 64));
     [5, 9, 2].into_iter().for_each(|range| world.load(range..range + 1, &[A], B));
     while world.under_way(B).iter().all(|range| *range == 5) {
@@ -145,13 +145,13 @@ fn writes_do_not_crowd_out_the_keys_of_their_range() {
 }
 
 #[test]
-fn a_streaming_that_clients_wait_for_needs_no_room_in_a_share() {
+fn a_transfer_that_clients_wait_for_bypasses_the_joiners_window() {
     let mut world = filled(1, narrow(2, 64));
     world.load(0..1, &[A], B);
     while world.deliver_one(A, B, true) {
         world.deliver_one(B, A, false);
     }
-    // The source binds itself by the first acknowledgement, while the joiner lacks one write.
+    // The source closes the gate on the first acknowledgement, while the joiner still lacks one write.
     world.lease(A);
     world.write(R, 0);
     while !world.see(A).gate {
