@@ -8,17 +8,17 @@
 //!
 //! `direct` executes commands between steps, `prefetch` warms the CPU cache, `eviction` frees memory, and `recovery` loads the archive.
 
-mod approach;
 mod config;
 mod databases;
 pub(crate) mod deprecated;
 pub(crate) mod direct;
-mod listening;
-mod recall;
-mod relief;
+mod eviction;
+mod interface;
+mod listeners;
+mod prefetch;
+mod recovery;
 mod scripts;
 mod statistics;
-mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +27,14 @@ use fixedbitset::FixedBitSet;
 
 use crate::Machine;
 use crate::chain::{
-    Around, Budget, Context, Counters, Expiry, Garbage, Keeping, Listening, Memory, PendingRequest, RangeReplica,
-    ScriptState, Watches, Window, place_in,
+    ArchiveQueue, Budget, Context, ExpiryScheduler, Garbage, Listeners, Memory, PendingRequest, RangeReplica,
+    ScriptState, StoreContext, TransactionCounters, Watches, Window, place_in,
 };
 use crate::heartbeat::{Adoption, Leases};
-pub use approach::{GROUP, Way};
 #[allow(deprecated)]
 pub use deprecated::{Group, Told, Written};
+use eviction::Evictor;
+pub use interface::{Config, Effect, Input, Outcomes};
 use keyval_engine::keyspace::Keyspace;
 use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
@@ -42,10 +43,9 @@ use keyval_messages::client::Request;
 use keyval_messages::ownership::{Chain, ReplicationMode};
 use keyval_messages::pool::Pool;
 use keyval_types::{Epoch, Instant, KeyspaceEvents, NodeId, Now, RangeId, Timing, Version, near};
-pub use recall::Lookup;
-use recall::{Salvage, Unread};
-use relief::Relief;
-pub use terms::{Config, Effect, Input, Outcomes};
+pub use prefetch::{GROUP, Way};
+pub use recovery::Lookup;
+use recovery::{PendingLoads, SharedLookup};
 
 pub use crate::chain::{
     Archiving, FULL, Gone, Inspect, Limits, Progress, RECEIPT_LIFETIME, ScriptJob, Transfers, kill_request,
@@ -55,10 +55,10 @@ pub use crate::chain::{
 const BACKLOG_BYTES: usize = 256 << 20;
 
 /// The smallest buffer for archive records, in bytes.
-const TOLD_PIECE: usize = 64 << 10;
+const ARCHIVE_BUFFER_BYTES: usize = 64 << 10;
 
 /// The smallest buffer for outgoing writes. It is small enough to still be in the CPU cache when it is reused.
-const SENT_PIECE: usize = 8 << 10;
+const SEND_BUFFER_BYTES: usize = 8 << 10;
 
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
@@ -71,11 +71,11 @@ pub struct Store {
     /// The number of sharded ranges, cached because every key needs it.
     ranges: Option<usize>,
     /// The state that the ranges share.
-    around: Around,
+    shared: StoreContext,
     /// The node's own limits, without overrides by `CONFIG SET`.
     limits: Limits,
     /// Chooses the ranges to evict from.
-    relief: Relief,
+    evictor: Evictor,
     /// The ranges to settle at the end of this step.
     touched: Vec<RangeId>,
     /// The ranges that new leases may unblock. A bit set, because every replicated write adds its range and removes it again.
@@ -83,11 +83,11 @@ pub struct Store {
     /// The ranges' timers, earliest first.
     alarms: BTreeSet<(Instant, RangeId)>,
     /// The ranges that are still to be loaded from the archive.
-    unread: Unread,
+    pending_loads: PendingLoads,
     /// The lookups in a shared archive, for ranges that have lost all their replicas.
-    salvages: BTreeMap<RangeId, Salvage>,
+    shared_lookups: BTreeMap<RangeId, SharedLookup>,
     /// Buffers for the next batch of archive records.
-    told: Pool,
+    archive_buffers: Pool,
     /// Inputs that wait for a keyspace that is lent to a script.
     deferred: Vec<Input>,
 }
@@ -97,17 +97,17 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        (self.around.read_bytes, self.around.copied_bytes) = (0, 0);
-        self.around.refused.clear();
-        let input = if self.around.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
+        (self.shared.read_bytes, self.shared.copied_bytes) = (0, 0);
+        self.shared.refused.clear();
+        let input = if self.shared.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
-            Input::Timer => self.around.watches.trim(now.instant),
+            Input::Timer => self.shared.watches.trim(now.instant),
             Input::Adopt(adoption) => self.on_adopt(now, adoption, effects),
             Input::Leases(leases) => self.on_leases(leases),
             Input::Batch { ticket, from, requests } => self.on_batch(now, (ticket, from), requests, effects),
             Input::Peer { from, incarnation, frame } => {
                 let range = frame.range;
-                self.with(now, range, effects, |replica, ctx| replica.hear(from, incarnation, frame, ctx));
+                self.with(now, range, effects, |replica, ctx| replica.on_frame(from, incarnation, frame, ctx));
             }
             Input::LinkUp(node) => self.at_neighbours(now, node, effects, RangeReplica::link_up),
             Input::LinkDown(node) => {
@@ -120,45 +120,46 @@ impl Machine for Store {
                     replica.park();
                 }
             }),
-            Input::Full(full) => self.around.memory.on_full(full, self.config.me),
-            Input::PinnedBytes { worker, bytes } => self.around.memory.pinned.set(worker, bytes),
-            Input::LargeTransfers(transfers) => self.around.large_transfers = transfers,
-            Input::Vouch { id, ranges } => self.on_vouch(id, &ranges, effects),
+            Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
+            Input::PinnedBytes { worker, bytes } => self.shared.memory.pinned.set(worker, bytes),
+            Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
+            Input::Vouch { id, ranges } => self.confirm_serving(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
             Input::ScriptFinished(job) => self.on_script_finished(now, *job, effects),
-            Input::KeepNow => self.keep_now(now),
-            Input::FlushArchive => self.around.keeping.hurry(now.instant),
-            Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::keep_anew),
-            Input::Recollect { id, ranges } => self.on_recollect(now, id, &ranges, effects),
-            Input::Recalled { range, copy } => self.on_recalled(now, range, copy.map(|copy| *copy), effects),
+            Input::KeepNow => self.prepare_shutdown(now),
+            Input::FlushArchive => self.shared.archive.flush_now(now.instant),
+            Input::KeepAnew(range) => self.with(now, range, effects, RangeReplica::rearchive),
+            Input::Recollect { id, ranges } => self.report_copies(now, id, &ranges, effects),
+            Input::Recalled { range, copy } => self.on_loaded(now, range, copy.map(|copy| *copy), effects),
             Input::Salvaged { range, epoch, copy } => {
-                self.on_salvaged(now, (range, epoch), copy.map(|copy| *copy), effects);
+                self.on_shared_copy(now, (range, epoch), copy.map(|copy| *copy), effects);
             }
             Input::Count { asker, id, range, epoch, from } => {
-                self.with(now, range, effects, |replica, ctx| replica.count(asker, id, epoch, from, ctx));
+                self.with(now, range, effects, |replica, ctx| replica.start_verification(asker, id, epoch, from, ctx));
             }
         }
         self.read_archive(effects);
-        self.ring(now);
-        self.forget_recalled(now, effects);
-        self.relieve(now, effects);
+        self.fire_timers(now);
+        self.drop_obsolete_copies(now, effects);
+        self.evict_if_needed(now, effects);
         self.settle(now, effects);
-        self.tell_filled(now, effects);
+        self.report_memory_use(now, effects);
         self.report_pinned_bytes(effects);
-        self.tell_archive(now, effects);
-        self.around.garbage.free_some(now.instant, self.limits.freed_a_step);
+        self.flush_archive(now, effects);
+        self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
         #[cfg(feature = "planted")]
         {
-            self.around.step_before = now.instant;
+            self.shared.step_before = now.instant;
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
         let alarm = self.alarms.first().map(|(alarm, _)| *alarm);
-        let Around { garbage, budget, keeping, recall_until, .. } = &self.around;
-        let relief = self.relief.deadline();
-        let others = [garbage.deadline(), budget.deadline(), keeping.deadline(), *recall_until, self.unread.deadline()];
-        others.into_iter().chain([alarm, relief, self.around.watches.deadline()]).flatten().min()
+        let StoreContext { garbage, budget, archive, retain_until, .. } = &self.shared;
+        let evictor = self.evictor.deadline();
+        let others =
+            [garbage.deadline(), budget.deadline(), archive.deadline(), *retain_until, self.pending_loads.deadline()];
+        others.into_iter().chain([alarm, evictor, self.shared.watches.deadline()]).flatten().min()
     }
 }
 
@@ -176,7 +177,7 @@ impl Store {
             replicas: Vec::new(),
             adoption: None,
             ranges: None,
-            around: Around {
+            shared: StoreContext {
                 me: config.me,
                 incarnation: config.incarnation,
                 park: config.park,
@@ -196,7 +197,7 @@ impl Store {
                 round: 0,
                 window: Window::default(),
                 budget: Budget::default(),
-                expiry: Expiry::default(),
+                expiry: ExpiryScheduler::default(),
                 waiting: (0, 0),
                 read_bytes: 0,
                 copied_bytes: 0,
@@ -210,42 +211,42 @@ impl Store {
                 pinned_backlog_bytes: limits.backlog_bytes,
                 dictionary: None,
                 transfers: Transfers::default(),
-                sent: Pool::new(SENT_PIECE),
+                sent: Pool::new(SEND_BUFFER_BYTES),
                 garbage: Garbage::default(),
                 change_log: Some(Box::default()),
                 commands_by_range: Vec::new(),
                 watches: Watches::default(),
                 waiter_bytes: 0,
-                transactions: Counters::default(),
+                transactions: TransactionCounters::default(),
                 is_declined: false,
-                listening: Listening::default(),
+                listeners: Listeners::default(),
                 scripts: ScriptState::default(),
-                keeping: Keeping::default(),
-                recall_until: None,
+                archive: ArchiveQueue::default(),
+                retain_until: None,
                 #[cfg(feature = "planted")]
                 step_before: Instant(0),
             },
             limits,
-            relief: Relief::default(),
+            evictor: Evictor::default(),
             touched: Vec::new(),
             stalled: FixedBitSet::new(),
             alarms: BTreeSet::new(),
-            unread: Unread::default(),
-            salvages: BTreeMap::new(),
-            told: Pool::new(TOLD_PIECE),
+            pending_loads: PendingLoads::default(),
+            shared_lookups: BTreeMap::new(),
+            archive_buffers: Pool::new(ARCHIVE_BUFFER_BYTES),
             deferred: Vec::new(),
         }
     }
 
     /// The internal state of a range, for tests that compare states.
     #[cfg(test)]
-    pub(crate) fn look_into(&self, range: RangeId) -> (&Around, Option<&RangeReplica>) {
-        (&self.around, self.replica(range))
+    pub(crate) fn internals(&self, range: RangeId) -> (&StoreContext, Option<&RangeReplica>) {
+        (&self.shared, self.replica(range))
     }
 
     /// A snapshot of a replica's state. None if this node neither is a member nor keeps a copy.
     pub fn inspect(&self, range: RangeId, now: Now) -> Option<Inspect> {
-        self.replica(range).map(|replica| replica.inspect(now, &self.around))
+        self.replica(range).map(|replica| replica.inspect(now, &self.shared))
     }
 
     /// The chain of a range as this store knows it. None if this node neither is a member nor keeps a copy.
@@ -265,12 +266,12 @@ impl Store {
 
     /// Whether this node may reply as the head of a range at this instant. That holds for at most one node of the mesh.
     pub fn answers(&self, range: RangeId, now: Now) -> bool {
-        self.replica(range).is_some_and(|replica| replica.would_answer(now.instant, &self.around))
+        self.replica(range).is_some_and(|replica| replica.may_reply_at(now.instant, &self.shared))
     }
 
     /// Whether this node may serve reads of a range at this instant without being its head.
     pub fn is_read(&self, range: RangeId, now: Now) -> bool {
-        self.replica(range).is_some_and(|replica| replica.would_be_read(now.instant, &self.around))
+        self.replica(range).is_some_and(|replica| replica.serves_replica_reads_at(now.instant, &self.shared))
     }
 
     /// A digest of all keys and values of a range.
@@ -304,22 +305,22 @@ impl Store {
 
     /// Counters of what was sent to other replicas.
     pub fn transfers(&self) -> Transfers {
-        self.around.transfers
+        self.shared.transfers
     }
 
     /// Bytes of changes that the archive does not have yet.
     pub fn unarchived(&self) -> usize {
-        self.around.keeping.bytes()
+        self.shared.archive.bytes()
     }
 
     /// The number of changes that the archive does not have yet.
     pub fn unarchived_changes(&self) -> u64 {
-        self.around.keeping.changes()
+        self.shared.archive.changes()
     }
 
     /// The number of changes that the archive has synced since this store started.
     pub fn archived_changes(&self) -> u64 {
-        self.around.keeping.archived_changes()
+        self.shared.archive.archived_changes()
     }
 
     /// How many attempts of cross-range transactions hold locks here, counted once for each range. Intents do not count.
@@ -329,17 +330,17 @@ impl Store {
 
     /// How many commands have waited for the locks of a cross-range transaction, without being part of one.
     pub fn lock_waits(&self) -> u64 {
-        self.around.transactions.waits
+        self.shared.transactions.waits
     }
 
     /// The numbers of expired and evicted keys.
     pub fn gone(&self) -> Gone {
-        self.around.memory.gone
+        self.shared.memory.gone
     }
 
     /// The bytes that count toward the memory limit: all keys and values in this store.
     pub fn held(&self) -> usize {
-        self.around.memory.held()
+        self.shared.memory.held()
     }
 
     /// The approximate memory of keys and values, including those still to be freed but excluding the backlogs.
@@ -351,23 +352,23 @@ impl Store {
             .map(|replica| replica.keyspace())
             .map(|keyspace| keyspace.bytes() + keyspace.orphan_bytes())
             .sum::<usize>();
-        held + self.around.garbage.bytes()
+        held + self.shared.garbage.bytes()
     }
 
     /// The approximate memory of all ranges, including the backlogs and what is still to be freed.
     pub fn memory(&self) -> usize {
         let held = self.replicas.iter().flatten().map(|replica| replica.bytes()).sum::<usize>();
-        held + self.around.garbage.bytes()
+        held + self.shared.garbage.bytes()
     }
 
     /// The dictionary version adopted.
     pub fn version(&self) -> Version {
-        self.around.version
+        self.shared.version
     }
 
     /// The number of waiting commands and replies.
     pub fn waiting(&self) -> usize {
-        self.around.waiting.0
+        self.shared.waiting.0
     }
 
     #[inline]
@@ -376,7 +377,7 @@ impl Store {
     }
 
     fn replica_mut(&mut self, range: RangeId) -> Option<&mut RangeReplica> {
-        held(&mut self.replicas, range)
+        replica_in(&mut self.replicas, range)
     }
 
     /// Whether a range is this worker's.
@@ -391,8 +392,8 @@ impl Store {
         effects: &mut Vec<Effect>,
         act: impl FnOnce(&mut RangeReplica, &mut Context),
     ) {
-        let Some(replica) = held(&mut self.replicas, range) else { return };
-        act(replica, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        let Some(replica) = replica_in(&mut self.replicas, range) else { return };
+        act(replica, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
         self.touched.push(range);
     }
 
@@ -404,14 +405,14 @@ impl Store {
         act: impl Fn(&mut RangeReplica, NodeId, &mut Context),
     ) {
         for replica in self.replicas.iter_mut().flatten().filter(|replica| replica.is_neighbour(node)) {
-            act(replica, node, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+            act(replica, node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
             self.touched.push(replica.range());
         }
     }
 
     fn drop_waiters_of(&mut self, now: Now, node: NodeId, effects: &mut Vec<Effect>) {
         for replica in self.replicas.iter_mut().flatten() {
-            if replica.drop_waiters_of(node, &mut Context { now, around: &mut self.around, effects, expected: 1 }) {
+            if replica.drop_waiters_of(node, &mut Context { now, shared: &mut self.shared, effects, expected: 1 }) {
                 self.touched.push(replica.range());
             }
         }
@@ -424,23 +425,23 @@ impl Store {
         let mut requests = requests.into_iter();
         for place in 0..count {
             if place % GROUP == 0 {
-                self.approach_requests(requests.as_slice());
+                self.prefetch_requests(requests.as_slice());
             }
             let request = requests.next().expect("the loop runs once per request");
             let range = request.range;
-            let mut ctx = Context { now, around: &mut self.around, effects, expected: count - place };
+            let mut ctx = Context { now, shared: &mut self.shared, effects, expected: count - place };
             let pending = PendingRequest { ticket, place: place as u32, since: now.instant, from, request };
-            if pending.is_too_much(ctx.around) {
+            if pending.is_over_step_limit(ctx.shared) {
                 pending.refuse_busy(&mut ctx);
                 continue;
             }
-            let Some(replica) = held(&mut self.replicas, range) else {
+            let Some(replica) = replica_in(&mut self.replicas, range) else {
                 let epoch =
                     self.adoption.as_ref().and_then(|adoption| chain_of(adoption, range)).map(|chain| chain.epoch);
                 pending.refuse_not_head(epoch.unwrap_or_default(), &mut ctx);
                 continue;
             };
-            if !replica.heads() {
+            if !replica.is_head() {
                 let session = (pending.request.session, range);
                 let is_refused = refused.contains(&session);
                 if let Err(pending) = if is_refused { Err(pending) } else { replica.execute_request(pending, &mut ctx) }
@@ -459,12 +460,12 @@ impl Store {
     fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let dictionary = Arc::clone(&adoption.published.dictionary);
         // Adoptions arrive in version order. The same version is repeated when only the commander has changed.
-        if dictionary.version < self.around.version {
+        if dictionary.version < self.shared.version {
             return;
         }
         let before = self.adoption.replace(Arc::clone(&adoption));
         if before.is_none() && self.replicas.iter().any(Option::is_some) {
-            self.expect_recall(now, &dictionary);
+            self.extend_retention(now, &dictionary);
         }
         if let Some(before) = &before {
             self.drop_forgotten_ranges(now, (&before.published.dictionary, &dictionary), effects);
@@ -474,16 +475,16 @@ impl Store {
         let ranges = dictionary.chains.len();
         let owned = (self.config.worker..ranges).step_by(self.config.workers);
         self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
-        self.around.version = dictionary.version;
-        self.around.dictionary = Some(dictionary.clone());
-        self.around.timing = dictionary.settings.timing;
-        self.around.min_copies = dictionary.settings.min_copies as usize;
-        self.around.factor = dictionary.settings.factor as usize;
-        self.around.leavers = dictionary.leavers().collect();
-        self.around.mode = dictionary.settings.mode;
-        self.around.read_by(now.instant, &dictionary.settings);
-        self.around.paused = dictionary.paused;
-        self.around.round += 1;
+        self.shared.version = dictionary.version;
+        self.shared.dictionary = Some(dictionary.clone());
+        self.shared.timing = dictionary.settings.timing;
+        self.shared.min_copies = dictionary.settings.min_copies as usize;
+        self.shared.factor = dictionary.settings.factor as usize;
+        self.shared.leavers = dictionary.leavers().collect();
+        self.shared.mode = dictionary.settings.mode;
+        self.shared.adopt_replica_reads(now.instant, &dictionary.settings);
+        self.shared.paused = dictionary.paused;
+        self.shared.round += 1;
         for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);
             let known = before.as_ref().and_then(|before| chain_of(before, range));
@@ -503,17 +504,17 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         // The chain is adopted once the range has been loaded from the archive.
-        if self.unread.contains(range) {
+        if self.pending_loads.contains(range) {
             return;
         }
         let slot = &mut self.replicas[usize::from(range.0)];
         if slot.is_none() && place_in(chain, self.config.me, self.config.incarnation).is_none() {
             return;
         }
-        let mut ctx = Context { now, around: &mut self.around, effects, expected: 1 };
+        let mut ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
         let replica = slot.get_or_insert_with(|| {
             let mut replica = Box::new(RangeReplica::new(range));
-            replica.begin_tape(&mut ctx);
+            replica.start_archiving(&mut ctx);
             replica
         });
         if replica.adopt(chain, promises, &mut ctx) {
@@ -530,12 +531,12 @@ impl Store {
             self.alarms.remove(&(alarm, range));
         }
         mark(&mut self.stalled, range, false);
-        replica.free(&mut Context { now, around: &mut self.around, effects, expected: 1 });
+        replica.free(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
-        self.around.leases = leases;
-        self.around.round += 1;
+        self.shared.leases = leases;
+        self.shared.round += 1;
         self.touch_stalled();
     }
 
@@ -545,7 +546,7 @@ impl Store {
     }
 
     /// G19: confirms which of these ranges this incarnation serves, in exactly the given epoch.
-    fn on_vouch(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
+    fn confirm_serving(&mut self, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let serves = |(range, epoch): &&(RangeId, Epoch)| {
             self.replica(*range).is_some_and(|replica| replica.serves() && replica.chain().epoch == *epoch)
         };
@@ -553,58 +554,58 @@ impl Store {
         effects.push(Effect::Vouched { id, ranges });
     }
 
-    fn keep_now(&mut self, now: Now) {
+    fn prepare_shutdown(&mut self, now: Now) {
         if self.limits.archiving != Archiving::Off {
-            (self.limits.archiving, self.around.limits.archiving) = (Archiving::Through, Archiving::Through);
+            (self.limits.archiving, self.shared.limits.archiving) = (Archiving::Through, Archiving::Through);
         }
-        self.around.keeping.hurry(now.instant);
+        self.shared.archive.flush_now(now.instant);
     }
 
     fn on_archived(&mut self, number: u64) {
         let limits = &self.limits.clone();
-        let was_full = self.around.keeping.is_full(&self.limits);
-        let settled = self.around.keeping.settle(number);
+        let was_full = self.shared.archive.is_full(&self.limits);
+        let settled = self.shared.archive.settle(number);
         for (turn, (range, place)) in settled.iter().copied().enumerate() {
             let ahead = settled.get(turn + 4).and_then(|(range, _)| self.replica(*range));
-            ahead.into_iter().for_each(RangeReplica::approach_archived);
+            ahead.into_iter().for_each(RangeReplica::prefetch_durable);
             let Some(replica) = self.replica_mut(range) else { continue };
             replica.on_archived(place);
             if replica.is_awaited(limits) {
                 self.touched.push(range);
             }
         }
-        if was_full && !self.around.keeping.is_full(&self.limits) {
+        if was_full && !self.shared.archive.is_full(&self.limits) {
             let held: Vec<RangeId> = self.ranges().collect();
             self.touched.extend(held);
         }
     }
 
     /// Hands the unflushed changes to the archive, if a flush is due.
-    fn tell_archive(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let Some((gone, changed)) = self.around.keeping.take(now.instant) else { return };
+    fn flush_archive(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let Some((gone, changed)) = self.shared.archive.take(now.instant) else { return };
         let mut records: Vec<Record> =
             gone.into_iter().map(|range| Record { range, copy: None, changes: Changes::default() }).collect();
-        let (mut copies, mut summed) = (Vec::with_capacity(changed.len()), 0);
-        self.told.make_room(self.around.keeping.gathered());
+        let (mut copies, mut snapshot_bytes) = (Vec::with_capacity(changed.len()), 0);
+        self.archive_buffers.make_room(self.shared.archive.unflushed_bytes());
         records.reserve(changed.len());
         for (place, range) in changed.iter().copied().enumerate() {
             let ahead = |by| changed.get(place + by).and_then(|range| self.replica(*range));
             ahead(3).into_iter().for_each(near::all);
-            ahead(2).into_iter().for_each(RangeReplica::approach_tape);
-            ahead(1).into_iter().for_each(RangeReplica::approach_untold);
+            ahead(2).into_iter().for_each(RangeReplica::prefetch_backlog);
+            ahead(1).into_iter().for_each(RangeReplica::prefetch_unflushed);
             // A replica that was dropped since it changed already has a deletion record.
-            let Some(replica) = held(&mut self.replicas, range) else { continue };
-            let (record, place, more) = replica.tell_archive(&self.limits, &mut self.told);
-            summed += more;
+            let Some(replica) = replica_in(&mut self.replicas, range) else { continue };
+            let (record, place, more) = replica.take_archive_record(&self.limits, &mut self.archive_buffers);
+            snapshot_bytes += more;
             copies.push((range, place));
             records.push(record);
         }
-        let number = self.around.keeping.hand_over(copies, summed);
+        let number = self.shared.archive.record_batch(copies, snapshot_bytes);
         effects.push(Effect::Archive { number, records, is_awaited: self.limits.archiving == Archiving::Through });
     }
 
     /// Schedules the ranges whose timers have fired for settling.
-    fn ring(&mut self, now: Now) {
+    fn fire_timers(&mut self, now: Now) {
         while let Some((alarm, range)) = self.alarms.first().copied().filter(|(alarm, _)| *alarm <= now.instant) {
             self.alarms.remove(&(alarm, range));
             if let Some(replica) = self.replica_mut(range) {
@@ -617,11 +618,11 @@ impl Store {
     fn settle(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.settle_touched(now, effects);
         // Confirmed parts free room in the window for transfers that were waiting.
-        while let Some(range) = self.around.window.call(&self.around.limits) {
+        while let Some(range) = self.shared.window.next_range(&self.shared.limits) {
             self.touched.push(range);
             self.settle_touched(now, effects);
         }
-        while let Some(range) = self.around.budget.call(now.instant) {
+        while let Some(range) = self.shared.budget.next_range(now.instant) {
             self.touched.push(range);
             self.settle_touched(now, effects);
         }
@@ -632,9 +633,9 @@ impl Store {
         touched.sort_unstable();
         touched.dedup();
         for range in touched.drain(..) {
-            let Some(replica) = held(&mut self.replicas, range) else { continue };
-            let next = replica.settle(&mut Context { now, around: &mut self.around, effects, expected: 1 });
-            mark(&mut self.stalled, range, replica.waits_for_right());
+            let Some(replica) = replica_in(&mut self.replicas, range) else { continue };
+            let next = replica.settle(&mut Context { now, shared: &mut self.shared, effects, expected: 1 });
+            mark(&mut self.stalled, range, replica.waits_for_leases());
             // An earlier timer is left in place. Firing once for nothing is cheaper than moving it in every step.
             let Some(next) = next.filter(|next| replica.alarm.is_none_or(|alarm| *next < alarm)) else { continue };
             if let Some(alarm) = replica.alarm.replace(next) {
@@ -648,13 +649,13 @@ impl Store {
 
 /// Looks up a replica without borrowing the rest of the store.
 #[inline]
-fn held(replicas: &mut [Option<Box<RangeReplica>>], range: RangeId) -> Option<&mut RangeReplica> {
+fn replica_in(replicas: &mut [Option<Box<RangeReplica>>], range: RangeId) -> Option<&mut RangeReplica> {
     replicas.get_mut(usize::from(range.0))?.as_deref_mut()
 }
 
-fn mark(ranges: &mut FixedBitSet, range: RangeId, is_among: bool) {
+fn mark(ranges: &mut FixedBitSet, range: RangeId, is_member: bool) {
     ranges.grow(usize::from(range.0) + 1);
-    ranges.set(usize::from(range.0), is_among);
+    ranges.set(usize::from(range.0), is_member);
 }
 
 fn chain_of(adoption: &Adoption, range: RangeId) -> Option<&Arc<Chain>> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::chain::lease::Right;
 use crate::chain::reconcile::{Predecessor, Successor};
-use crate::chain::{Context, Parking, RangeReplica};
+use crate::chain::{Context, Handover, RangeReplica};
 use crate::dictionary::is_leap;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, HolderState};
@@ -13,7 +13,7 @@ use keyval_types::{Epoch, Incarnation, Instant, NodeId, Sequence};
 
 /// A node's position in a chain. None if the chain does not list this incarnation of the node (G1).
 pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
-    let same = |life| life == incarnation || planted::is(Bug::OtherLife);
+    let same = |listed| listed == incarnation || planted::is(Bug::OtherLife);
     chain.holders.iter().position(|holder| holder.node == node && same(holder.incarnation))
 }
 
@@ -21,7 +21,7 @@ pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option
 struct Before {
     chain: Arc<Chain>,
     role: Option<(usize, HolderState)>,
-    headed: bool,
+    was_head: bool,
     /// The head of that epoch had released the range (G21).
     released: bool,
 }
@@ -35,60 +35,60 @@ impl RangeReplica {
         let before = Before {
             chain: self.replace_chain(Arc::clone(chain)),
             role: self.role,
-            headed: self.heads(),
+            was_head: self.is_head(),
             released: self.head_released,
         };
-        let (me, incarnation) = (ctx.around.me, ctx.around.incarnation);
+        let (me, incarnation) = (ctx.shared.me, ctx.shared.incarnation);
         self.role = place_in(chain, me, incarnation).map(|place| (place, chain.holders[place].state));
         self.serving = chain.serving().count();
         self.sole = self.is_sole();
         self.begin_generation(&before, ctx);
-        self.fall_quiet(&before, promises, ctx);
-        self.forget_epoch();
-        self.take_place(ctx);
-        if planted::is(Bug::HeadIsClean) && self.heads() {
+        self.start_lease_wait(&before, promises, ctx);
+        self.reset_epoch_state();
+        self.connect_neighbours(ctx);
+        if planted::is(Bug::HeadIsClean) && self.is_head() {
             self.clean = self.applied.sequence;
         }
-        self.keep_promises_to_clients(&before, ctx);
+        self.end_client_requests(&before, ctx);
         let former = chain.former.iter().any(|former| former.node == me && former.incarnation == incarnation);
-        self.is_recalled &= self.role.is_none();
-        self.role.is_some() || former && self.whole || self.is_missed(ctx)
+        self.is_from_archive &= self.role.is_none();
+        self.role.is_some() || former && self.whole || self.may_be_needed(ctx)
     }
 
     /// G23: a higher generation means that the range was restarted. Older copies are discarded, except the one that it restarted from.
     fn begin_generation(&mut self, before: &Before, ctx: &mut Context) {
         let has_leapt = is_leap(before.chain.epoch, self.epoch);
-        assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.words());
+        assert!(has_leapt || self.chain.generation >= before.chain.generation, "{}: {}", self.range, self.describe());
         if self.chain.generation == before.chain.generation || planted::is(Bug::OldCopyKept) && self.whole {
             return;
         }
-        self.note(ctx);
+        self.schedule_flush(ctx);
         // After a forced takeover, the new commander knows no later generation than this copy's, and relies on the copy.
         let counts = has_leapt && self.serves() && self.whole;
-        let revived = self.chain.revived == Some(ctx.around.me) && self.serves();
+        let revived = self.chain.revived == Some(ctx.shared.me) && self.serves();
         // Starting empty would lose the data that the commander found here. After this process restarts, the commander searches again.
-        assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.range, self.words());
+        assert!(self.whole || !revived, "{}: restarts from a copy that is not here; {}", self.range, self.describe());
         // A copy loaded from the archive is kept, because its stamp is compared with the chain's before it is used (G6).
-        if revived || counts || self.is_recalled && !self.serves() && self.counts() {
-            self.forget_clean();
+        if revived || counts || self.is_from_archive && !self.serves() && self.has_valid_writes() {
+            self.mark_all_dirty();
         } else {
             // A replica that has since dropped its copy must not start empty. After this process restarts, other nodes are asked.
             let begins = !self.serves() || !is_leap(self.chain.begun, self.epoch);
-            assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.words());
+            assert!(begins, "{}: is listed as serving, but has no copy; {}", self.range, self.describe());
             self.drop_copy(ctx);
             self.whole = self.serves();
         }
     }
 
     /// Marks everything as dirty, because no other replica has this copy yet.
-    fn forget_clean(&mut self) {
+    fn mark_all_dirty(&mut self) {
         self.clean = Sequence(0);
         self.dirty.clear();
         self.dirty.note_all(self.applied.sequence);
     }
 
     /// G13, G14, G21: computes how long this replica must wait for earlier leases to expire before it may reply.
-    fn fall_quiet(&mut self, before: &Before, promises: &BTreeMap<NodeId, Instant>, ctx: &Context) {
+    fn start_lease_wait(&mut self, before: &Before, promises: &BTreeMap<NodeId, Instant>, ctx: &Context) {
         let follows = before.chain.epoch.next() == self.epoch;
         let same_generation = before.chain.generation == self.chain.generation;
         // G13: the lease granted to the previous epoch's head must expire first.
@@ -103,25 +103,26 @@ impl RangeReplica {
         // chain in between, which comparing the first and last chain would not show.
         let served = before.role.is_some_and(|(_, state)| state.serves());
         // The first chain of a pinned range has no earlier head to wait for.
-        let owes = self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
-        self.hold_back(&before.chain, owes, promises, ctx);
-        if owes && !planted::is(Bug::PromotedFreely) {
-            let lease = ctx.around.timing.lease();
-            self.quiet_until = self.quiet_until.max(ctx.instant() + ctx.around.timing.giver(lease));
+        let has_unknown_grants =
+            self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
+        self.freeze_clean(&before.chain, has_unknown_grants, promises, ctx);
+        if has_unknown_grants && !planted::is(Bug::PromotedFreely) {
+            let lease = ctx.shared.timing.lease();
+            self.quiet_until = self.quiet_until.max(ctx.instant() + ctx.shared.timing.giver(lease));
         }
         // G21: if the previous head has released the range, it never replies again, and it has already waited out its own grants.
         self.awaited = None;
-        if self.heads() && served && follows && same_generation {
+        if self.is_head() && served && follows && same_generation {
             let head = before.chain.holders[0];
             self.awaited = Some((before.chain.epoch, head.node, head.incarnation));
             if before.released {
-                self.begin_at_once(ctx);
+                self.end_lease_wait(ctx);
             }
         }
     }
 
     /// Ends the lease wait early, because the previous head has released the range.
-    fn begin_at_once(&mut self, ctx: &Context) {
+    fn end_lease_wait(&mut self, ctx: &Context) {
         self.quiet_until = ctx.instant();
         self.awaited = None;
     }
@@ -129,37 +130,37 @@ impl RangeReplica {
     /// Handles the previous head's `Released` message after the epoch has changed. The dictionary travels separately and may be faster.
     pub(super) fn on_late_release(&mut self, epoch: Epoch, node: NodeId, incarnation: Incarnation, ctx: &Context) {
         if self.awaited == Some((epoch, node, incarnation)) {
-            self.begin_at_once(ctx);
+            self.end_lease_wait(ctx);
         }
     }
 
     /// Resets the state that is valid for one epoch only: the gate (G16), the handover (G20) and the cached lease expiry.
-    fn forget_epoch(&mut self) {
+    fn reset_epoch_state(&mut self) {
         self.gate = None;
-        self.parking = Parking::No;
+        self.handover = Handover::No;
         self.head_released = false;
         self.right = Right::default();
     }
 
-    fn take_place(&mut self, ctx: &mut Context) {
-        self.drop_stream(ctx);
+    fn connect_neighbours(&mut self, ctx: &mut Context) {
+        self.cancel_transfer(ctx);
         let place = self.role.map(|(place, _)| place);
         self.predecessor = self.neighbour(place.and_then(|place| place.checked_sub(1))).map(Predecessor::new);
         self.successor = self.neighbour(place.map(|place| place + 1)).map(Successor::new);
         // G18: a partly transferred copy is dropped, whichever node is the source now.
         if !self.whole {
-            assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.range, self.words());
-            self.drop_half_copy(ctx);
+            assert!(!self.serves(), "{}: promoted without a complete copy: {}", self.range, self.describe());
+            self.drop_partial_copy(ctx);
         }
-        self.say_hello(ctx);
-        self.ask_successor(ctx);
+        self.send_hello(ctx);
+        self.probe_successor(ctx);
     }
 
     /// Leaves a chain that no longer exists, and ends its held commands and waiting replies.
     pub(crate) fn abandon(&mut self, ctx: &mut Context) {
         self.role = None;
-        self.drop_stream(ctx);
-        ctx.around.watches.forget(self.range);
+        self.cancel_transfer(ctx);
+        ctx.shared.watches.forget(self.range);
         self.forget_locks();
         self.dismiss_lock_waiters(ctx);
         self.dismiss_waiters(ctx);
@@ -169,19 +170,21 @@ impl RangeReplica {
 
     /// Ends the requests of a replica that is no longer the head, or whose generation has changed. Commands that have not run are
     /// redirected to the next head. Executed writes may survive on any copy, so their outcome is uncertain (G25).
-    fn keep_promises_to_clients(&mut self, before: &Before, ctx: &mut Context) {
-        if !before.headed {
+    fn end_client_requests(&mut self, before: &Before, ctx: &mut Context) {
+        if !before.was_head {
             return;
         }
         // Another node may have been the head in an epoch that was skipped.
-        if !self.heads() || before.chain.epoch.next() != self.epoch || before.chain.generation != self.chain.generation
+        if !self.is_head()
+            || before.chain.epoch.next() != self.epoch
+            || before.chain.generation != self.chain.generation
         {
-            ctx.around.watches.forget(self.range);
+            ctx.shared.watches.forget(self.range);
             self.forget_locks();
             self.dismiss_waiters(ctx);
             self.drop_announcements(ctx);
         }
-        if !self.heads() {
+        if !self.is_head() {
             self.dismiss_lock_waiters(ctx);
             self.queue.dismiss_all(self.epoch, ctx);
         } else if before.chain.generation != self.chain.generation {

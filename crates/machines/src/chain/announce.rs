@@ -20,7 +20,7 @@ use crate::store::Effect;
 
 /// What the ranges of a store know about listeners.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listening {
+pub(crate) struct Listeners {
     /// Counts the subscribers for a `PUBLISH` inside a transaction or script.
     pub audience: Option<Arc<dyn Audience>>,
     /// Set while any client of the mesh tracks keys.
@@ -29,7 +29,7 @@ pub(crate) struct Listening {
     pub requester: Option<(NodeId, u64)>,
 }
 
-impl Listening {
+impl Listeners {
     #[inline]
     pub fn has_trackers(&self) -> bool {
         self.has_trackers.load(Ordering::Acquire)
@@ -49,7 +49,7 @@ impl RangeReplica {
 
     /// Whether a read may add its notifications. Those of writes are bounded by the dirty writes.
     pub(super) fn has_room_to_announce(&self, ctx: &Context) -> bool {
-        self.unannounced.as_ref().is_none_or(|held| held.0.len() < ctx.around.limits.waiting_a_range)
+        self.unannounced.as_ref().is_none_or(|held| held.0.len() < ctx.shared.limits.waiting_a_range)
     }
 
     /// Deletes keys as a write of the head's own, with one event for each.
@@ -61,7 +61,7 @@ impl RangeReplica {
     ) {
         let mut outbox = self.new_outbox(ctx);
         keys.iter().for_each(|key| outbox.notify(class, event, key));
-        self.number(keys.into_iter().map(Change::Delete).collect(), ctx);
+        self.commit_internal(keys.into_iter().map(Change::Delete).collect(), ctx);
         self.hold_messages(outbox.take());
     }
 
@@ -71,13 +71,13 @@ impl RangeReplica {
         for change in changes.iter().map(ChangeRef::from).filter(|change| !change.is_element()) {
             outbox.notify_expired_fields(change.key().unwrap_or_default(), matches!(change, ChangeRef::Delete(_)));
         }
-        self.number(changes, ctx);
+        self.commit_internal(changes, ctx);
         self.hold_messages(outbox.take());
     }
 
     fn new_outbox(&self, ctx: &Context) -> Outbox {
         let mut outbox = Outbox::default();
-        outbox.configure(ctx.around.options(self.range));
+        outbox.configure(ctx.shared.options(self.range));
         outbox
     }
 
@@ -107,10 +107,10 @@ impl RangeReplica {
 
     /// Releases what may leave now. A replica that is not the head holds only the notifications of reads of clean keys.
     pub(super) fn announce(&mut self, ctx: &mut Context) {
-        if !self.has_announcements() || self.heads() && !self.answers(ctx) {
+        if !self.has_announcements() || self.is_head() && !self.may_reply(ctx) {
             return;
         }
-        let clean = if self.heads() { self.clean } else { Sequence(u64::MAX) };
+        let clean = if self.is_head() { self.clean } else { Sequence(u64::MAX) };
         let Some(held) = &mut self.unannounced else { return };
         let count = held.0.partition_point(|(sequence, _)| *sequence <= clean);
         if count > 0 {
@@ -123,7 +123,7 @@ impl RangeReplica {
 
     /// Drops the announcements of writes whose outcome this node will not learn. Tracking clients must assume that they happened.
     pub(super) fn drop_announcements(&mut self, ctx: &mut Context) {
-        if self.unannounced.take().is_some() && ctx.around.listening.has_trackers() {
+        if self.unannounced.take().is_some() && ctx.shared.listeners.has_trackers() {
             ctx.effects.push(Effect::Announce(self.range, vec![Announcement::Flushed]));
         }
     }

@@ -15,13 +15,13 @@ use keyval_types::{Epoch, Sequence, Stamp, near};
 const WRITE_BYTES: usize = size_of::<u32>();
 
 /// The smallest and largest capacity of a segment, unless a single write needs more.
-const ROOM: RangeInclusive<usize> = 512..=16 << 10;
+const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
 
 /// A dirty-key list with more capacity than this is freed once it is empty.
-const MANY: usize = 1_024;
+const MAX_IDLE_CAPACITY: usize = 1_024;
 
 /// Up to this many dirty keys are searched linearly.
-const FEW: usize = 16;
+const MAX_LINEAR_SEARCH: usize = 16;
 
 /// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
 /// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
@@ -30,17 +30,17 @@ pub(super) struct Backlog {
     /// The stamp before the oldest write kept.
     base: Stamp,
     /// The cumulative size of all writes up to `base`.
-    gone: u64,
+    trimmed: u64,
     /// The newest stamp. It is cached here, like `total`, because reading it from a segment would be a cache miss.
     last: Stamp,
     /// The cumulative size of all writes up to `last`.
     total: u64,
-    pieces: VecDeque<Piece>,
+    segments: VecDeque<Segment>,
 }
 
 /// One or more consecutive writes of one epoch.
 #[derive(Clone, Debug)]
-struct Piece {
+struct Segment {
     epoch: Epoch,
     first: Sequence,
     /// The cumulative size of all earlier writes.
@@ -49,12 +49,12 @@ struct Piece {
     /// The end offset of each write in `text`.
     ends: Vec<u32>,
     /// The size and content of the last write, if it is stored out of line.
-    apart: Option<Box<(usize, Write)>>,
+    out_of_line: Option<Box<(usize, Write)>>,
 }
 
 /// A batch of writes for one message.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct WriteBatch {
     pub writes: Writes,
     /// The stamp of the last write in the batch.
     pub last: Stamp,
@@ -62,7 +62,7 @@ pub(super) struct Run {
     pub bytes: usize,
 }
 
-impl Piece {
+impl Segment {
     /// The stamp of this segment's `count`-th write, counted from 1.
     fn stamp(&self, count: usize) -> Stamp {
         Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
@@ -70,8 +70,8 @@ impl Piece {
 
     /// The cumulative size of all writes through this segment's `count`-th.
     fn cost(&self, count: usize) -> u64 {
-        let apart = self.apart.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
-        self.before + (self.end(count) + count * WRITE_BYTES + apart) as u64
+        let out_of_line = self.out_of_line.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        self.before + (self.end(count) + count * WRITE_BYTES + out_of_line) as u64
     }
 
     /// The end offset of this segment's `count`-th write.
@@ -104,51 +104,53 @@ impl Backlog {
     /// Appends the next write.
     pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
         let needed = write.most_bytes();
-        let has_room = |piece: &Piece| {
-            piece.epoch == stamp.epoch && piece.apart.is_none() && piece.text.capacity() - piece.text.len() >= needed
+        let has_room = |segment: &Segment| {
+            segment.epoch == stamp.epoch
+                && segment.out_of_line.is_none()
+                && segment.text.capacity() - segment.text.len() >= needed
         };
-        if !self.pieces.back().is_some_and(has_room) {
-            let room = (self.bytes() / 4).clamp(*ROOM.start(), *ROOM.end()).max(needed);
-            self.pieces.push_back(Piece {
+        if !self.segments.back().is_some_and(has_room) {
+            let room = (self.bytes() / 4).clamp(*SEGMENT_BYTES.start(), *SEGMENT_BYTES.end()).max(needed);
+            self.segments.push_back(Segment {
                 epoch: stamp.epoch,
                 first: stamp.sequence,
                 before: self.total,
                 text: Vec::with_capacity(room),
                 ends: Vec::with_capacity(room / needed),
-                apart: None,
+                out_of_line: None,
             });
         }
-        let piece = self.pieces.back_mut().expect("a segment with room was just ensured");
-        put_write(&mut piece.text, stamp.epoch.0 - self.last.epoch.0, write);
-        piece.ends.push(piece.text.len() as u32);
+        let segment = self.segments.back_mut().expect("a segment with room was just ensured");
+        put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
+        segment.ends.push(segment.text.len() as u32);
         if write.is_apart() {
             let write = write.to_write();
-            piece.apart = Some(Box::new((size(&write), write)));
+            segment.out_of_line = Some(Box::new((size(&write), write)));
         }
-        (self.last, self.total) = (stamp, piece.cost(piece.ends.len()));
+        (self.last, self.total) = (stamp, segment.cost(segment.ends.len()));
         // The segment is closed, and its spare capacity would be memory that is not accounted for.
-        if piece.apart.is_some() || needed > *ROOM.end() {
-            piece.text.shrink_to_fit();
-            piece.ends.shrink_to_fit();
+        if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
+            segment.text.shrink_to_fit();
+            segment.ends.shrink_to_fit();
         }
     }
 
     /// Whether a stamp is the base or one of the kept writes. Both epoch and sequence number must match (G6).
     pub fn knows(&self, stamp: Stamp) -> bool {
-        let found = match self.piece(stamp.sequence) {
-            Some(piece) => Some(piece.stamp(piece.count_until(stamp.sequence))),
+        let found = match self.segment(stamp.sequence) {
+            Some(segment) => Some(segment.stamp(segment.count_until(stamp.sequence))),
             None => Some(self.base).filter(|base| base.sequence == stamp.sequence),
         };
         found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
     }
 
     /// The writes after `previous` as values, until their size reaches `limit`. Returns at least one write if there is any.
-    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> Run {
+    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> WriteBatch {
         self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
     }
 
     /// The same for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
-    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> Run {
+    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> WriteBatch {
         self.run(previous, limit, pool, |sequence, write| match &write.recipe {
             Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
             _ => Write { recipe: None, ..write.clone() },
@@ -156,41 +158,55 @@ impl Backlog {
     }
 
     /// `encode` gives the form in which an out-of-line write is sent.
-    fn run(&self, previous: Stamp, limit: usize, pool: &mut Pool, told: impl Fn(Sequence, &Write) -> Write) -> Run {
+    fn run(
+        &self,
+        previous: Stamp,
+        limit: usize,
+        pool: &mut Pool,
+        encode: impl Fn(Sequence, &Write) -> Write,
+    ) -> WriteBatch {
         // The receiver numbers the writes from `previous`, so any other starting point would give them wrong stamps.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
-        let (mut apart, mut until) = (Vec::new(), from);
+        let (mut out_of_line, mut until) = (Vec::new(), from);
         let text = pool.text(|text| {
             while until - from < limit as u64
-                && let Some(piece) = self.piece(last.next())
+                && let Some(segment) = self.segment(last.next())
             {
-                let first = piece.count_until(last);
+                let first = segment.count_until(last);
                 let mut count = first + 1;
-                while count < piece.ends.len() && piece.cost(count) - from < limit as u64 {
+                while count < segment.ends.len() && segment.cost(count) - from < limit as u64 {
                     count += 1;
                 }
-                text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
-                (last, until) = (piece.stamp(count).sequence, piece.cost(count));
-                apart.extend(
-                    piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
+                text.extend_from_slice(&segment.text[segment.end(first)..segment.end(count)]);
+                (last, until) = (segment.stamp(count).sequence, segment.cost(count));
+                out_of_line.extend(
+                    segment
+                        .out_of_line
+                        .as_deref()
+                        .filter(|_| count == segment.ends.len())
+                        .map(|(_, write)| encode(last, write)),
                 );
             }
         });
-        let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
+        let epoch = self.segment(last).map_or(self.base.epoch, |segment| segment.epoch);
         let last = Stamp { epoch, sequence: last };
-        Run { writes: Writes::new(text.freeze(), apart), last, bytes: (until - from) as usize }
+        WriteBatch { writes: Writes::new(text.freeze(), out_of_line), last, bytes: (until - from) as usize }
     }
 
     /// Calls `each` with the encoded changes of every write after `sequence`. None of those writes may be stored out of line.
     pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
         assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
-        while let Some(piece) = self.piece(sequence.next()) {
-            assert!(piece.apart.is_none(), "the write at {} is stored out of line", piece.stamp(piece.ends.len()));
-            for count in piece.count_until(sequence)..piece.ends.len() {
-                each(changes_of(&piece.text[piece.end(count)..piece.end(count + 1)]));
+        while let Some(segment) = self.segment(sequence.next()) {
+            assert!(
+                segment.out_of_line.is_none(),
+                "the write at {} is stored out of line",
+                segment.stamp(segment.ends.len())
+            );
+            for count in segment.count_until(sequence)..segment.ends.len() {
+                each(changes_of(&segment.text[segment.end(count)..segment.end(count + 1)]));
             }
-            sequence = piece.stamp(piece.ends.len()).sequence;
+            sequence = segment.stamp(segment.ends.len()).sequence;
         }
     }
 
@@ -215,22 +231,22 @@ impl Backlog {
 
     /// Prefetches the header of the newest segment.
     #[inline]
-    pub fn approach(&self) {
-        self.pieces.back().into_iter().for_each(near::all);
+    pub fn prefetch(&self) {
+        self.segments.back().into_iter().for_each(near::all);
     }
 
     /// The second stage: prefetches the memory for the next write.
     #[inline]
-    pub fn approach_end(&self) {
-        let Some(piece) = self.pieces.back() else { return };
-        near::behind(&piece.text);
-        piece.ends.last().into_iter().for_each(near::all);
+    pub fn prefetch_end(&self) {
+        let Some(segment) = self.segments.back() else { return };
+        near::behind(&segment.text);
+        segment.ends.last().into_iter().for_each(near::all);
     }
 
     /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
-    pub fn approach_after(&self, sequence: Sequence) {
+    pub fn prefetch_after(&self, sequence: Sequence) {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
-        for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
+        for Segment { text, ends, .. } in self.segments.iter().rev().take(2) {
             let before = ends.len().saturating_sub(left);
             near::all(&ends[before..]);
             near::all(&text[text.len() * before / ends.len()..]);
@@ -240,21 +256,21 @@ impl Backlog {
 
     /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.
     pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
-        while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {
+        while let Some(segment) = self.segments.front().filter(|_| self.base.sequence < floor) {
             if self.count() <= last || self.is_within(bytes, count) {
                 return;
             }
-            let gone = piece.count_until(self.base.sequence) + 1;
-            (self.base, self.gone) = (piece.stamp(gone), piece.cost(gone));
-            if gone == piece.ends.len() {
-                self.pieces.pop_front();
+            let trimmed = segment.count_until(self.base.sequence) + 1;
+            (self.base, self.trimmed) = (segment.stamp(trimmed), segment.cost(trimmed));
+            if trimmed == segment.ends.len() {
+                self.segments.pop_front();
             }
         }
     }
 
     /// About how much memory the writes take.
     pub fn bytes(&self) -> usize {
-        (self.total - self.gone) as usize
+        (self.total - self.trimmed) as usize
     }
 
     /// The cumulative size of all writes up to `sequence`.
@@ -262,17 +278,17 @@ impl Backlog {
         if sequence >= self.last.sequence {
             return self.total;
         }
-        self.piece(sequence).map_or(self.gone, |piece| piece.cost(piece.count_until(sequence)))
+        self.segment(sequence).map_or(self.trimmed, |segment| segment.cost(segment.count_until(sequence)))
     }
 
     /// The segment that contains a write, if the write is still kept.
-    fn piece(&self, sequence: Sequence) -> Option<&Piece> {
+    fn segment(&self, sequence: Sequence) -> Option<&Segment> {
         if sequence <= self.base.sequence || sequence > self.last.sequence {
             return None;
         }
         // Most lookups are for the newest segment.
-        let newest = self.pieces.back().filter(|piece| piece.first <= sequence);
-        newest.or_else(|| self.pieces.get(self.pieces.partition_point(|piece| piece.first <= sequence) - 1))
+        let newest = self.segments.back().filter(|segment| segment.first <= sequence);
+        newest.or_else(|| self.segments.get(self.segments.partition_point(|segment| segment.first <= sequence) - 1))
     }
 }
 
@@ -308,7 +324,7 @@ impl Dirty {
             self.written.push_back((sequence, hash));
             if !self.keys.is_empty() {
                 self.keys.insert(hash, sequence);
-            } else if self.written.len() > FEW {
+            } else if self.written.len() > MAX_LINEAR_SEARCH {
                 self.keys = self.written.iter().map(|(sequence, hash)| (*hash, *sequence)).collect();
             }
         }
@@ -322,7 +338,7 @@ impl Dirty {
             }
         }
         near::rewind(&mut self.written);
-        if self.written.is_empty() && self.written.capacity() > MANY {
+        if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
             self.written = VecDeque::new();
         }
     }
@@ -341,7 +357,7 @@ impl Dirty {
 
     /// Prefetches the oldest entry, or the slot for it.
     #[inline]
-    pub fn approach(&self) {
+    pub fn prefetch(&self) {
         near::first(&self.written);
     }
 }
@@ -349,7 +365,7 @@ impl Dirty {
 /// The approximate memory of a write that is stored out of line.
 fn size(write: &Write) -> usize {
     let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
-    size_of::<Write>() + write.recipe.as_ref().map_or(0, super::recipe::size_of_recipe) + changes.sum::<usize>()
+    size_of::<Write>() + write.recipe.as_ref().map_or(0, super::command_replay::size_of_recipe) + changes.sum::<usize>()
 }
 
 #[cfg(test)]
@@ -378,9 +394,10 @@ mod tests {
     }
 
     /// The stamps and keys of a batch.
-    fn told(run: &Run, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
-        let key =
-            |write: WriteRef<'_>| write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec();
+    fn stamps_and_keys(run: &WriteBatch, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
+        let key = |write: WriteRef<'_>| {
+            write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec()
+        };
         run.writes.behind(previous).map(|(stamp, write)| (stamp, key(write))).collect()
     }
 
@@ -398,9 +415,9 @@ mod tests {
         let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
         let expected: Vec<_> =
             (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
-        assert_eq!((told(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
+        assert_eq!((stamps_and_keys(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
         let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
-        assert_eq!((told(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
+        assert_eq!((stamps_and_keys(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
         assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
     }
 
@@ -421,13 +438,13 @@ mod tests {
         backlog.trim(Sequence(5), 0, 0, 0);
         assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
         assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
-        assert_eq!(told(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
+        assert_eq!(stamps_and_keys(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
         backlog.trim(Sequence(8), 2 * each, 100, 0);
         assert_eq!(kept(&backlog), 2);
         backlog.trim(Sequence(8), 0, 0, 1);
         assert_eq!((kept(&backlog), backlog.last()), (1, stamp(2, 8)));
         backlog.trim(Sequence(8), 0, 0, 0);
-        assert_eq!((backlog.pieces.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
+        assert_eq!((backlog.segments.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
     }
 
     #[test]
@@ -440,7 +457,8 @@ mod tests {
         let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
         backlog.push(stamp(3, 10), WriteRef::Apart(&made));
         backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
-        let writes = |run: Run| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
+        let writes =
+            |run: WriteBatch| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
         let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
         let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
         let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
@@ -450,7 +468,7 @@ mod tests {
         assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
         assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
         backlog.trim(Sequence(9), 0, 0, 0);
-        assert_eq!((backlog.pieces.len(), backlog.base()), (2, stamp(2, 9)));
+        assert_eq!((backlog.segments.len(), backlog.base()), (2, stamp(2, 9)));
     }
 
     #[test]
@@ -463,8 +481,8 @@ mod tests {
             backlog.push(stamp(1 + sequence / 900, sequence), WriteRef::One(put));
         }
         let each = WRITE_BYTES + 106;
-        let room = backlog.pieces.iter().map(|piece| piece.text.capacity()).sum::<usize>();
-        assert!(backlog.pieces.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.pieces.len());
+        let room = backlog.segments.iter().map(|segment| segment.text.capacity()).sum::<usize>();
+        assert!(backlog.segments.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.segments.len());
         for (from, limit, count) in
             [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
         {
@@ -476,7 +494,7 @@ mod tests {
             assert_eq!(backlog.bytes_after(Sequence(from)), (2_000 - from as usize) * each);
         }
         backlog.trim(Sequence(1_990), 0, 0, 0);
-        assert_eq!((backlog.bytes(), backlog.base(), backlog.pieces.len()), (10 * each, stamp(3, 1_990), 1));
+        assert_eq!((backlog.bytes(), backlog.base(), backlog.segments.len()), (10 * each, stamp(3, 1_990), 1));
     }
 
     #[test]
@@ -489,9 +507,9 @@ mod tests {
             backlog.push(stamp(1, first + 1), WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
             backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
         }
-        let room = |piece: &Piece| piece.text.capacity() + piece.ends.capacity() * WRITE_BYTES;
-        let room = backlog.pieces.iter().map(room).sum::<usize>() + 100 * LARGE;
-        assert!(room < backlog.bytes() + *ROOM.end(), "{room} for {}", backlog.bytes());
+        let room = |segment: &Segment| segment.text.capacity() + segment.ends.capacity() * WRITE_BYTES;
+        let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE;
+        assert!(room < backlog.bytes() + *SEGMENT_BYTES.end(), "{room} for {}", backlog.bytes());
     }
 
     #[test]

@@ -10,13 +10,13 @@ use std::time::Duration;
 use keyval_types::{Instant, RangeId};
 
 /// A turn that is later than this indicates overload. Timers alone are late by a millisecond or two.
-const LATE: Duration = Duration::from_millis(3);
+const MAX_TIMER_DELAY: Duration = Duration::from_millis(3);
 
 /// After this many punctual turns, one halving of the rate is undone.
-const IN_TIME: u32 = 8;
+const RECOVERY_TURNS: u32 = 8;
 
 /// The rate is halved at most this many times.
-const LEAST: u32 = 3;
+const MAX_HALVINGS: u32 = 3;
 
 /// A rate limiter that decides which range sends the next part of a copy, and when.
 #[derive(Clone, Debug, Default)]
@@ -26,54 +26,58 @@ pub(crate) struct Budget {
     /// The waiting ranges, each with whether it is under-replicated. Those that are come first.
     waiting: VecDeque<(RangeId, bool)>,
     /// The range whose turn it is.
-    called: Option<RangeId>,
+    current: Option<RangeId>,
     /// How many times the rate is currently halved.
-    halved: u32,
+    halvings: u32,
     /// The number of punctual turns since the rate last changed.
-    in_time: u32,
+    punctual_turns: u32,
 }
 
 impl Budget {
     /// Whether a range may send a part now. If not, the range is queued for a turn.
-    pub(super) fn may_send(&mut self, now: Instant, range: RangeId, lacks: bool) -> bool {
-        let is_called = self.called == Some(range);
-        let is_next = is_called || self.called.is_none() && self.waiting.is_empty();
+    pub(super) fn may_send(&mut self, now: Instant, range: RangeId, is_under_replicated: bool) -> bool {
+        let has_turn = self.current == Some(range);
+        let is_next = has_turn || self.current.is_none() && self.waiting.is_empty();
         let may = is_next && self.next <= now;
-        if may && is_called {
-            self.note(now.since(self.next));
+        if may && has_turn {
+            self.adapt_rate(now.since(self.next));
         }
         if !may && !self.waiting.iter().any(|(known, _)| *known == range) {
-            let place = if lacks { self.waiting.partition_point(|(_, lacks)| *lacks) } else { self.waiting.len() };
-            self.waiting.insert(place, (range, lacks));
+            let place = if is_under_replicated {
+                self.waiting.partition_point(|(_, is_under_replicated)| *is_under_replicated)
+            } else {
+                self.waiting.len()
+            };
+            self.waiting.insert(place, (range, is_under_replicated));
         }
         may
     }
 
     /// Charges sent bytes at the given rate. Bytes sent out of turn do not delay a turn that is already scheduled.
-    pub(super) fn spend(&mut self, now: Instant, bytes: usize, a_second: u64) {
+    pub(super) fn spend(&mut self, now: Instant, bytes: usize, bytes_per_second: u64) {
         if self.next <= now {
-            let nanos = ((bytes as u128) << self.halved) * 1_000_000_000 / u128::from(a_second.max(1));
+            let nanos = ((bytes as u128) << self.halvings) * 1_000_000_000 / u128::from(bytes_per_second.max(1));
             let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
             // Ordinary timer delay is credited back, or short turns would leave much of the budget unused.
-            let late = Some(now.since(self.next)).filter(|late| self.called.is_some() && *late <= LATE);
+            let late = Some(now.since(self.next)).filter(|late| self.current.is_some() && *late <= MAX_TIMER_DELAY);
             self.next = now + (cost - late.unwrap_or_default().min(cost / 2));
         }
     }
 
     /// Gives the turn to the next waiting range, if a turn is due.
-    pub fn call(&mut self, now: Instant) -> Option<RangeId> {
+    pub fn next_range(&mut self, now: Instant) -> Option<RangeId> {
         let is_due = self.next <= now;
-        self.called = self.waiting.pop_front_if(|_| is_due).map(|(range, _)| range);
-        self.called
+        self.current = self.waiting.pop_front_if(|_| is_due).map(|(range, _)| range);
+        self.current
     }
 
     /// Adapts the rate to how late a turn came.
-    fn note(&mut self, late: Duration) {
-        self.in_time = if late > LATE { 0 } else { self.in_time + 1 };
-        if late > LATE {
-            self.halved = (self.halved + 1).min(LEAST);
-        } else if self.in_time >= IN_TIME {
-            (self.halved, self.in_time) = (self.halved.saturating_sub(1), 0);
+    fn adapt_rate(&mut self, late: Duration) {
+        self.punctual_turns = if late > MAX_TIMER_DELAY { 0 } else { self.punctual_turns + 1 };
+        if late > MAX_TIMER_DELAY {
+            self.halvings = (self.halvings + 1).min(MAX_HALVINGS);
+        } else if self.punctual_turns >= RECOVERY_TURNS {
+            (self.halvings, self.punctual_turns) = (self.halvings.saturating_sub(1), 0);
         }
     }
 
@@ -97,20 +101,20 @@ mod tests {
         assert!(may(&mut budget, 0, 1));
         budget.spend(at(0), 10, RATE);
         assert!(!may(&mut budget, 0, 1) && !may(&mut budget, 0, 2));
-        assert_eq!((budget.deadline(), budget.call(at(9))), (Some(at(10)), None));
+        assert_eq!((budget.deadline(), budget.next_range(at(9))), (Some(at(10)), None));
         // A range that happens to be settled meanwhile does not jump the queue.
         assert!(!may(&mut budget, 10, 3));
-        assert_eq!(budget.call(at(10)), Some(RangeId(1)));
+        assert_eq!(budget.next_range(at(10)), Some(RangeId(1)));
         assert!(may(&mut budget, 10, 1));
         budget.spend(at(10), 5, RATE);
         assert!(!may(&mut budget, 10, 1), "one part per turn");
         // Bytes sent out of turn do not delay the waiting ranges.
         budget.spend(at(12), 1_000, RATE);
-        assert_eq!(budget.call(at(15)), Some(RangeId(2)));
+        assert_eq!(budget.next_range(at(15)), Some(RangeId(2)));
         // Range 2 has nothing left to send, so the next range gets its turn at once.
-        assert_eq!(budget.call(at(15)), Some(RangeId(3)));
-        assert_eq!(budget.call(at(15)), Some(RangeId(1)));
-        assert_eq!((budget.call(at(15)), budget.deadline()), (None, None));
+        assert_eq!(budget.next_range(at(15)), Some(RangeId(3)));
+        assert_eq!(budget.next_range(at(15)), Some(RangeId(1)));
+        assert_eq!((budget.next_range(at(15)), budget.deadline()), (None, None));
     }
 
     #[test]
@@ -118,11 +122,11 @@ mod tests {
         let mut budget = Budget::default();
         let now = Instant(0);
         budget.spend(now, 10, RATE);
-        for (range, lacks) in [(1, false), (2, true), (3, false), (4, true)] {
-            assert!(!budget.may_send(now, RangeId(range), lacks));
+        for (range, is_under_replicated) in [(1, false), (2, true), (3, false), (4, true)] {
+            assert!(!budget.may_send(now, RangeId(range), is_under_replicated));
         }
         let later = now + Duration::from_millis(10);
-        let order: Vec<u16> = std::iter::from_fn(|| budget.call(later)).map(|range| range.0).collect();
+        let order: Vec<u16> = std::iter::from_fn(|| budget.next_range(later)).map(|range| range.0).collect();
         assert_eq!(order, [2, 4, 1, 3]);
     }
 
@@ -133,7 +137,7 @@ mod tests {
         let mut turn = |late: u64| {
             let before = budget.deadline().unwrap_or(now);
             now = before + Duration::from_millis(late);
-            budget.call(now);
+            budget.next_range(now);
             assert!(budget.may_send(now, RangeId(1), false));
             budget.spend(now, 10, RATE);
             assert!(!budget.may_send(now, RangeId(1), false));

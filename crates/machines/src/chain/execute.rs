@@ -25,7 +25,7 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{FeatureLevel, Instant};
 
 use crate::chain::cross_range::is_participant_request;
-use crate::chain::queue::{Fate, PendingRequest};
+use crate::chain::queue::{PendingRequest, ReplyKind};
 use crate::chain::script::nothing_to_kill;
 use crate::chain::{Context, RangeReplica};
 
@@ -80,7 +80,7 @@ struct Admission {
     /// The leases allow a reply at this instant. A new head may execute commands without them, and reply later.
     may_reply: bool,
     /// The range has no other replica and no archive, so a write is clean as soon as it is applied.
-    is_alone: bool,
+    is_unreplicated: bool,
 }
 
 impl<'a> Invocation<'a> {
@@ -110,7 +110,7 @@ impl RangeReplica {
     /// Like [`RangeReplica::execute_request`], but also returns a request that has met a lock.
     pub(super) fn try_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
         let mut reply = ReplyWriter::building();
-        ctx.around.is_no_touch = pending.request.session & Request::NO_TOUCH != 0;
+        ctx.shared.is_no_touch = pending.request.session & Request::NO_TOUCH != 0;
         let status = {
             let (request, args) = (&pending.request, arg_list(&pending.request.words));
             let command = Call::new(Args(&args));
@@ -123,7 +123,7 @@ impl RangeReplica {
                 replica_reads: true,
                 reply_to: ReplyTo { ticket: pending.ticket, place: pending.place, since: pending.since },
             };
-            ctx.around.listening.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
+            ctx.shared.listeners.requester = Some((pending.from, request.session & !Request::NO_TOUCH));
             let status = match call.is_none().then(|| BlockingRequest::parse(Args(&args))).flatten() {
                 Some(blocking) => self.execute_blocking(pending.from, blocking, &invocation, &mut reply, ctx),
                 None if call.is_none() && is_participant_request(request) => {
@@ -134,18 +134,18 @@ impl RangeReplica {
                     None => self.execute(&invocation, &mut reply, ctx),
                 },
             };
-            ctx.around.listening.requester = None;
+            ctx.shared.listeners.requester = None;
             // If a script reached outside this range, a coordinator reruns the transaction and checks its watched keys.
-            if !std::mem::take(&mut ctx.around.scripts.has_escaped) && command.is_none() && status != Status::Blocked {
+            if !std::mem::take(&mut ctx.shared.scripts.has_escaped) && command.is_none() && status != Status::Blocked {
                 self.update_watches(Args(&args), ctx);
             }
             status
         };
-        ctx.around.is_no_touch = false;
+        ctx.shared.is_no_touch = false;
         match status {
             Status::Replied | Status::RepliedWithExpiry => pending.answer(take_reply(&mut reply), ctx),
             Status::Waiting => {}
-            Status::Blocked if std::mem::take(&mut ctx.around.scripts.needs_thread) => self.lend(pending, ctx),
+            Status::Blocked if std::mem::take(&mut ctx.shared.scripts.needs_thread) => self.lend(pending, ctx),
             Status::Blocked => return Err(pending),
         }
         Ok(())
@@ -182,33 +182,33 @@ impl RangeReplica {
         if has_transactions && !self.passes_locks(invocation, ctx) {
             return Status::Blocked;
         }
-        if invocation.writes && !admission.is_alone {
+        if invocation.writes && !admission.is_unreplicated {
             // The reply will probably wait for replication.
             reply.restart_as_value();
         }
-        let tally = ctx.around.change_log().tally.mark();
+        let tally = ctx.shared.change_log().tally.mark();
         run(self, reply, ctx);
         let status = match () {
-            () if reply.overflowed() || ctx.around.scripts.retry.is_some() => Status::Blocked,
+            () if reply.overflowed() || ctx.shared.scripts.retry.is_some() => Status::Blocked,
             () if matches!(invocation.operation, Operation::Participant)
-                && std::mem::take(&mut ctx.around.is_declined) =>
+                && std::mem::take(&mut ctx.shared.is_declined) =>
             {
                 Status::Blocked
             }
-            () if has_transactions && !ctx.around.change_log().is_empty() && !self.may_expire(invocation, ctx) => {
+            () if has_transactions && !ctx.shared.change_log().is_empty() && !self.may_expire(invocation, ctx) => {
                 Status::Blocked
             }
-            () if !ctx.around.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
-            () if ctx.around.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
+            () if !ctx.shared.change_log().outbox.is_empty() => self.finish_messages(invocation, admission, reply, ctx),
+            () if ctx.shared.change_log().is_empty() => self.finish_read(invocation, admission, reply, ctx),
             () => self.finish_write(invocation, admission, reply, ctx),
         };
         if status == Status::Blocked {
-            ctx.around.scripts.note_blocked(invocation.is_direct);
-            ctx.around.change_log().roll_back(&mut self.keyspace);
-            ctx.around.change_log().tally.roll_back_to(tally);
+            ctx.shared.scripts.note_blocked(invocation.is_direct);
+            ctx.shared.change_log().roll_back(&mut self.keyspace);
+            ctx.shared.change_log().tally.roll_back_to(tally);
             reply.restart_as_value();
         } else if matches!(invocation.operation, Operation::Data(..)) {
-            ctx.around.count_command(self.range);
+            ctx.shared.count_command(self.range);
         }
         status
     }
@@ -216,35 +216,36 @@ impl RangeReplica {
     /// Checks role, leases, pauses and back pressure. None if the command has to wait, or belongs to the head.
     #[inline(always)]
     fn admit(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> Option<Admission> {
-        if !self.heads() {
+        if !self.is_head() {
             let is_read = invocation.replica_reads && !invocation.writes && invocation.keyed().is_some();
-            return (is_read && self.is_read(ctx)).then_some(Admission { may_reply: true, is_alone: false });
+            return (is_read && self.serves_replica_reads(ctx))
+                .then_some(Admission { may_reply: true, is_unreplicated: false });
         }
         if self.is_lent() {
             return None;
         }
         // G11: the leases are checked for the instant of this step, which is also the instant at which the value is read.
-        let may_reply = self.answers(ctx);
+        let may_reply = self.may_reply(ctx);
         if invocation.is_direct {
             // Held commands must not be overtaken, and eviction runs only in a step.
-            if !may_reply || self.queue.held() > 0 || invocation.writes && !self.takes_more(ctx) {
+            if !may_reply || self.queue.held() > 0 || invocation.writes && !self.may_write_directly(ctx) {
                 return None;
             }
-        } else if may_reply || self.works_ahead(ctx) {
-            self.advance(ctx);
+        } else if may_reply || self.may_execute_early(ctx) {
+            self.advance_clean(ctx);
         } else {
             return None;
         }
         if invocation.writes && self.writes_wait(ctx) {
             return None;
         }
-        Some(Admission { may_reply, is_alone: may_reply && self.is_alone(ctx) })
+        Some(Admission { may_reply, is_unreplicated: may_reply && self.is_unreplicated(ctx) })
     }
 
     /// Runs the command, and leaves its changes in the store's change log.
     #[inline(always)]
     pub(super) fn run(&mut self, invocation: &Invocation<'_>, reply: &mut ReplyWriter<'_>, ctx: &mut Context) {
-        if let Some(finished) = ctx.around.take_finished_script() {
+        if let Some(finished) = ctx.shared.take_finished_script() {
             return reply.replace(finished);
         }
         // G9: a command that looks at all keys sees them after as many expiries as fit into this step.
@@ -254,7 +255,7 @@ impl RangeReplica {
         let (call, hint) = match invocation.operation {
             Operation::Data(call, hint) => (call, hint),
             Operation::Other(request) => {
-                let answer = self.tell_follower(&request.words, ctx);
+                let answer = self.follow_reply(&request.words, ctx);
                 let answer = answer.or_else(|| self.watch_reply(Args(&arg_list(&request.words)), ctx));
                 let answer = answer.or_else(|| nothing_to_kill(request)).or_else(|| self.key_count_reply(request));
                 return reply.replace(answer.unwrap_or_else(|| errors::unknown_command(&request.words)));
@@ -269,15 +270,15 @@ impl RangeReplica {
         {
             return reply.replace(aborted);
         }
-        let (now, evicts, options) = (ctx.now, ctx.around.limits.eviction.evicts(), ctx.around.options(self.range));
-        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.around.scripting(invocation.is_direct));
+        let (now, evicts, options) = (ctx.now, ctx.shared.limits.eviction.evicts(), ctx.shared.options(self.range));
+        let nest = || (self.key_scope(ctx), self.refuse_growth(ctx), ctx.shared.scripting(invocation.is_direct));
         let nesting = call.command.work.is_compound.then(nest);
-        let is_no_touch = ctx.around.is_no_touch;
-        let log = ctx.around.change_log.as_deref_mut().expect("no commit is under way");
+        let is_no_touch = ctx.shared.is_no_touch;
+        let log = ctx.shared.change_log.as_deref_mut().expect("no commit is under way");
         let mut txn = Txn::new(&mut self.keyspace, log, now);
         if let Some((scope, out_of_memory, scripting)) = &nesting {
             txn.set_scripting(scripting);
-            txn.set_audience(ctx.around.listening.audience.as_deref());
+            txn.set_audience(ctx.shared.listeners.audience.as_deref());
             txn.set_rules(CallRules { scope: *scope, read_only: false, out_of_memory: out_of_memory.as_ref() });
         }
         txn.count_reads(evicts);
@@ -291,13 +292,13 @@ impl RangeReplica {
             reply.replace(error.into());
         }
         if let Some((.., scripting)) = &nesting {
-            (ctx.around.scripts.retry, ctx.around.scripts.has_escaped) = (scripting.retry(), scripting.has_escaped());
+            (ctx.shared.scripts.retry, ctx.shared.scripts.has_escaped) = (scripting.retry(), scripting.has_escaped());
         }
     }
 
     /// The keys that belong to this range.
     pub(super) fn key_scope(&self, ctx: &Context) -> KeyScope {
-        match ctx.around.dictionary.as_ref().map(|dictionary| dictionary.key_map_of(self.range)) {
+        match ctx.shared.dictionary.as_ref().map(|dictionary| dictionary.key_map_of(self.range)) {
             Some(KeyMap::Sharded(ranges)) => KeyScope::Shard { range: self.range, ranges },
             _ => KeyScope::Database,
         }
@@ -307,11 +308,11 @@ impl RangeReplica {
     #[inline(always)]
     fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
         if call.command.work.level > FeatureLevel::BASE
-            && let Some(Err(refusal)) = ctx.around.dictionary.as_ref().map(|it| it.check_command(call.command))
+            && let Some(Err(refusal)) = ctx.shared.dictionary.as_ref().map(|it| it.check_command(call.command))
         {
             return Some(refusal);
         }
-        if ctx.around.unused_ranges.contains(&self.range.0) && !matches!(call.command.work.route, Route::Every(_)) {
+        if ctx.shared.unused_ranges.contains(&self.range.0) && !matches!(call.command.work.route, Route::Every(_)) {
             return Some(errors::database_moved());
         }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
@@ -331,10 +332,10 @@ impl RangeReplica {
         if admission.may_reply && !saw_dirty {
             return Status::Replied;
         }
-        if invocation.is_direct || !self.heads() || !self.has_room_for_reply(admission, ctx) {
+        if invocation.is_direct || !self.is_head() || !self.has_room_for_reply(admission, ctx) {
             return Status::Blocked;
         }
-        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, Fate::Read, ctx);
+        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, ReplyKind::Read, ctx);
         Status::Waiting
     }
 
@@ -352,13 +353,13 @@ impl RangeReplica {
             true => writes && replica.queue.has_room(ctx),
             false => replica.has_room_for_reply(admission, ctx),
         };
-        if !self.heads() || !(admission.is_alone || may_wait(self)) || !self.numbers(ctx) {
+        if !self.is_head() || !(admission.is_unreplicated || may_wait(self)) || !self.accepts_writes(ctx) {
             return Status::Blocked;
         }
-        let expiry = ctx.around.change_log().earliest_expiry();
+        let expiry = ctx.shared.change_log().earliest_expiry();
         self.commit(invocation, admission, ctx);
         // The reply to a direct write that is replicated or archived leaves with the step that settles the range.
-        if admission.is_alone || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
+        if admission.is_unreplicated || !is_direct && admission.may_reply && self.clean == self.applied.sequence {
             let is_covered = expiry.is_none_or(|expiry| self.wakes_by(expiry, ctx)) && !self.is_sweep_behind();
             return if is_covered && !self.has_announcements() && !self.may_wake() {
                 Status::Replied
@@ -366,8 +367,8 @@ impl RangeReplica {
                 Status::RepliedWithExpiry
             };
         }
-        let fate = if writes { Fate::Numbered } else { Fate::Read };
-        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, fate, ctx);
+        let kind = if writes { ReplyKind::Write } else { ReplyKind::Read };
+        self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, kind, ctx);
         Status::Waiting
     }
 
@@ -380,17 +381,17 @@ impl RangeReplica {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        let log = ctx.around.change_log();
+        let log = ctx.shared.change_log();
         let (is_read, publishes, messages) = (log.is_empty(), log.outbox.publishes(), log.outbox.take());
         let status = match (is_read, publishes) {
             // The reply must not leave before the messages do, in a step.
-            (_, true) if invocation.is_direct && (is_read || admission.is_alone) => Status::Blocked,
+            (_, true) if invocation.is_direct && (is_read || admission.is_unreplicated) => Status::Blocked,
             (false, _) => self.finish_write(invocation, admission, reply, ctx),
             (true, false) => self.finish_read(invocation, admission, reply, ctx),
             (true, true) if admission.may_reply && self.clean == self.applied.sequence => Status::Replied,
             (true, true) if !self.queue.has_room(ctx) => Status::Blocked,
             (true, true) => {
-                self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, Fate::Numbered, ctx);
+                self.queue.wait(invocation.reply_to, take_reply(reply), self.applied.sequence, ReplyKind::Write, ctx);
                 Status::Waiting
             }
         };
@@ -403,11 +404,11 @@ impl RangeReplica {
     /// Makes the changes in the log the range's next write.
     #[inline(always)]
     fn commit(&mut self, invocation: &Invocation<'_>, admission: Admission, ctx: &mut Context) {
-        let mut log: Box<ChangeLog> = ctx.around.change_log.take().expect("one command runs at a time");
-        ctx.around.memory.gone.expired += log.expired();
+        let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
+        ctx.shared.memory.gone.expired += log.expired();
         if log.expired() > 0 {
             // `NOLOOP` must not hide an expiry from the client that came across it.
-            ctx.around.listening.requester = None;
+            ctx.shared.listeners.requester = None;
         }
         let recipe = match invocation.operation {
             Operation::Data(call, _) => self.recipe(call, &log, ctx),
@@ -423,21 +424,21 @@ impl RangeReplica {
             }
         };
         self.record_by(self.next_stamp(), write, ctx, |replica, _, ctx| {
-            log.apply(&mut replica.keyspace, |cleared| ctx.around.garbage.add_keyspace(cleared));
+            log.apply(&mut replica.keyspace, |cleared| ctx.shared.garbage.add_keyspace(cleared));
         });
         self.charge_sweep(&log);
-        log.finish(|cleared| ctx.around.garbage.add_keyspace(cleared));
-        ctx.around.change_log = Some(log);
-        if admission.is_alone {
+        log.finish(|cleared| ctx.shared.garbage.add_keyspace(cleared));
+        ctx.shared.change_log = Some(log);
+        if admission.is_unreplicated {
             self.clean = self.applied.sequence;
         } else {
-            self.advance(ctx);
+            self.advance_clean(ctx);
         }
     }
 
     /// Whether the queue can take a reply, or will not have to.
     fn has_room_for_reply(&self, admission: Admission, ctx: &Context) -> bool {
-        self.queue.has_room(ctx) || admission.may_reply && !self.waits_for_successor() && !self.is_held_back(ctx)
+        self.queue.has_room(ctx) || admission.may_reply && !self.waits_for_successor() && !self.is_clean_frozen(ctx)
     }
 
     fn has_dirty_key(&self, invocation: &Invocation<'_>) -> bool {
@@ -448,7 +449,7 @@ impl RangeReplica {
     /// Whether the range's timer fires by this wall-clock time anyway. It usually does where many keys expire, which saves a step.
     fn wakes_by(&self, expires_ms: u64, ctx: &Context) -> bool {
         let deadline = ctx.instant() + Duration::from_millis(expires_ms.saturating_sub(ctx.now.wall_ms));
-        self.alarm.is_some_and(|alarm| alarm <= deadline) && !self.is_outrun()
+        self.alarm.is_some_and(|alarm| alarm <= deadline) && !self.is_expiry_behind()
     }
 }
 

@@ -16,34 +16,34 @@ use keyval_types::{Instant, KeyspaceEvents};
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The most batches that one step deletes, and also the most by which turns speed up when expiry is behind.
-const TOGETHER: u32 = 4;
+const MAX_BATCHES: u32 = 4;
 
 /// A range stops waiting for its turn once it has gained this many keys with a TTL.
-const OUTRUN: usize = 16;
+const MAX_NEW_TTL_KEYS: usize = 16;
 
 /// Schedules the turns in which the ranges of a store delete expired keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Expiry {
+pub(crate) struct ExpiryScheduler {
     /// The instant of the last step that deleted expired keys.
     step: Instant,
     /// The number of keys deleted in that step.
-    gone: usize,
+    deleted: usize,
     /// The latest turn scheduled.
     last: Instant,
 }
 
-impl Expiry {
+impl ExpiryScheduler {
     /// How many keys a range may still delete in this step, given a batch size of `most`.
     fn room(&mut self, now: Instant, most: usize) -> usize {
         if self.step != now {
-            (self.step, self.gone) = (now, 0);
+            (self.step, self.deleted) = (now, 0);
         }
-        (most * TOGETHER as usize).saturating_sub(self.gone).min(most)
+        (most * MAX_BATCHES as usize).saturating_sub(self.deleted).min(most)
     }
 
     /// Schedules a turn after all others, for a range whose oldest expired key is overdue by `late`.
     pub(super) fn turn(&mut self, now: Instant, late: Duration) -> Instant {
-        let times = late.as_secs().min(u64::from(TOGETHER) - 1) as u32 + 1;
+        let times = late.as_secs().min(u64::from(MAX_BATCHES) - 1) as u32 + 1;
         self.last = self.last.max(now) + PAUSE / times;
         self.last
     }
@@ -53,46 +53,46 @@ impl RangeReplica {
     /// Deletes a batch of expired keys, if it is this range's turn.
     pub(super) fn expire_in_turn(&mut self, ctx: &mut Context) {
         if planted::is(Bug::ExpiryEverywhere) {
-            let over = self.keyspace.expired(ctx.now.wall_ms, ctx.around.limits.keys_a_step);
-            over.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
+            let expired = self.keyspace.expired(ctx.now.wall_ms, ctx.shared.limits.keys_a_step);
+            expired.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
         }
-        if self.expires_at.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
+        if self.expiry_turn.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
             self.expire(ctx);
         }
-        if self.is_outrun() {
-            let most = ctx.around.limits.dirty_bytes / self.bytes_a_key();
-            self.delete_over((2 * (self.keyspace.expiring() - self.ending)).min(most + 1), ctx);
-            self.ending = self.keyspace.expiring();
+        if self.is_expiry_behind() {
+            let most = ctx.shared.limits.dirty_bytes / self.bytes_per_key();
+            self.delete_expired((2 * (self.keyspace.expiring() - self.ttl_key_count)).min(most + 1), ctx);
+            self.ttl_key_count = self.keyspace.expiring();
         }
     }
 
     /// Whether keys with a TTL are added faster than expired ones are deleted. The range must then be settled.
     #[inline]
-    pub fn is_outrun(&self) -> bool {
-        self.expires_at.is_some() && self.keyspace.expiring() >= self.ending + OUTRUN
+    pub fn is_expiry_behind(&self) -> bool {
+        self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
     }
 
     /// Deletes a batch of expired keys without waiting for a turn, as far as this step's quota allows.
     pub(super) fn expire(&mut self, ctx: &mut Context) {
-        let most = ctx.around.limits.keys_a_step;
-        let room = ctx.around.expiry.room(ctx.instant(), most);
+        let most = ctx.shared.limits.keys_a_step;
+        let room = ctx.shared.expiry.room(ctx.instant(), most);
         // A large key counts as several.
-        let times = (self.bytes_a_key() * most / garbage::A_TURN).max(1);
-        let gone = self.delete_over(room.div_ceil(times), ctx);
-        ctx.around.expiry.gone += gone * times;
+        let times = (self.bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
+        let deleted = self.delete_expired(room.div_ceil(times), ctx);
+        ctx.shared.expiry.deleted += deleted * times;
     }
 
     /// Deletes at most this many expired keys and hash fields, if the head may write now. Returns how many.
-    fn delete_over(&mut self, most: usize, ctx: &mut Context) -> usize {
-        if most == 0 || !self.heads() || !self.numbers(ctx) {
+    fn delete_expired(&mut self, most: usize, ctx: &mut Context) -> usize {
+        if most == 0 || !self.is_head() || !self.accepts_writes(ctx) {
             return 0;
         }
-        let mut over = self.keyspace.expired(ctx.now.wall_ms, most);
-        over.retain(|key| !self.is_locked(key));
-        let count = over.len();
+        let mut expired = self.keyspace.expired(ctx.now.wall_ms, most);
+        expired.retain(|key| !self.is_locked(key));
+        let count = expired.len();
         if count > 0 {
-            ctx.around.memory.gone.expired += count as u64;
-            self.delete_keys(over, (KeyspaceEvents::EXPIRED, "expired"), ctx);
+            ctx.shared.memory.gone.expired += count as u64;
+            self.delete_keys(expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
         let fields = self.unlocked(self.keyspace.expire_fields(ctx.now.wall_ms, most - count));
         let count = count + fields.len();
@@ -113,7 +113,7 @@ impl RangeReplica {
     }
 
     /// The average memory that deleting a key frees at once, which excludes the elements of large collections. At least 1.
-    fn bytes_a_key(&self) -> usize {
+    fn bytes_per_key(&self) -> usize {
         ((self.keyspace.bytes() - self.keyspace.element_bytes()) / self.keyspace.len().max(1)).max(1)
     }
 
@@ -128,24 +128,24 @@ impl RangeReplica {
 
     /// When the next key has to be deleted.
     pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let end = self.first_expiry().filter(|_| self.heads())?;
+        let end = self.first_expiry().filter(|_| self.is_head())?;
         let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
         // A scheduled turn is kept even if its keys are deleted sooner. So each range has at most one, which bounds the wait for the last.
-        self.expires_at = self.expires_at.filter(|turn| *turn > now);
+        self.expiry_turn = self.expiry_turn.filter(|turn| *turn > now);
         if !left.is_zero() {
             return Some(now + left);
         }
         // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
-        if !self.would_answer(now, ctx.around) || !self.parking.numbers() {
-            return Some(now + ctx.around.timing.beat());
+        if !self.may_reply_at(now, ctx.shared) || !self.handover.accepts_writes() {
+            return Some(now + ctx.shared.timing.beat());
         }
         // When memory is full, expired keys are deleted at the highest rate.
-        let is_full = !ctx.around.memory.has_room(&ctx.around.limits);
+        let is_full = !ctx.shared.memory.has_room(&ctx.shared.limits);
         let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
-        if self.expires_at.is_none() {
-            self.expires_at = Some(ctx.around.expiry.turn(now, late));
-            self.ending = self.keyspace.expiring();
+        if self.expiry_turn.is_none() {
+            self.expiry_turn = Some(ctx.shared.expiry.turn(now, late));
+            self.ttl_key_count = self.keyspace.expiring();
         }
-        self.expires_at
+        self.expiry_turn
     }
 }

@@ -23,22 +23,22 @@ use keyval_types::{Epoch, Sequence, Stamp};
 use keyval_wire::codec;
 
 /// How long after a follower's request the head keeps a backlog for it, even if the range has no other replica.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RangeReplica {
     /// The reply to `MESH STAMPS` or `MESH FOLLOW`. None for any other command.
-    pub(super) fn tell_follower(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
+    pub(super) fn follow_reply(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
         let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
         if is(0, b"mesh") && is(1, b"stamps") {
-            let paused = ctx.around.paused.map(|pause| (pause.since_ms, pause.by.0));
+            let paused = ctx.shared.paused.map(|pause| (pause.since_ms, pause.by.0));
             return Some(Reply::bulk(codec::encode(&Headed { applied: self.applied, paused })));
         }
         let options = words.get(3..).filter(|_| is(0, b"mesh") && is(1, b"follow"))?;
-        Some(read(options).map_or_else(
+        Some(parse_options(options).map_or_else(
             |refusal| refusal,
             |(place, last)| {
                 self.remember_for_follower(ctx);
-                Reply::bulk(codec::encode(&self.followed(place, last, ctx.around.limits.chunk_bytes)))
+                Reply::bulk(codec::encode(&self.followed(place, last, ctx.shared.limits.chunk_bytes)))
             },
         ))
     }
@@ -55,21 +55,21 @@ impl RangeReplica {
             changes.extend(write.changes().map(ChangeRef::to_change));
         }
         let behind = self.applied.sequence.0 - applied.sequence.0;
-        let goes_on = place.after.is_some() && behind == 0;
-        let told = Followed { anew: false, changes, place: Place { applied, ..place }, behind };
+        let sends_keys = place.after.is_some() && behind == 0;
+        let reply = Followed { anew: false, changes, place: Place { applied, ..place }, behind };
         // Keys are read as of the last write, so all earlier writes must be sent first.
-        if goes_on { self.with_keys(told, limit) } else { told }
+        if sends_keys { self.with_keys(reply, limit) } else { reply }
     }
 
     /// Adds the next records.
-    fn with_keys(&self, mut told: Followed, limit: usize) -> Followed {
-        let after = told.place.after.take().map(|key| RecordKey { key, is_element: told.place.in_elements });
+    fn with_keys(&self, mut reply: Followed, limit: usize) -> Followed {
+        let after = reply.place.after.take().map(|key| RecordKey { key, is_element: reply.place.in_elements });
         let records = self.keyspace.records(after.as_ref(), limit);
         let last = records.last_key().filter(|_| !records.is_last);
-        told.place.in_elements = last.as_ref().is_some_and(|last| last.is_element);
-        told.place.after = last.map(|last| last.key);
-        told.changes.extend(records.changes);
-        told
+        reply.place.in_elements = last.as_ref().is_some_and(|last| last.is_element);
+        reply.place.after = last.map(|last| last.key);
+        reply.changes.extend(records.changes);
+        reply
     }
 
     /// Whether no other node has, had or is loading a copy, and no backup is reading the range.
@@ -79,7 +79,7 @@ impl RangeReplica {
 
     /// Keeps a backlog for the follower for a while, even if there is no other replica.
     fn remember_for_follower(&mut self, ctx: &Context) {
-        self.followed_until = Some(ctx.instant() + PATIENCE);
+        self.followed_until = Some(ctx.instant() + FOLLOWER_TIMEOUT);
         self.sole = false;
     }
 
@@ -93,7 +93,7 @@ impl RangeReplica {
 }
 
 /// Parses the arguments of `MESH FOLLOW` after the slot: the follower's position if its copy has started, and the last write it wants.
-fn read(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
+fn parse_options(words: &[Bytes]) -> Result<(Option<Place>, Sequence), Reply> {
     let number = |word: &[u8]| integer(word).and_then(|number| u64::try_from(number).ok());
     let number = |word: &[u8]| number(word).ok_or_else(errors::not_an_integer);
     let every = Sequence(u64::MAX);

@@ -6,13 +6,13 @@ use keyval_engine::keyspace::{Amount, Keyspace, Remains};
 use keyval_types::Instant;
 
 /// The pause between two rounds of freeing.
-const BETWEEN: Duration = Duration::from_millis(1);
+const ROUND_PAUSE: Duration = Duration::from_millis(1);
 
 /// The garbage is freed within about this many rounds, however large it is.
-const TURNS: usize = 8_192;
+const MAX_ROUNDS: usize = 8_192;
 
 /// The bytes freed in one round. Allocators return freed memory to the system in one go shortly afterwards, which stalls clients.
-pub(super) const A_TURN: usize = 1 << 20;
+pub(super) const BYTES_PER_ROUND: usize = 1 << 20;
 
 /// The dropped keyspaces that are still to be freed.
 #[derive(Clone, Debug, Default)]
@@ -40,12 +40,13 @@ impl Garbage {
             return;
         }
         let keys = self.remains.iter().map(|remains| remains.left().keys).sum::<usize>();
-        let mut most = Amount { keys: count.max(keys / TURNS), bytes: A_TURN.max(self.bytes() / TURNS) };
+        let mut most =
+            Amount { keys: count.max(keys / MAX_ROUNDS), bytes: BYTES_PER_ROUND.max(self.bytes() / MAX_ROUNDS) };
         while let Some(remains) = self.remains.last_mut().filter(|_| most.is_any()) {
             most = remains.free(most);
             self.remains.pop_if(|remains| remains.left().keys == 0);
         }
-        self.due = (!self.remains.is_empty()).then(|| now + BETWEEN);
+        self.due = (!self.remains.is_empty()).then(|| now + ROUND_PAUSE);
     }
 
     /// When the next round is due.

@@ -11,11 +11,11 @@ use keyval_engine::keyspace::{Keyspace, RecordKey};
 use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind};
 
 /// The most memory reserved up front for a value. No client can write a larger one.
-const LARGEST: u64 = 512 << 20;
+const MAX_RESERVED_BYTES: u64 = 512 << 20;
 
 /// A long string or element on its way to a joiner.
 #[derive(Clone, Debug)]
-pub(super) struct Large {
+pub(super) struct LargeValue {
     record: RecordKey,
     data: Bytes,
     sent: usize,
@@ -38,12 +38,12 @@ pub(super) struct Piece {
 
 /// A large value that a joiner is reassembling from its pieces.
 #[derive(Clone, Debug)]
-pub(super) struct Assembling {
+pub(super) struct PartialValue {
     key: Bytes,
     data: Vec<u8>,
 }
 
-impl Large {
+impl LargeValue {
     /// The value of a change, if it is a string or an element and exceeds the limit. Collection records are never long.
     pub fn of(change: &Change, limit: usize) -> Option<Self> {
         let (Change::Put(key, value) | Change::PutElement(key, value)) = change else { return None };
@@ -99,10 +99,10 @@ impl RangeReplica {
         let Some(predecessor) = &mut self.predecessor else { return };
         if piece.offset == 0 {
             // Reserve all the memory at once. A growing buffer would be copied repeatedly while clients wait.
-            let data = Vec::with_capacity(piece.size.min(LARGEST) as usize);
-            predecessor.assembling = Some(Box::new(Assembling { key: piece.key.clone(), data }));
+            let data = Vec::with_capacity(piece.size.min(MAX_RESERVED_BYTES) as usize);
+            predecessor.assembling = Some(Box::new(PartialValue { key: piece.key.clone(), data }));
         }
-        let fits = |it: &&mut Assembling| it.data.len() as u64 == piece.offset;
+        let fits = |it: &&mut PartialValue| it.data.len() as u64 == piece.offset;
         // A piece out of order is ignored and not confirmed, so the source eventually restarts the transfer.
         let Some(assembling) = predecessor.assembling.as_deref_mut().filter(fits) else { return };
         assembling.data.extend_from_slice(&piece.data);
@@ -114,7 +114,7 @@ impl RangeReplica {
             let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
             self.apply(ChangeRef::put(kind, &key, DataRef::Alone(&data.into()), expires_ms), ctx);
         }
-        self.took_part(false, ctx);
+        self.finish_part(false, ctx);
     }
 
     /// Discards a partly received value, because the source has moved on to other keys.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::chain::pinned_memory::PinnedMemory;
-use crate::chain::{Around, Context, Limits, RangeReplica};
+use crate::chain::{Context, Limits, RangeReplica, StoreContext};
 use keyval_engine::commands::errors;
 use keyval_engine::keyspace::{PLACE_BITS, Sample};
 use keyval_messages::client::Reply;
@@ -28,19 +28,19 @@ use keyval_types::{Eviction, KeyspaceEvents, NodeId};
 /// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL: u16 = 1_000;
 /// A full node has room again once its level has dropped to this.
-const ROOM: u16 = 980;
+const ROOM_LEVEL: u16 = 980;
 /// An excess below this level is too small to correct.
-const NEAR: u16 = FULL + FULL / 100;
+const MIN_EXCESS_LEVEL: u16 = FULL + FULL / 100;
 /// Under a `volatile-*` policy, another full node counts as at least this far over its limit. Heads with evictable keys then keep evicting
 /// until that node has room, which a head without such keys could neither free nor accept writes for.
-const SHORT: u16 = FULL / 100;
+const MIN_VOLATILE_EXCESS: u16 = FULL / 100;
 
 /// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
-const DEEP: usize = 4;
+const MAX_DEBT_DIVISOR: usize = 4;
 /// A debt is tolerated up to this size, or that fraction of the limit if less. A nearly empty head would otherwise refuse after one write.
-const SHALLOW: usize = 8 << 20;
+const TOLERATED_DEBT: usize = 8 << 20;
 /// A debt below this many bytes waits for the next step, so that direct writes need no step of their own.
-const SLACK: usize = 64 << 10;
+const SMALL_DEBT: usize = 64 << 10;
 
 /// A store's memory use and eviction debt, and which other nodes are full.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ pub(crate) struct Memory {
     /// The debt is significant and no key is evictable, so commands that need memory are refused.
     pub stuck: bool,
     /// The usage level last reported to other nodes.
-    told: u16,
+    reported: u16,
     pub gone: Gone,
 }
 
@@ -103,27 +103,27 @@ impl Memory {
     }
 
     /// The most debt that one write can add, however large it is.
-    fn beyond(&self, limits: &Limits) -> usize {
+    fn max_new_debt(&self, limits: &Limits) -> usize {
         if self.full.is_empty() { self.charged().saturating_sub(limits.memory) } else { usize::MAX }
     }
 
-    fn is_easy(&self, limits: &Limits) -> bool {
-        limits.eviction.evicts() && !self.stuck && self.owes_little()
+    fn can_defer_eviction(&self, limits: &Limits) -> bool {
+        limits.eviction.evicts() && !self.stuck && self.has_small_debt()
     }
 
     /// Whether the debt is too small to delay any command for.
-    pub fn owes_little(&self) -> bool {
-        self.debt < SLACK.min(self.held / 256)
+    pub fn has_small_debt(&self) -> bool {
+        self.debt < SMALL_DEBT.min(self.held / 256)
     }
 
     /// Whether there is debt for which evictable keys may exist.
-    pub fn has_to_pay(&self) -> bool {
+    pub fn has_payable_debt(&self) -> bool {
         self.debt > self.unpayable
     }
 
     /// Whether commands that need memory are refused on a full range, because eviction is off, impossible or too slow.
     fn refuses(&self, limits: &Limits) -> bool {
-        let most = (self.held / DEEP).max(SHALLOW.min(limits.memory / DEEP));
+        let most = (self.held / MAX_DEBT_DIVISOR).max(TOLERATED_DEBT.min(limits.memory / MAX_DEBT_DIVISOR));
         !limits.eviction.evicts() || self.stuck || self.debt > most
     }
 
@@ -135,16 +135,16 @@ impl Memory {
 
     /// This store's usage level, if it has changed enough to be reported. A full store keeps reporting full until it has some headroom,
     /// so that the report does not flap.
-    pub fn news(&mut self, limits: &Limits) -> Option<u16> {
+    pub fn take_report(&mut self, limits: &Limits) -> Option<u16> {
         // A store that was full must still report that its limit was lifted.
-        if limits.memory == usize::MAX && self.told == 0 {
+        if limits.memory == usize::MAX && self.reported == 0 {
             return None;
         }
-        let (level, was) = (self.level(limits), self.told >= FULL);
-        let is = level >= FULL || was && level > ROOM;
+        let (level, was) = (self.level(limits), self.reported >= FULL);
+        let is = level >= FULL || was && level > ROOM_LEVEL;
         let level = if is { level.max(FULL) } else { level.min(FULL - 1) };
-        (is != was || level.abs_diff(self.told) >= FULL / 100).then(|| {
-            self.told = level;
+        (is != was || level.abs_diff(self.reported) >= FULL / 100).then(|| {
+            self.reported = level;
             level
         })
     }
@@ -153,112 +153,119 @@ impl Memory {
 impl RangeReplica {
     /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
     /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
-    pub fn weigh(&mut self, around: &mut Around) {
+    pub fn update_memory_use(&mut self, shared: &mut StoreContext) {
         if self.is_lent() {
             return;
         }
-        let now = if self.is_recalled && self.role.is_none() { 0 } else { self.keyspace.bytes() };
-        let before = self.set_weight(now, around);
-        if !self.heads() {
+        let now = if self.is_from_archive && self.role.is_none() { 0 } else { self.keyspace.bytes() };
+        let before = self.set_counted_bytes(now, shared);
+        if !self.is_head() {
             return;
         }
         if now <= before {
-            around.memory.debt = around.memory.debt.saturating_sub(before - now);
-        } else if !around.memory.has_room(&around.limits) && self.fullest(around).0 >= FULL {
-            around.memory.debt += (now - before).min(around.memory.beyond(&around.limits));
+            shared.memory.debt = shared.memory.debt.saturating_sub(before - now);
+        } else if !shared.memory.has_room(&shared.limits) && self.fullest(shared).0 >= FULL {
+            shared.memory.debt += (now - before).min(shared.memory.max_new_debt(&shared.limits));
         }
     }
 
     /// Removes this replica from the store's memory use, before it is destroyed.
-    pub(super) fn weigh_nothing(&mut self, around: &mut Around) {
-        self.set_weight(0, around);
+    pub(super) fn release_memory_use(&mut self, shared: &mut StoreContext) {
+        self.set_counted_bytes(0, shared);
     }
 
     /// Returns the previous size.
     #[inline]
-    fn set_weight(&mut self, weight: usize, around: &mut Around) -> usize {
-        let before = std::mem::replace(&mut self.weight, weight);
-        around.memory.held = around.memory.held + weight - before;
-        if around.is_pinned(self.range) {
-            around.memory.pinned.resize(before, weight);
+    fn set_counted_bytes(&mut self, counted_bytes: usize, shared: &mut StoreContext) -> usize {
+        let before = std::mem::replace(&mut self.counted_bytes, counted_bytes);
+        shared.memory.held = shared.memory.held + counted_bytes - before;
+        if shared.is_pinned(self.range) {
+            shared.memory.pinned.resize(before, counted_bytes);
         }
         before
     }
 
     /// Whether a write may run outside a step of the store, where nothing is evicted.
     #[inline]
-    pub(super) fn takes_more(&self, ctx: &Context) -> bool {
-        let Around { memory, limits, .. } = &*ctx.around;
-        memory.has_room(limits) || memory.is_easy(limits) || self.fullest(ctx.around).0 < FULL
+    pub(super) fn may_write_directly(&self, ctx: &Context) -> bool {
+        let StoreContext { memory, limits, .. } = &*ctx.shared;
+        memory.has_room(limits) || memory.can_defer_eviction(limits) || self.fullest(ctx.shared).0 < FULL
     }
 
     /// The highest usage level among the serving replicas, and the node that has it.
-    fn fullest(&self, around: &Around) -> (u16, NodeId) {
+    fn fullest(&self, shared: &StoreContext) -> (u16, NodeId) {
         let others = self
             .chain
             .serving()
-            .filter_map(|holder| Some((around.memory.full.get(&holder.node)?.of(self.range), holder.node)));
-        let own = (around.memory.level(&around.limits), around.me);
+            .filter_map(|holder| Some((shared.memory.full.get(&holder.node)?.of(self.range), holder.node)));
+        let own = (shared.memory.level(&shared.limits), shared.me);
         others.fold(own, Ord::max)
     }
 
     /// The error for a command that may need memory, if a replica of the range has none to spare.
     #[inline]
     pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
-        let Around { memory, limits, .. } = &*ctx.around;
+        let StoreContext { memory, limits, .. } = &*ctx.shared;
         if memory.has_room(limits) || !memory.refuses(limits) {
             return None;
         }
-        let (level, node) = self.fullest(ctx.around);
-        (level >= FULL).then(|| errors::out_of_memory(&ctx.around.name_of(node)))
+        let (level, node) = self.fullest(ctx.shared);
+        (level >= FULL).then(|| errors::out_of_memory(&ctx.shared.name_of(node)))
     }
 
     /// The bytes that this head could evict, and those that it must evict even without new writes. None if it need not or cannot evict.
-    pub fn may_give_way(&self, around: &Around) -> Option<(usize, usize)> {
-        if !self.heads() || !self.parking.numbers() || self.keyspace.is_empty() {
+    pub fn evictable_bytes(&self, shared: &StoreContext) -> Option<(usize, usize)> {
+        if !self.is_head() || !self.handover.accepts_writes() || self.keyspace.is_empty() {
             return None;
         }
-        let (level, node) = self.fullest(around);
+        let (level, node) = self.fullest(shared);
         let all = self.keyspace.bytes();
-        let (may, least) = match around.limits.eviction.spares_lasting() {
-            true => (all * self.keyspace.expiring() / self.keyspace.len(), if node == around.me { 0 } else { SHORT }),
+        let (may, least) = match shared.limits.eviction.spares_lasting() {
+            true => (
+                all * self.keyspace.expiring() / self.keyspace.len(),
+                if node == shared.me { 0 } else { MIN_VOLATILE_EXCESS },
+            ),
             false => (all, 0),
         };
-        let excess = usize::from(if level >= NEAR { level - FULL } else { least });
+        let excess = usize::from(if level >= MIN_EXCESS_LEVEL { level - FULL } else { least });
         // The excess is capped at what is evictable here. Other heads must evict the rest.
         (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
     }
 
     /// Samples up to `count` eviction candidates, starting at a position given by `random`. Empty if this head cannot write now.
-    pub fn sample(&mut self, chance: u64, count: usize, ctx: &Context) -> Vec<(Turn, Sample<'_>)> {
-        if !self.heads() || self.keyspace.is_empty() || !self.numbers(ctx) {
+    pub fn sample(&mut self, random: u64, count: usize, ctx: &Context) -> Vec<(EvictionRank, Sample<'_>)> {
+        if !self.is_head() || self.keyspace.is_empty() || !self.accepts_writes(ctx) {
             return Vec::new();
         }
         self.keyspace.tick(ctx.instant().seconds());
-        let (policy, place) = (ctx.around.limits.eviction, chance >> (u64::BITS - PLACE_BITS));
+        let (policy, place) = (ctx.shared.limits.eviction, random >> (u64::BITS - PLACE_BITS));
         let sample = match policy.spares_lasting() {
             true => self.keyspace.sample_ending(place, count),
             false => self.keyspace.sample(place, count),
         };
-        sample.into_iter().filter(|key| !self.is_locked(key.entry.key())).map(|key| (turn(policy, &key), key)).collect()
+        sample
+            .into_iter()
+            .filter(|key| !self.is_locked(key.entry.key()))
+            .map(|key| (eviction_rank(policy, &key), key))
+            .collect()
     }
 
     /// About how many keys of this range must be evicted to pay the debt.
-    pub fn keys_owed(&self, around: &Around) -> usize {
-        around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
+    pub fn keys_to_evict(&self, shared: &StoreContext) -> usize {
+        shared.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
     }
 
     /// Deletes keys that were just sampled, as a write of this head.
     pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
-        ctx.around.memory.gone.evicted += keys.len() as u64;
+        ctx.shared.memory.gone.evicted += keys.len() as u64;
         self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
     }
 }
 
 /// The eviction order of a key. The lowest is evicted first.
-pub(crate) type Turn = (u64, Reverse<u32>, u8);
+pub(crate) type EvictionRank = (u64, Reverse<u32>, u8);
 
-fn turn(policy: Eviction, key: &Sample<'_>) -> Turn {
+fn eviction_rank(policy: Eviction, key: &Sample<'_>) -> EvictionRank {
     match policy {
         Eviction::No | Eviction::Random | Eviction::EndingRandom => (0, Reverse(0), 0),
         Eviction::Idlest | Eviction::EndingIdlest => (0, Reverse(key.idle), key.frequency),

@@ -24,17 +24,17 @@
 
 mod adopt;
 mod announce;
-mod anywhere;
-mod around;
+mod archiving;
 mod backlog;
 mod blocking;
 mod budget;
+mod command_replay;
+mod context;
 mod cross_range;
 mod execute;
 mod expiry;
 mod follow;
 mod garbage;
-mod keep;
 mod key_count;
 mod large;
 mod lease;
@@ -42,8 +42,8 @@ mod memory;
 mod pinned_memory;
 mod prefetch;
 mod queue;
-mod recipe;
 mod reconcile;
+mod replica_reads;
 mod script;
 mod sweep;
 mod transfer;
@@ -68,28 +68,28 @@ use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId
 #[allow(deprecated)]
 pub use crate::store::deprecated::{Told, Written};
 pub use adopt::place_in;
-pub(super) use announce::Listening;
+pub(super) use announce::Listeners;
 use announce::Unannounced;
-pub(super) use around::{Around, Context};
-pub use around::{Limits, Transfers};
+pub(super) use archiving::ArchiveQueue;
+use archiving::ArchiveState;
+pub use archiving::Archiving;
 use backlog::{Backlog, Dirty};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
 pub(super) use budget::Budget;
+pub(super) use context::{Context, StoreContext};
+pub use context::{Limits, Transfers};
 use cross_range::Locks;
-pub(super) use cross_range::{Counters, DECISION_LIFETIME};
+pub(super) use cross_range::{DECISION_LIFETIME, TransactionCounters};
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
-pub(super) use expiry::Expiry;
+pub(super) use expiry::ExpiryScheduler;
 pub(super) use garbage::Garbage;
-pub use keep::Archiving;
-pub(super) use keep::Keeping;
-use keep::Tape;
 pub use key_count::key_count_request;
 use large::Piece;
 use lease::Right;
+pub(super) use memory::{EvictionRank, Memory};
 pub use memory::{FULL, Gone};
-pub(super) use memory::{Memory, Turn};
-pub(super) use prefetch::Touch;
+pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
@@ -97,29 +97,29 @@ use script::Loan;
 pub(super) use script::ScriptState;
 pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
-use transfer::Gate;
+use transfer::CatchUpGate;
 pub(super) use watch::Watches;
 pub(super) use window::Window;
 
 /// How far a head has come in handing its range over (G20, G21). A *parked* head accepts no more writes in its epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Parking {
+enum Handover {
     No,
     /// A handover was requested. The head accepts writes until all serving replicas have acknowledged in this epoch, because a next
     /// head that had skipped the epoch would have to wait for a whole lease (G21).
     Asked,
     /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
     Parked {
-        said: Option<Instant>,
+        reported_at: Option<Instant>,
     },
     /// The head also sends no more replies in this epoch.
     Released {
-        said: Instant,
+        reported_at: Instant,
     },
 }
 
-impl Parking {
-    fn numbers(self) -> bool {
+impl Handover {
+    fn accepts_writes(self) -> bool {
         matches!(self, Self::No | Self::Asked)
     }
 }
@@ -136,7 +136,7 @@ pub(super) struct RangeReplica {
     /// This incarnation's position and state in the chain. None if it is not a member (G1).
     role: Option<(usize, HolderState)>,
     /// The progress of a handover, at the head.
-    parking: Parking,
+    handover: Handover,
     /// The stamp of the last write applied.
     applied: Stamp,
     /// The commit point: every write up to here is on all serving replicas, and on a joiner behind the catch-up gate.
@@ -150,9 +150,9 @@ pub(super) struct RangeReplica {
     /// The range that this is a replica of.
     range: RangeId,
     /// The bytes of the keyspace, as last counted toward the store's memory use.
-    weight: usize,
+    counted_bytes: usize,
     /// `clean` does not advance before this instant, because a removed replica may still serve reads until then (G26).
-    held_back_until: Instant,
+    clean_frozen_until: Instant,
     /// Present while a long script has the keyspace.
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
@@ -178,23 +178,23 @@ pub(super) struct RangeReplica {
     /// The newest chain adopted.
     chain: Arc<Chain>,
     /// Present once this replica waits for its joiner's acknowledgements (G15).
-    gate: Option<Gate>,
+    gate: Option<CatchUpGate>,
     /// The head of this epoch has sent `Released`, and so never replies in this epoch again (G21).
     head_released: bool,
     /// The previous epoch and its head, whose `Released` message may still arrive and end this head's lease wait (G21).
     awaited: Option<(Epoch, NodeId, Incarnation)>,
     /// What the archive has and lacks of this copy.
-    tape: Tape,
+    archive: ArchiveState,
     /// The copy was loaded from an archive, and this incarnation has not been a member of the chain since.
-    is_recalled: bool,
+    is_from_archive: bool,
     /// The copy is retained during this epoch, because the commander may restart the range from it.
-    kept_in: Option<Epoch>,
+    retained_in: Option<Epoch>,
     /// Until this instant a backup may ask for recent writes.
     followed_until: Option<Instant>,
     /// This range's next turn to delete expired keys, while it has some left over.
-    expires_at: Option<Instant>,
+    expiry_turn: Option<Instant>,
     /// The number of keys with a TTL when that turn was scheduled, or when expired keys were last deleted ahead of it.
-    ending: usize,
+    ttl_key_count: usize,
     /// The progress of deleting the elements of deleted collections.
     sweep: Sweep,
     /// When to delete old receipts (stored replies for retried commands). Present while this head has any.
@@ -280,28 +280,28 @@ impl RangeReplica {
             locks: None,
             unannounced: None,
             keyspace: Keyspace::new(),
-            weight: 0,
+            counted_bytes: 0,
             whole: false,
             applied: Stamp::default(),
             clean: Sequence(0),
             backlog: Backlog::default(),
             dirty: Dirty::default(),
             quiet_until: Instant(0),
-            held_back_until: Instant(0),
+            clean_frozen_until: Instant(0),
             predecessor: None,
             successor: None,
             gate: None,
-            parking: Parking::No,
+            handover: Handover::No,
             head_released: false,
             awaited: None,
             right: Right::default(),
             queue: Queue::default(),
-            tape: Tape::default(),
-            is_recalled: false,
-            kept_in: None,
+            archive: ArchiveState::default(),
+            is_from_archive: false,
+            retained_in: None,
             followed_until: None,
-            expires_at: None,
-            ending: 0,
+            expiry_turn: None,
+            ttl_key_count: 0,
             sweep: Sweep::default(),
             purge: None,
             alarm: None,
@@ -328,7 +328,7 @@ impl RangeReplica {
     }
 
     /// Whether this replica is the head: first in the chain, and serving.
-    pub fn heads(&self) -> bool {
+    pub fn is_head(&self) -> bool {
         matches!(self.role, Some((0, state)) if state.serves())
     }
 
@@ -364,8 +364,8 @@ impl RangeReplica {
 
     /// Whether new leases or the end of the lease wait could unblock anything: a client is waiting, or this head lacks only leases to
     /// mark its writes clean. No acknowledgement would trigger the latter, and dirty writes stay in memory until then.
-    pub fn waits_for_right(&self) -> bool {
-        self.has_waiting() || self.clean < self.applied.sequence && self.heads() && !self.waits_for_successor()
+    pub fn waits_for_leases(&self) -> bool {
+        self.has_waiting() || self.clean < self.applied.sequence && self.is_head() && !self.waits_for_successor()
     }
 
     pub fn progress(&self) -> Progress {
@@ -379,20 +379,20 @@ impl RangeReplica {
     }
 
     /// A snapshot of the replica's state.
-    pub fn inspect(&self, now: Now, around: &Around) -> Inspect {
+    pub fn inspect(&self, now: Now, shared: &StoreContext) -> Inspect {
         Inspect {
             epoch: self.epoch,
             generation: self.chain.generation,
             state: self.role.map(|(_, state)| state),
-            heads: self.heads(),
+            heads: self.is_head(),
             applied: self.applied,
             clean: self.clean,
             len: self.keyspace.len(),
             digest: self.keyspace.digest(),
             whole: self.whole,
-            answers: self.would_answer(now.instant, around),
+            answers: self.may_reply_at(now.instant, shared),
             quiet_until: self.quiet_until,
-            parked: !self.parking.numbers(),
+            parked: !self.handover.accepts_writes(),
             released: self.is_released(),
             gate: self.gate.is_some(),
             held: self.queue.held(),
@@ -417,11 +417,11 @@ impl RangeReplica {
     }
 
     /// Handles a replication message from another node.
-    pub fn hear(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
+    pub fn on_frame(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
         // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (G3), and a lower one is stale
         // (G4). The next Hello in a common epoch recovers whatever is lost here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
-            return self.hear_old(frame.message, ctx);
+            return self.on_stale_message(frame.message, ctx);
         }
         if frame.epoch != self.epoch {
             if let ChainMessage::Released = frame.message {
@@ -439,24 +439,24 @@ impl RangeReplica {
             return;
         }
         // G4: only messages from a neighbour, in its listed incarnation, are accepted.
-        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
-            self.hear_predecessor(frame.message, ctx);
-        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
-            self.hear_successor(frame.message, ctx);
+        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_predecessor_message(frame.message, ctx);
+        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_successor_message(frame.message, ctx);
         }
     }
 
     /// Handles a message of an old epoch. Only a planted bug gets here.
-    fn hear_old(&mut self, message: ChainMessage, ctx: &mut Context) {
+    fn on_stale_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
-                self.hear_successor(message, ctx);
+                self.on_successor_message(message, ctx);
             }
-            _ => self.hear_predecessor(message, ctx),
+            _ => self.on_predecessor_message(message, ctx),
         }
     }
 
-    fn hear_predecessor(&mut self, message: ChainMessage, ctx: &mut Context) {
+    fn on_predecessor_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Forward { previous, writes } => self.on_forward(previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
@@ -483,7 +483,7 @@ impl RangeReplica {
         }
     }
 
-    fn hear_successor(&mut self, message: ChainMessage, ctx: &mut Context) {
+    fn on_successor_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { applied, refused } => self.on_hello(applied, refused, ctx),
             ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
@@ -497,54 +497,56 @@ impl RangeReplica {
 
     /// Does all work that this step has unblocked, and sends the step's messages in batches. Returns the range's next deadline.
     pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
-        self.weigh(ctx.around);
-        self.say_received(ctx);
-        self.stream(ctx);
-        self.bind(ctx);
-        self.advance(ctx);
+        self.update_memory_use(ctx.shared);
+        self.confirm_part(ctx);
+        self.send_parts(ctx);
+        self.close_gate(ctx);
+        self.advance_clean(ctx);
         self.acknowledge(ctx);
-        self.release(ctx);
+        self.send_replies(ctx);
         self.expire_in_turn(ctx);
         self.sweep(ctx);
         let before = self.applied;
-        self.resume(ctx);
-        let transactions =
-            (self.has_transactions() && (self.heads() || self.locks.is_some())).then(|| self.settle_transactions(ctx));
+        self.run_held(ctx);
+        let transactions = (self.has_transactions() && (self.is_head() || self.locks.is_some()))
+            .then(|| self.settle_transactions(ctx));
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
         if self.applied != before {
             // The new writes may exceed what is buffered for a joiner.
-            self.stream(ctx);
+            self.send_parts(ctx);
         }
         self.forward(ctx);
         self.announce(ctx);
         // Timeouts come first: an overdue reply may be all that keeps a parked head from being drained.
         if self.deadlines_suspended_until(ctx).is_none() {
-            self.queue.give_up(ctx);
+            self.queue.expire_overdue(ctx);
         }
-        self.say_parked(ctx);
+        self.report_parked(ctx);
         self.repeat_hello(ctx);
-        self.trim(ctx);
+        self.trim_backlog(ctx);
         self.check();
         self.next_alarm(ctx).into_iter().chain(transactions.flatten()).min()
     }
 
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
-        let beat = ctx.around.timing.beat();
-        let quiet = (self.waits_for_right() && now < self.quiet_until).then_some(self.quiet_until);
-        let held_back = self.is_held_back(ctx).then_some(self.held_back_until);
-        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(&ctx.around.timing));
-        let caught_up = self.gate.as_ref().and_then(Gate::said).map(|said| said + beat);
-        let parked = match self.parking {
-            Parking::Parked { said: Some(said) } | Parking::Released { said } => Some(said + beat),
-            Parking::No | Parking::Asked | Parking::Parked { said: None } => None,
+        let beat = ctx.shared.timing.beat();
+        let quiet = (self.waits_for_leases() && now < self.quiet_until).then_some(self.quiet_until);
+        let held_back = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
+        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(&ctx.shared.timing));
+        let caught_up = self.gate.as_ref().and_then(CatchUpGate::reported_at).map(|reported_at| reported_at + beat);
+        let parked = match self.handover {
+            Handover::Parked { reported_at: Some(reported_at) } | Handover::Released { reported_at } => {
+                Some(reported_at + beat)
+            }
+            Handover::No | Handover::Asked | Handover::Parked { reported_at: None } => None,
         };
         // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
-        let parked = parked.filter(|_| self.is_at_rest());
-        let (turn, expiry, sweep) = (self.next_turn(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
+        let parked = parked.filter(|_| self.is_drained());
+        let (turn, expiry, sweep) = (self.next_keepalive(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
-            self.queue.next_deadline(ctx.around).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
+            self.queue.next_deadline(ctx.shared).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
         let blocking = self.next_blocking_deadline();
         [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep, blocking].into_iter().flatten().min()
     }
@@ -552,24 +554,24 @@ impl RangeReplica {
     /// Asserts the invariants after each step. A violation ends the process before it can damage data.
     fn check(&self) {
         debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
-        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.words());
-        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.range, self.words());
+        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.describe());
+        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.range, self.describe());
         assert!(
             !self.whole || self.backlog.last() == self.applied,
             "{}: backlog has a gap: {}",
             self.range,
-            self.words()
+            self.describe()
         );
         assert!(
             self.gate.is_none() || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
             "{}: a catch-up gate without a joiner: {}",
             self.range,
-            self.words()
+            self.describe()
         );
     }
 
     /// The replica's state as text, for assertion messages.
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         format!(
             "epoch {}, generation {}, {:?} of {:?}, applied {}, clean {}, backlog from {}",
             self.epoch,
@@ -595,13 +597,13 @@ impl RangeReplica {
     /// Discards this replica's data.
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
-        self.keep(ChangeRef::Clear, ctx);
+        self.archive_change(ChangeRef::Clear, ctx);
         // G7: acknowledgements of the old copy do not apply to the next one, even in the same epoch.
         if let Some(predecessor) = &mut self.predecessor {
-            (predecessor.acknowledged, predecessor.kept) = (Sequence(0), Sequence(0));
+            (predecessor.acknowledged, predecessor.durable) = (Sequence(0), Sequence(0));
         }
         self.begin_copy(ctx);
-        self.is_recalled = false;
+        self.is_from_archive = false;
         self.whole = false;
         self.applied = Stamp::default();
         self.clean = Sequence(0);
@@ -610,7 +612,7 @@ impl RangeReplica {
     }
 
     /// Discards a partly transferred copy (G6, G18).
-    fn drop_half_copy(&mut self, ctx: &mut Context) {
+    fn drop_partial_copy(&mut self, ctx: &mut Context) {
         if self.whole || !planted::is(Bug::HalfCopyKept) {
             self.drop_copy(ctx);
         }
@@ -618,14 +620,19 @@ impl RangeReplica {
 
     /// Removes all keys. Their memory is freed incrementally.
     fn empty_keyspace(&mut self, ctx: &mut Context) {
-        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+        ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
     }
 
     /// Destroys the replica, once the node is not a member and the copy is no longer needed.
     pub fn free(mut self, ctx: &mut Context) {
-        assert!(self.role.is_none() && self.queue.is_empty(), "{}: freed while in use: {}", self.range, self.words());
-        self.weigh_nothing(ctx.around);
-        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+        assert!(
+            self.role.is_none() && self.queue.is_empty(),
+            "{}: freed while in use: {}",
+            self.range,
+            self.describe()
+        );
+        self.release_memory_use(ctx.shared);
+        ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
         self.forget_archived(ctx);
     }
 }

@@ -46,7 +46,7 @@ impl PinnedMemory {
     }
 
     /// This worker's bytes, if they differ from the last report by a hundredth of a worker's `share`.
-    pub fn news(&mut self, share: usize) -> Option<usize> {
+    pub fn take_report(&mut self, share: usize) -> Option<usize> {
         (self.own.abs_diff(self.reported) > share / 100).then(|| {
             self.reported = self.own;
             self.own
@@ -62,10 +62,10 @@ mod tests {
     fn pinned_bytes_are_charged_to_all_workers_equally() {
         let (mut owner, mut other) = (PinnedMemory::new(0, 4), PinnedMemory::new(1, 4));
         owner.resize(0, 9);
-        assert_eq!(owner.news(1_000), None);
+        assert_eq!(owner.take_report(1_000), None);
         owner.resize(9, 3_600);
-        other.set(0, owner.news(1_000).expect("a large change"));
+        other.set(0, owner.take_report(1_000).expect("a large change"));
         assert_eq!((owner.charged(3_600 + 100), other.charged(100)), (1_000, 1_000));
-        assert_eq!((owner.news(1_000), owner.news(usize::MAX)), (None, None));
+        assert_eq!((owner.take_report(1_000), owner.take_report(usize::MAX)), (None, None));
     }
 }

@@ -9,7 +9,7 @@ use crate::chain::{PendingRequest, RangeReplica};
 
 /// The kind of access that is about to happen, which decides how much of a replica is prefetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Touch {
+pub(crate) enum AccessKind {
     Read,
     /// A write that is neither replicated nor archived.
     Write,
@@ -20,33 +20,33 @@ pub(crate) enum Touch {
 impl RangeReplica {
     /// Prefetches the fields that this use needs, without reading any.
     #[inline(always)]
-    pub fn approach(&self, touch: Touch) {
+    pub fn prefetch(&self, touch: AccessKind) {
         match touch {
-            Touch::Read => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<PendingRequest>>()),
-            Touch::Write => near::front(self, offset_of!(Self, predecessor)),
-            Touch::SharedWrite => near::all(self),
+            AccessKind::Read => near::front(self, offset_of!(Self, queue) + size_of::<VecDeque<PendingRequest>>()),
+            AccessKind::Write => near::front(self, offset_of!(Self, predecessor)),
+            AccessKind::SharedWrite => near::all(self),
         }
     }
 
     /// The second stage for a replicated or archived write: prefetches the backlog and the lists of dirty writes.
     #[inline]
-    pub fn approach_lists(&self) {
-        self.backlog.approach();
-        self.approach_unclean();
+    pub fn prefetch_lists(&self) {
+        self.backlog.prefetch();
+        self.prefetch_dirty();
     }
 
     /// Prefetches the lists from which an acknowledgement removes a write.
     #[inline]
-    pub fn approach_unclean(&self) {
-        self.dirty.approach();
-        if self.heads() {
-            self.queue.approach();
+    pub fn prefetch_dirty(&self) {
+        self.dirty.prefetch();
+        if self.is_head() {
+            self.queue.prefetch();
         }
     }
 
     /// The third stage: prefetches the end of the backlog.
     #[inline]
-    pub fn approach_end(&self) {
-        self.backlog.approach_end();
+    pub fn prefetch_end(&self) {
+        self.backlog.prefetch_end();
     }
 }

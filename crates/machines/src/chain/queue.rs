@@ -6,14 +6,14 @@
 //! one key overtake its own write of another.
 //!
 //! A command that is held for `client.park` is refused as certainly not applied. So is a waiting reply to a command that wrote nothing. An
-//! executed write waits for its chain as long as the epoch lasts, but after [`Around::patience`] its client is told that the outcome is
+//! executed write waits for its chain as long as the epoch lasts, but after [`StoreContext::patience`] its client is told that the outcome is
 //! uncertain. By then a failed replica has been detected and removed and its lease has expired, or that will not happen soon. These
 //! deadlines are suspended while the range waits for a large value that is making progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::chain::{Around, Context, RangeReplica, ReplyTo};
+use crate::chain::{Context, RangeReplica, ReplyTo, StoreContext};
 use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -39,20 +39,20 @@ pub(crate) type Session = (NodeId, u64);
 
 /// A reply that may be sent once the writes up to `sequence` are clean and the leases are valid.
 #[derive(Clone, Debug)]
-struct Answer {
+struct WaitingReply {
     ticket: u64,
     place: u32,
     since: Instant,
     reply: Reply,
     sequence: Sequence,
-    fate: Fate,
+    kind: ReplyKind,
 }
 
 /// Whether a waiting reply belongs to a write, which decides the error if the reply cannot be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum ReplyKind {
     /// The client's write was applied here, so a failure leaves its outcome uncertain.
-    Numbered,
+    Write,
     /// The command changed nothing that matters to the client, so it is safe to retry.
     Read,
 }
@@ -70,9 +70,9 @@ pub(super) struct Queue {
     /// Every held command is a write or follows one of its session, so none can run until writes resume.
     behind_writes: bool,
     /// The waiting replies, in order of their sequence numbers.
-    answers: VecDeque<Answer>,
+    replies: VecDeque<WaitingReply>,
     /// No reply times out before this instant.
-    answers_until: Option<Instant>,
+    reply_deadline: Option<Instant>,
 }
 
 impl PendingRequest {
@@ -83,22 +83,22 @@ impl PendingRequest {
 
     /// Whether the command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the session.
     /// A local read shares long values with the keyspace, so only the bytes that it copies count.
-    pub fn is_too_much(&self, around: &Around) -> bool {
-        let copies = self.from != around.me || self.request.write;
-        copies && around.read_bytes > around.limits.read_a_step
-            || around.copied_bytes > around.limits.read_a_step
-            || around.refused.contains(&(self.session(), self.request.range))
+    pub fn is_over_step_limit(&self, shared: &StoreContext) -> bool {
+        let copies = self.from != shared.me || self.request.write;
+        copies && shared.read_bytes > shared.limits.read_a_step
+            || shared.copied_bytes > shared.limits.read_a_step
+            || shared.refused.contains(&(self.session(), self.request.range))
     }
 
     /// Refuses the command as busy, so that its router sends it again.
     pub fn refuse_busy(self, ctx: &mut Context) {
-        ctx.around.refused.insert((self.session(), self.request.range));
+        ctx.shared.refused.insert((self.session(), self.request.range));
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
     }
 
     /// Sends the reply of an executed command.
     pub fn answer(self, reply: Reply, ctx: &mut Context) {
-        ctx.around.count_reply(&reply);
+        ctx.shared.count_reply(&reply);
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
     }
 
@@ -111,24 +111,24 @@ impl PendingRequest {
     }
 }
 
-impl Answer {
-    fn until(&self, around: &Around) -> Instant {
-        match self.fate {
-            Fate::Read => self.since + around.park,
-            Fate::Numbered => self.since + around.patience(),
+impl WaitingReply {
+    fn until(&self, shared: &StoreContext) -> Instant {
+        match self.kind {
+            ReplyKind::Read => self.since + shared.park,
+            ReplyKind::Write => self.since + shared.patience(),
         }
     }
 
     fn refuse(self, why: NotApplied, ctx: &mut Context) {
-        let outcome = match self.fate {
-            Fate::Numbered => Outcome::Uncertain,
-            Fate::Read => Outcome::NotApplied(why),
+        let outcome = match self.kind {
+            ReplyKind::Write => Outcome::Uncertain,
+            ReplyKind::Read => Outcome::NotApplied(why),
         };
         ctx.answer(self.ticket, self.place, outcome);
     }
 }
 
-impl Around {
+impl StoreContext {
     #[inline]
     fn count_reply(&mut self, reply: &Reply) {
         self.read_bytes += reply.weight();
@@ -159,7 +159,7 @@ impl Around {
 
 impl Queue {
     pub fn is_empty(&self) -> bool {
-        self.held.is_empty() && self.answers.is_empty()
+        self.held.is_empty() && self.replies.is_empty()
     }
 
     pub fn held(&self) -> usize {
@@ -167,12 +167,12 @@ impl Queue {
     }
 
     pub fn waiting(&self) -> usize {
-        self.answers.len()
+        self.replies.len()
     }
 
     /// Holds a command, or refuses it when the queues of the store are full.
     pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
-        if !ctx.around.has_room_to_hold(&pending, self.held.len()) {
+        if !ctx.shared.has_room_to_hold(&pending, self.held.len()) {
             return pending.refuse_busy(ctx);
         }
         // A read that waits for a reason other than blocked writes must be retried even while writes stay blocked.
@@ -196,16 +196,16 @@ impl Queue {
 
     /// Adds a command to the counts of held commands.
     fn count(&mut self, pending: &PendingRequest, ctx: &mut Context) {
-        ctx.around.waiting.0 += 1;
-        ctx.around.waiting.1 += pending.bytes();
+        ctx.shared.waiting.0 += 1;
+        ctx.shared.waiting.1 += pending.bytes();
         *self.sessions.entry(pending.session()).or_default() += 1;
         self.reads += usize::from(!pending.request.write);
     }
 
     /// Removes a command from the counts of held commands.
     fn uncount(&mut self, pending: &PendingRequest, ctx: &mut Context) {
-        ctx.around.waiting.0 -= 1;
-        ctx.around.waiting.1 -= pending.bytes();
+        ctx.shared.waiting.0 -= 1;
+        ctx.shared.waiting.1 -= pending.bytes();
         self.reads -= usize::from(!pending.request.write);
         let session = pending.session();
         let count = self.sessions.get_mut(&session).expect("every held command's session is counted");
@@ -222,63 +222,63 @@ impl Queue {
 
     /// Prefetches the first waiting reply, or the slot for it.
     #[inline]
-    pub fn approach(&self) {
-        near::first(&self.answers);
+    pub fn prefetch(&self) {
+        near::first(&self.replies);
     }
 
     /// Whether one more reply may wait.
     pub fn has_room(&self, ctx: &Context) -> bool {
-        self.answers.len() < ctx.around.limits.waiting_a_range && ctx.around.waiting.0 < ctx.around.limits.waiting
+        self.replies.len() < ctx.shared.limits.waiting_a_range && ctx.shared.waiting.0 < ctx.shared.limits.waiting
     }
 
     /// Queues a reply until the writes up to `sequence` are clean. Sequence numbers must not decrease between calls.
-    pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, fate: Fate, ctx: &mut Context) {
-        ctx.around.count_reply(&reply);
-        let answer = Answer { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, fate };
-        let until = answer.until(ctx.around);
-        self.answers_until = Some(self.answers_until.map_or(until, |known| known.min(until)));
-        ctx.around.waiting.0 += 1;
-        self.answers.push_back(answer);
+    pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, kind: ReplyKind, ctx: &mut Context) {
+        ctx.shared.count_reply(&reply);
+        let answer = WaitingReply { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, kind };
+        let until = answer.until(ctx.shared);
+        self.reply_deadline = Some(self.reply_deadline.map_or(until, |known| known.min(until)));
+        ctx.shared.waiting.0 += 1;
+        self.replies.push_back(answer);
     }
 
     /// Sends the replies up to `clean`. Without enough replicas, replies to writes stay and those to reads overtake them. The caller has
     /// checked the leases.
-    pub fn give(&mut self, clean: Sequence, copies: bool, ctx: &mut Context) {
+    pub fn send_replies(&mut self, clean: Sequence, has_min_replicas: bool, ctx: &mut Context) {
         let mut stay = 0;
-        while let Some(answer) = self.answers.get(stay).filter(|answer| answer.sequence <= clean) {
-            if answer.fate == Fate::Numbered && !copies {
+        while let Some(answer) = self.replies.get(stay).filter(|answer| answer.sequence <= clean) {
+            if answer.kind == ReplyKind::Write && !has_min_replicas {
                 stay += 1;
                 continue;
             }
-            let answer = self.answers.remove(stay).expect("the index was just checked");
-            ctx.around.waiting.0 -= 1;
+            let answer = self.replies.remove(stay).expect("the index was just checked");
+            ctx.shared.waiting.0 -= 1;
             ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
         }
-        if self.answers.is_empty() {
-            near::rewind(&mut self.answers);
-            self.answers_until = None;
+        if self.replies.is_empty() {
+            near::rewind(&mut self.replies);
+            self.reply_deadline = None;
         }
     }
 
     /// Refuses the commands and replies that have timed out.
-    pub fn give_up(&mut self, ctx: &mut Context) {
+    pub fn expire_overdue(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
-        while self.held.front().is_some_and(|pending| now >= pending.since + ctx.around.park) {
+        while self.held.front().is_some_and(|pending| now >= pending.since + ctx.shared.park) {
             let pending = self.take(ctx).expect("the queue is not empty");
             ctx.answer(pending.ticket, pending.place, Outcome::NotApplied(NotApplied::Held));
         }
-        if self.answers_until.is_none_or(|until| now < until) {
+        if self.reply_deadline.is_none_or(|until| now < until) {
             return;
         }
-        for answer in std::mem::take(&mut self.answers) {
-            if now < answer.until(ctx.around) {
-                self.answers.push_back(answer);
+        for answer in std::mem::take(&mut self.replies) {
+            if now < answer.until(ctx.shared) {
+                self.replies.push_back(answer);
             } else {
-                ctx.around.waiting.0 -= 1;
+                ctx.shared.waiting.0 -= 1;
                 answer.refuse(NotApplied::Held, ctx);
             }
         }
-        self.answers_until = self.answers.iter().map(|answer| answer.until(ctx.around)).min();
+        self.reply_deadline = self.replies.iter().map(|answer| answer.until(ctx.shared)).min();
     }
 
     /// Refuses all commands and replies, because this node is no longer the head.
@@ -291,17 +291,17 @@ impl Queue {
 
     /// Fails the waiting replies, because the copy that they were computed on is no longer authoritative.
     pub fn dismiss_waiting(&mut self, epoch: Epoch, ctx: &mut Context) {
-        self.answers_until = None;
-        for answer in std::mem::take(&mut self.answers) {
-            ctx.around.waiting.0 -= 1;
+        self.reply_deadline = None;
+        for answer in std::mem::take(&mut self.replies) {
+            ctx.shared.waiting.0 -= 1;
             answer.refuse(NotApplied::NotHead(epoch), ctx);
         }
     }
 
     /// When the next command or reply times out.
-    pub fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        let held = self.held.front().map(|pending| pending.since + around.park);
-        held.into_iter().chain(self.answers_until).min()
+    pub fn next_deadline(&self, shared: &StoreContext) -> Option<Instant> {
+        let held = self.held.front().map(|pending| pending.since + shared.park);
+        held.into_iter().chain(self.reply_deadline).min()
     }
 }
 
@@ -310,28 +310,28 @@ impl RangeReplica {
     /// for a long script.
     #[inline]
     pub(super) fn deadlines_suspended_until(&self, ctx: &Context) -> Option<Instant> {
-        let (now, Around { large_transfers, keeping, limits, .. }) = (ctx.instant(), &*ctx.around);
+        let (now, StoreContext { large_transfers, archive, limits, .. }) = (ctx.instant(), &*ctx.shared);
         if large_transfers.latest() <= now {
             return None;
         }
-        let is_waiting = self.clean < self.applied.sequence || self.is_lent() || keeping.is_full(limits);
+        let is_waiting = self.clean < self.applied.sequence || self.is_lent() || archive.is_full(limits);
         Some(large_transfers.until_in(&self.chain)).filter(|until| is_waiting && now < *until)
     }
 
     /// Sends the waiting replies whose writes are clean, if the leases are valid.
-    pub(super) fn release(&mut self, ctx: &mut Context) {
+    pub(super) fn send_replies(&mut self, ctx: &mut Context) {
         // G11: the leases must be valid now, for writes as for reads.
-        if self.queue.waiting() > 0 && (self.answers(ctx) || planted::is(Bug::WaitingUnleased)) {
-            self.queue.give(self.clean, self.has_copies(ctx), ctx);
+        if self.queue.waiting() > 0 && (self.may_reply(ctx) || planted::is(Bug::WaitingUnleased)) {
+            self.queue.send_replies(self.clean, self.has_min_replicas(ctx), ctx);
         }
     }
 
     /// Runs the held commands that can run now. It keeps the order within each session, and the order of all writes.
-    pub(super) fn resume(&mut self, ctx: &mut Context) {
+    pub(super) fn run_held(&mut self, ctx: &mut Context) {
         if self.queue.held() == 0
             || self.is_lent()
             || self.queue.behind_writes && self.writes_wait(ctx)
-            || !self.carries_out(ctx)
+            || !self.may_execute(ctx)
         {
             return;
         }
@@ -343,7 +343,7 @@ impl RangeReplica {
             && let Some(pending) = self.queue.held.pop_front()
         {
             let (session, write) = (pending.session(), pending.request.write);
-            if pending.is_too_much(ctx.around) {
+            if pending.is_over_step_limit(ctx.shared) {
                 self.queue.uncount(&pending, ctx);
                 pending.refuse_busy(ctx);
                 has_refused = true;

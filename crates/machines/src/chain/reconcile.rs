@@ -4,8 +4,8 @@
 //! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
 //! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
-use crate::chain::large::Assembling;
-use crate::chain::transfer::{Stream, stall};
+use crate::chain::large::PartialValue;
+use crate::chain::transfer::{OutgoingTransfer, stall_timeout};
 use crate::chain::{Context, RangeReplica};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -18,124 +18,124 @@ use keyval_types::{Incarnation, Instant, NodeId, Sequence, Stamp, Timing};
 #[derive(Clone, Debug)]
 pub(super) struct Predecessor {
     pub node: NodeId,
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// Whether stamps were compared in this epoch, and since the link last broke.
-    pub in_step: bool,
+    pub is_synced: bool,
     /// When this replica last sent Hello, while that is unanswered.
-    hello: Option<Instant>,
+    hello_sent_at: Option<Instant>,
     /// The last write acknowledged to the predecessor in this epoch.
     pub acknowledged: Sequence,
     /// The last write reported to the predecessor as durable.
-    pub kept: Sequence,
+    pub durable: Sequence,
     /// The predecessor expects an acknowledgement even if nothing has advanced.
-    pub asks: bool,
+    pub ack_requested: bool,
     /// The number of the current or last full copy. Zero if there was none.
     pub streaming: u32,
     /// The next part expected of that copy. None if the copy was abandoned.
     pub next_part: Option<u32>,
     /// While a copy is incomplete: since when this replica has been waiting for the next part.
-    half: Option<Instant>,
+    waiting_since: Option<Instant>,
     /// This replica has abandoned a transfer and has not told the source yet, which would otherwise wait for ever.
-    given_up: bool,
+    is_abandoned: bool,
     /// A large value that is arriving in pieces.
-    pub assembling: Option<Box<Assembling>>,
+    pub assembling: Option<Box<PartialValue>>,
     /// The transfer and part number last received, until that is confirmed to the source.
-    pub owed: Option<(u32, u32)>,
+    pub unconfirmed: Option<(u32, u32)>,
 }
 
 /// The state of replication to the next replica in the chain, for one epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Successor {
     pub node: NodeId,
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// Whether the successor is serving, rather than a joiner.
     pub serves: bool,
     /// Whether the successor's last write is known. Only then are new writes forwarded (G7).
-    pub in_step: bool,
+    pub is_synced: bool,
     /// The stamp of the unanswered probe.
-    pub asked: Option<Stamp>,
+    pub probed: Option<Stamp>,
     /// The stamp after which missed writes were last resent, and when.
     repaired: Option<(Stamp, Instant)>,
     /// The bytes of missed writes sent so far, while a joiner catches up under the bandwidth budget before the gate closes.
-    pub in_turns: Option<usize>,
+    pub throttled_bytes: Option<usize>,
     /// The last write sent to the successor.
     pub sent: Stamp,
     /// Writes up to here are sent as values rather than commands, because the successor missed them or could not replay one.
     pub values_until: Sequence,
     /// Whether the successor has acknowledged anything in this epoch, which shows that its copy is complete.
-    pub acks: bool,
+    pub has_acked: bool,
     /// The last write that the successor has acknowledged in this epoch.
     pub acked: Sequence,
     /// The last write that the successor has reported as durable, as far as its archive mode requires that.
-    pub kept: Sequence,
+    pub durable: Sequence,
     /// The source closes the catch-up gate once the joiner has acknowledged this write.
-    pub bind_at: Sequence,
+    pub gate_at: Sequence,
     /// The full copy in progress.
-    pub stream: Option<Box<Stream>>,
+    pub transfer: Option<Box<OutgoingTransfer>>,
     /// The number of full copies started in this epoch.
     pub streamings: u32,
     /// The newest of those whose first part the successor has certainly received. That part makes it drop its old copy.
-    pub seen: u32,
+    pub newest_started: u32,
 }
 
 impl Predecessor {
     pub fn new(holder: &Holder) -> Self {
         Self {
             node: holder.node,
-            life: holder.incarnation,
-            in_step: false,
-            hello: None,
+            incarnation: holder.incarnation,
+            is_synced: false,
+            hello_sent_at: None,
             acknowledged: Sequence(0),
-            kept: Sequence(0),
-            asks: false,
+            durable: Sequence(0),
+            ack_requested: false,
             streaming: 0,
             next_part: None,
-            half: None,
-            given_up: false,
+            waiting_since: None,
+            is_abandoned: false,
             assembling: None,
-            owed: None,
+            unconfirmed: None,
         }
     }
 
     /// When Hello must be sent again.
     pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
-        match self.half {
+        match self.waiting_since {
             // No timeout: it is this replica that is withholding its confirmation.
-            Some(_) if self.owed.is_some() => None,
-            Some(heard) => Some(heard + stall(timing)),
-            None => self.hello.filter(|_| !self.in_step).map(|said| said + timing.beat()),
+            Some(_) if self.unconfirmed.is_some() => None,
+            Some(heard) => Some(heard + stall_timeout(timing)),
+            None => self.hello_sent_at.filter(|_| !self.is_synced).map(|reported_at| reported_at + timing.beat()),
         }
     }
 
-    pub fn begin_streaming(&mut self, streaming: u32) {
+    pub fn start_transfer(&mut self, streaming: u32) {
         self.streaming = streaming;
         self.next_part = Some(0);
-        self.given_up = false;
+        self.is_abandoned = false;
         self.assembling = None;
-        self.in_step = false;
+        self.is_synced = false;
     }
 
     /// Records the arrival of the expected part. Returns its transfer and part number.
     pub fn take_part(&mut self, complete: bool, now: Instant) -> Option<(u32, u32)> {
         let part = self.next_part?;
         self.next_part = Some(part + 1);
-        let half = !complete && (part == 0 || self.half.is_some());
-        self.half = half.then_some(now);
+        let waiting_since = !complete && (part == 0 || self.waiting_since.is_some());
+        self.waiting_since = waiting_since.then_some(now);
         // With a complete copy, the replica waits for the first Forward, and repeats Hello if none comes.
-        self.hello = complete.then_some(now).or(self.hello);
+        self.hello_sent_at = complete.then_some(now).or(self.hello_sent_at);
         Some((self.streaming, part))
     }
 
     /// Restarts the timeout for the next part, if one is expected.
-    pub fn go_on(&mut self, now: Instant) {
-        self.half = self.half.map(|_| now);
+    pub fn restart_timeout(&mut self, now: Instant) {
+        self.waiting_since = self.waiting_since.map(|_| now);
     }
 
     /// Abandons the current transfer. Returns whether an incomplete copy must be dropped.
-    fn refuse_streaming(&mut self) -> bool {
-        self.given_up |= self.next_part.take().is_some();
+    fn abandon_transfer(&mut self) -> bool {
+        self.is_abandoned |= self.next_part.take().is_some();
         self.assembling = None;
-        self.half.take().is_some()
+        self.waiting_since.take().is_some()
     }
 }
 
@@ -143,37 +143,37 @@ impl Successor {
     pub fn new(holder: &Holder) -> Self {
         Self {
             node: holder.node,
-            life: holder.incarnation,
+            incarnation: holder.incarnation,
             serves: holder.state.serves(),
-            in_step: false,
-            asked: None,
+            is_synced: false,
+            probed: None,
             repaired: None,
-            in_turns: None,
+            throttled_bytes: None,
             sent: Stamp::default(),
             values_until: Sequence(0),
-            acks: false,
+            has_acked: false,
             acked: Sequence(0),
-            kept: Sequence(0),
-            bind_at: Sequence(0),
-            stream: None,
+            durable: Sequence(0),
+            gate_at: Sequence(0),
+            transfer: None,
             streamings: 0,
-            seen: 0,
+            newest_started: 0,
         }
     }
 
     /// Whether the successor may still drop its copy, because the first part of a transfer may be in flight.
     fn may_drop(&self) -> bool {
-        self.seen < self.streamings
+        self.newest_started < self.streamings
     }
 }
 
 impl RangeReplica {
     /// Sends this replica's last stamp to the predecessor, as on every new link and in every new epoch.
-    pub(super) fn say_hello(&mut self, ctx: &mut Context) {
+    pub(super) fn send_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        predecessor.in_step = false;
-        predecessor.hello = Some(ctx.instant());
-        predecessor.given_up = false;
+        predecessor.is_synced = false;
+        predecessor.hello_sent_at = Some(ctx.instant());
+        predecessor.is_abandoned = false;
         let (to, refused) = (predecessor.node, predecessor.streaming);
         self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
     }
@@ -181,23 +181,23 @@ impl RangeReplica {
     /// Repeats an unanswered Hello when it is due.
     pub(super) fn repeat_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        if predecessor.next_hello(&ctx.around.timing).is_none_or(|next| ctx.instant() < next) {
+        if predecessor.next_hello(&ctx.shared.timing).is_none_or(|next| ctx.instant() < next) {
             return;
         }
-        if predecessor.refuse_streaming() {
-            self.drop_half_copy(ctx);
+        if predecessor.abandon_transfer() {
+            self.drop_partial_copy(ctx);
         }
-        self.say_hello(ctx);
+        self.send_hello(ctx);
     }
 
     /// Probes whether the successor's last write is the same as this replica's.
-    pub(super) fn ask_successor(&mut self, ctx: &mut Context) {
+    pub(super) fn probe_successor(&mut self, ctx: &mut Context) {
         let Some(successor) = self.successor.as_mut().filter(|_| self.whole) else { return };
         if successor.may_drop() {
-            return self.restart_stream(ctx);
+            return self.restart_transfer(ctx);
         }
-        successor.in_step = false;
-        successor.asked = Some(self.applied);
+        successor.is_synced = false;
+        successor.probed = Some(self.applied);
         let to = successor.node;
         self.send(to, ChainMessage::Forward { previous: self.applied, writes: Writes::default() }, ctx);
     }
@@ -205,10 +205,10 @@ impl RangeReplica {
     /// Handles the successor's Hello, which names the last write that it has applied.
     pub(super) fn on_hello(&mut self, applied: Stamp, refused: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
-        successor.seen = successor.seen.max(refused.min(successor.streamings));
+        successor.newest_started = successor.newest_started.max(refused.min(successor.streamings));
         // G7: the Hello describes a copy that the successor will drop when the first part of a newer transfer arrives.
         if successor.may_drop() {
-            return self.begin_stream(refused, ctx);
+            return self.start_transfer(refused, ctx);
         }
         let Some(successor) = &self.successor else { return };
         // A serving replica keeps all that it has acknowledged, so this Hello is a stale one from an earlier connection.
@@ -216,11 +216,11 @@ impl RangeReplica {
             return;
         }
         // Fault injection: before the gate closes, it is always safe to send a joiner a full copy.
-        let anew = !successor.serves && self.gate.is_none() && sites::fires(Site::StreamAnew);
-        if self.backlog.knows(applied) && !anew && !self.is_better_streamed(applied, ctx) {
+        let is_forced = !successor.serves && self.gate.is_none() && sites::fires(Site::StreamAnew);
+        if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(applied, ctx) {
             // Ignore a second Hello that crossed the response to the first. If that response was lost, Hello is repeated in a heartbeat.
-            let again = |(from, then)| from == applied && ctx.instant() < then + ctx.around.timing.beat();
-            if !successor.in_step || !successor.repaired.is_some_and(again) {
+            let is_duplicate = |(from, then)| from == applied && ctx.instant() < then + ctx.shared.timing.beat();
+            if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
                 self.repair(applied, ctx);
             }
             return;
@@ -231,44 +231,44 @@ impl RangeReplica {
             "range {}: node {} serves with {applied}, which its predecessor {} does not have: {}",
             self.range,
             successor.node,
-            ctx.around.me,
-            self.words()
+            ctx.shared.me,
+            self.describe()
         );
         // This joiner was reported as caught up, so it lacks nothing and may be promoted at any moment. The Hello is stale.
-        if self.gate.as_ref().is_some_and(|gate| gate.said().is_some()) {
+        if self.gate.as_ref().is_some_and(|gate| gate.reported_at().is_some()) {
             return;
         }
-        self.begin_stream(refused, ctx);
+        self.start_transfer(refused, ctx);
     }
 
     /// Whether a joiner that lacks more than one batch of writes should get a full copy although the backlog would do. That is so if it has
     /// no data, or if the range is smaller than the writes that it missed.
-    fn is_better_streamed(&self, applied: Stamp, ctx: &Context) -> bool {
+    fn prefers_full_copy(&self, applied: Stamp, ctx: &Context) -> bool {
         let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && self.gate.is_none()) else {
             return false;
         };
         let missed = self.backlog.bytes_after(applied.sequence);
         let has_none = applied == Stamp::default();
         let is_old = successor.streamings == 0 && missed > self.copy_bytes();
-        missed > ctx.around.limits.chunk_bytes && (has_none || is_old)
+        missed > ctx.shared.limits.chunk_bytes && (has_none || is_old)
     }
 
     /// Resends the writes that the successor missed after `from`.
     fn repair(&mut self, from: Stamp, ctx: &mut Context) {
-        self.drop_stream(ctx);
-        let bind_at = self.applied.sequence;
-        let missed = bind_at.0 - from.sequence.0;
+        self.cancel_transfer(ctx);
+        let gate_at = self.applied.sequence;
+        let missed = gate_at.0 - from.sequence.0;
         let Some(successor) = &mut self.successor else { return };
-        successor.in_step = true;
+        successor.is_synced = true;
         successor.sent = from;
         successor.repaired = Some((from, ctx.instant()));
-        successor.in_turns = (!successor.serves && self.gate.is_none()).then_some(0);
-        successor.bind_at = bind_at;
-        successor.values_until = bind_at;
+        successor.throttled_bytes = (!successor.serves && self.gate.is_none()).then_some(0);
+        successor.gate_at = gate_at;
+        successor.values_until = gate_at;
         let to = successor.node;
-        ctx.around.transfers.writes_repaired += missed;
+        ctx.shared.transfers.writes_repaired += missed;
         // An empty Forward tells the successor at once that it is in sync, even if its writes must wait for the bandwidth budget.
-        if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.around.limits.chunk_bytes {
+        if missed == 0 || self.backlog.bytes_after(from.sequence) > ctx.shared.limits.chunk_bytes {
             self.send(to, ChainMessage::Forward { previous: from, writes: Writes::default() }, ctx);
         }
         self.forward(ctx);
@@ -283,21 +283,21 @@ impl RangeReplica {
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
             () => previous == self.applied,
         };
-        let is_streamed = predecessor.half.is_some() || predecessor.given_up;
+        let is_streamed = predecessor.waiting_since.is_some() || predecessor.is_abandoned;
         let matches = !is_streamed && same;
         if !matches {
             // A probe is answered at once. A gap is reported only if no Hello is already in flight.
-            if predecessor.half.is_none() && (writes.is_empty() || predecessor.in_step) {
-                self.say_hello(ctx);
+            if predecessor.waiting_since.is_none() && (writes.is_empty() || predecessor.is_synced) {
+                self.send_hello(ctx);
             }
             return;
         }
-        predecessor.in_step = true;
-        predecessor.hello = None;
-        predecessor.asks = true;
+        predecessor.is_synced = true;
+        predecessor.hello_sent_at = None;
+        predecessor.ack_requested = true;
         if !self.whole {
             self.whole = true;
-            self.note(ctx);
+            self.schedule_flush(ctx);
         }
         for (stamp, write) in writes.behind(previous) {
             let Some(recipe) = write.recipe() else {
@@ -305,14 +305,14 @@ impl RangeReplica {
                 continue;
             };
             let refused = sites::fires(Site::RecipeRefused);
-            let Some(made) = self.follow(recipe, ctx).filter(|_| !refused) else {
-                ctx.around.transfers.recipes_refused += 1;
-                return self.say_hello(ctx);
+            let Some(replayed) = self.replay(recipe, ctx).filter(|_| !refused) else {
+                ctx.shared.transfers.recipes_refused += 1;
+                return self.send_hello(ctx);
             };
-            self.record(stamp, WriteRef::Apart(&made), ctx);
+            self.record(stamp, WriteRef::Apart(&replayed), ctx);
         }
         if sites::fires(Site::HelloAgain) {
-            self.say_hello(ctx);
+            self.send_hello(ctx);
         }
     }
 
@@ -320,10 +320,10 @@ impl RangeReplica {
     pub fn link_up(&mut self, node: NodeId, ctx: &mut Context) {
         self.link_down(node, ctx);
         if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
-            self.say_hello(ctx);
+            self.send_hello(ctx);
         }
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
-            self.ask_successor(ctx);
+            self.probe_successor(ctx);
         }
     }
 
@@ -331,21 +331,21 @@ impl RangeReplica {
     pub fn link_down(&mut self, node: NodeId, ctx: &mut Context) {
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
             self.gate = self.gate.take().filter(|_| !planted::is(Bug::GateBreaks));
-            self.drop_stream(ctx);
-            self.successor.iter_mut().for_each(|successor| successor.in_step = false);
+            self.cancel_transfer(ctx);
+            self.successor.iter_mut().for_each(|successor| successor.is_synced = false);
         }
         if self.predecessor.as_ref().is_some_and(|predecessor| predecessor.node == node) {
-            self.refuse_half_copy(ctx);
+            self.abandon_partial_copy(ctx);
         }
     }
 
     /// G6: drops an incomplete copy. The next Hello, within a heartbeat, requests a new one.
-    pub(super) fn refuse_half_copy(&mut self, ctx: &mut Context) {
+    pub(super) fn abandon_partial_copy(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        predecessor.in_step = false;
-        predecessor.hello = Some(ctx.instant());
-        if predecessor.refuse_streaming() {
-            self.drop_half_copy(ctx);
+        predecessor.is_synced = false;
+        predecessor.hello_sent_at = Some(ctx.instant());
+        if predecessor.abandon_transfer() {
+            self.drop_partial_copy(ctx);
         }
     }
 

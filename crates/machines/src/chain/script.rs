@@ -22,7 +22,7 @@ use keyval_messages::client::{Reply, Request, Words};
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Now, RangeId};
 
-use crate::chain::{Around, Context, PendingRequest, RangeReplica};
+use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext};
 
 /// How many long scripts the ranges of one store run at a time. Each has a thread and its own memory limit.
 const MAX_LONG_SCRIPTS: usize = 4;
@@ -132,7 +132,7 @@ fn busy() -> Reply {
     Reply::error("BUSY too many long scripts are running; the command was not applied")
 }
 
-impl Around {
+impl StoreContext {
     fn stored_scripts(&self) -> Arc<Scripts> {
         self.dictionary.as_ref().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
     }
@@ -165,7 +165,7 @@ impl RangeReplica {
 
     /// Lends the keyspace to a command that needs a thread.
     pub(super) fn lend(&mut self, pending: PendingRequest, ctx: &mut Context) {
-        let state = &ctx.around.scripts;
+        let state = &ctx.shared.scripts;
         let Some(clock) = state.clock.filter(|_| state.lent.len() < MAX_LONG_SCRIPTS) else {
             return pending.answer(busy(), ctx);
         };
@@ -174,23 +174,23 @@ impl RangeReplica {
             range: self.range,
             arguments: pending.request.words.clone(),
             now: ctx.now,
-            options: ctx.around.options(self.range),
-            counts_reads: ctx.around.limits.eviction.evicts(),
+            options: ctx.shared.options(self.range),
+            counts_reads: ctx.shared.limits.eviction.evicts(),
             is_no_touch: pending.request.session & Request::NO_TOUCH != 0,
             scope: self.key_scope(ctx),
             out_of_memory: self.refuse_growth(ctx),
-            scripts: ctx.around.stored_scripts(),
-            users: ctx.around.users(),
-            audience: ctx.around.listening.audience.clone(),
+            scripts: ctx.shared.stored_scripts(),
+            users: ctx.shared.users(),
+            audience: ctx.shared.listeners.audience.clone(),
             keyspace: std::mem::take(&mut self.keyspace),
-            log: ctx.around.change_log().fork(),
+            log: ctx.shared.change_log().fork(),
             clock,
             stop: stop.clone(),
             reply: None,
             was_stopped: false,
         };
-        ctx.around.scripts.lent.push(self.range);
-        ctx.around.scripts.jobs.push(job);
+        ctx.shared.scripts.lent.push(self.range);
+        ctx.shared.scripts.jobs.push(job);
         self.loan = Some(Box::new(Loan { pending, stop, is_killed: false }));
     }
 
@@ -210,18 +210,18 @@ impl RangeReplica {
     /// Takes the keyspace back. Commits the job, or rolls it back and holds its request ahead of all others.
     pub fn finish_script(&mut self, job: ScriptJob, ctx: &mut Context) {
         let Loan { pending, is_killed, .. } = *self.loan.take().expect("a job returns to the range that made it");
-        ctx.around.scripts.lent.retain(|range| *range != self.range);
+        ctx.shared.scripts.lent.retain(|range| *range != self.range);
         self.keyspace = job.keyspace;
         let mut log = job.log;
         let Some(reply) = job.reply.filter(|_| is_killed || !job.was_stopped) else {
             log.roll_back(&mut self.keyspace);
             return self.queue.hold_first(pending, ctx);
         };
-        ctx.around.scripts.finished = Some(Box::new((log, reply)));
+        ctx.shared.scripts.finished = Some(Box::new((log, reply)));
         // The time for replication counts from now. A request that is held again keeps its age, so that it times out.
         let since = pending.since;
         let result = self.execute_request(PendingRequest { since: ctx.instant(), ..pending }, ctx);
-        if let Some(mut unadmitted) = ctx.around.scripts.finished.take() {
+        if let Some(mut unadmitted) = ctx.shared.scripts.finished.take() {
             unadmitted.0.roll_back(&mut self.keyspace);
         }
         if let Err(pending) = result {

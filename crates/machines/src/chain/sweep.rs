@@ -44,36 +44,36 @@ impl RangeReplica {
 
     /// Deletes the orphans that are due.
     pub(super) fn sweep(&mut self, ctx: &mut Context) {
-        if self.keyspace.orphan_count() == 0 || !self.heads() {
+        if self.keyspace.orphan_count() == 0 || !self.is_head() {
             return;
         }
-        let limits = ctx.around.limits;
+        let limits = ctx.shared.limits;
         let has_turn = self.sweep.turn.take_if(|turn| *turn <= ctx.instant()).is_some();
         let limit = match self.sweep.debt {
-            0 if has_turn => Amount { keys: limits.keys_a_step, bytes: garbage::A_TURN },
+            0 if has_turn => Amount { keys: limits.keys_a_step, bytes: garbage::BYTES_PER_ROUND },
             debt if has_turn || debt >= MIN_DEBT => {
                 Amount { keys: debt.max(limits.keys_a_step), bytes: limits.dirty_bytes }
             }
             _ => return,
         };
-        if self.numbers(ctx) {
+        if self.accepts_writes(ctx) {
             let deletions = self.keyspace.sweep(limit);
             self.sweep.debt = self.sweep.debt.saturating_sub(deletions.len());
-            self.number(deletions, ctx);
+            self.commit_internal(deletions, ctx);
         }
     }
 
     /// When the range has its next turn to sweep.
     pub(super) fn next_sweep(&mut self, ctx: &mut Context) -> Option<Instant> {
-        if self.keyspace.orphan_count() == 0 || !self.heads() {
+        if self.keyspace.orphan_count() == 0 || !self.is_head() {
             self.sweep = Sweep::default();
             return None;
         }
         let now = ctx.instant();
-        let may_write = self.would_answer(now, ctx.around) && self.parking.numbers();
+        let may_write = self.may_reply_at(now, ctx.shared) && self.handover.accepts_writes();
         Some(*self.sweep.turn.get_or_insert_with(|| match may_write {
-            true => ctx.around.expiry.turn(now, Duration::ZERO),
-            false => now + ctx.around.timing.beat(),
+            true => ctx.shared.expiry.turn(now, Duration::ZERO),
+            false => now + ctx.shared.timing.beat(),
         }))
     }
 }

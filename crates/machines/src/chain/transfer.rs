@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::chain::large::Large;
+use crate::chain::large::LargeValue;
 use crate::chain::window::Share;
 use crate::chain::{Context, Limits, RangeReplica, Transfers};
 use crate::store::Effect;
@@ -27,17 +27,17 @@ use keyval_types::{Instant, Sequence, Stamp, Timing};
 /// The per-entry overhead charged to a transfer, on top of the key and value.
 const ENTRY_BYTES: usize = 128;
 /// After this many chunks' worth of writes without a chunk of keys, new writes wait for one.
-const WRITES_IN_A_ROW: usize = 4;
+const MAX_WRITE_CHUNKS: usize = 4;
 
 /// How many times faster an under-replicated range is copied than one that only moves.
-const REPAIR: u64 = 2;
+const REPAIR_SPEEDUP: u64 = 2;
 
 /// The bandwidth budget is split into about this many parts per second. Clients wait for at most one part, and timers are no finer.
-const TURNS_A_SECOND: u64 = 512;
+const PARTS_PER_SECOND: u64 = 512;
 
 /// The source's state of a full copy in progress.
 #[derive(Clone, Debug)]
-pub(super) struct Stream {
+pub(super) struct OutgoingTransfer {
     /// Identifies the transfer within this epoch.
     number: u32,
     /// The flow-control window that its parts count toward.
@@ -49,7 +49,7 @@ pub(super) struct Stream {
     /// The last record read.
     after: Option<RecordKey>,
     /// The large value that is being sent in pieces.
-    large: Option<Large>,
+    large: Option<LargeValue>,
     /// All keys were read and sent.
     read: bool,
     /// Bytes of writes sent since the last chunk of keys.
@@ -57,31 +57,31 @@ pub(super) struct Stream {
     /// The last write that the parts sent so far reflect.
     sent: Stamp,
     /// When the joiner last confirmed a part.
-    heard: Instant,
+    confirmed_at: Instant,
 }
 
 /// The source's commitment to acknowledge only writes that its joiner has. It lasts until the epoch ends (G16).
 #[derive(Clone, Debug)]
-pub(super) struct Gate {
+pub(super) struct CatchUpGate {
     /// The last write that may have been acknowledged before the gate closed. The joiner has caught up once it has this one.
     bound: Sequence,
     /// When the joiner was last reported to the commander as caught up.
-    said: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
-impl Gate {
-    pub fn said(&self) -> Option<Instant> {
-        self.said
+impl CatchUpGate {
+    pub fn reported_at(&self) -> Option<Instant> {
+        self.reported_at
     }
 }
 
 /// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
 /// one large value takes on a slow link.
-pub(super) fn stall(timing: &Timing) -> Duration {
+pub(super) fn stall_timeout(timing: &Timing) -> Duration {
     timing.seat_timeout() * 6
 }
 
-impl Stream {
+impl OutgoingTransfer {
     /// The window in which the next part needs room, if any. A started transfer may always send one part, or its joiner would time out.
     /// Writes and the chunk after them are exempt too, because clients would wait.
     fn share_needed(&self, writes: bool) -> Option<Share> {
@@ -107,7 +107,7 @@ impl Stream {
         }
         transfers.entries_streamed += records.changes.len() as u64;
         if let [only] = &records.changes[..] {
-            self.large = Large::of(only, limit);
+            self.large = LargeValue::of(only, limit);
         }
         if let Some(message) = self.next_piece(keyspace, part, limit, transfers) {
             return message;
@@ -147,29 +147,29 @@ fn records_message(streaming: u32, part: u32, records: Vec<Change>, complete: Op
 
 impl RangeReplica {
     /// Starts a full copy, unless one is in progress that has neither stalled nor been refused by the joiner.
-    pub(super) fn begin_stream(&mut self, refused: u32, ctx: &mut Context) {
+    pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
         let Some(successor) = &self.successor else { return };
-        if let Some(stream) = &successor.stream {
-            let stalled = ctx.instant() >= stream.heard + stall(&ctx.around.timing);
-            if refused < stream.number && !stalled {
+        if let Some(transfer) = &successor.transfer {
+            let stalled = ctx.instant() >= transfer.confirmed_at + stall_timeout(&ctx.shared.timing);
+            if refused < transfer.number && !stalled {
                 return;
             }
         }
-        self.restart_stream(ctx);
+        self.restart_transfer(ctx);
     }
 
-    pub(super) fn restart_stream(&mut self, ctx: &mut Context) {
-        self.drop_stream(ctx);
-        let share = if self.lacks(ctx) { Share::Repairs } else { Share::Moves };
+    pub(super) fn restart_transfer(&mut self, ctx: &mut Context) {
+        self.cancel_transfer(ctx);
+        let share = if self.is_under_replicated(ctx) { Share::Repairs } else { Share::Moves };
         let Some(successor) = &mut self.successor else { return };
-        successor.in_step = false;
+        successor.is_synced = false;
         // The joiner's acknowledgements were for the copy that it is about to drop.
         if !planted::is(Bug::DroppedCopyCounts) {
-            (successor.asked, successor.acks) = (None, false);
-            (successor.acked, successor.kept) = (Sequence(0), Sequence(0));
+            (successor.probed, successor.has_acked) = (None, false);
+            (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
         }
         successor.streamings += 1;
-        successor.stream = Some(Box::new(Stream {
+        successor.transfer = Some(Box::new(OutgoingTransfer {
             number: successor.streamings,
             share: share(successor.node),
             next_part: 0,
@@ -179,14 +179,14 @@ impl RangeReplica {
             read: false,
             writes: 0,
             sent: self.applied,
-            heard: ctx.instant(),
+            confirmed_at: ctx.instant(),
         }));
-        ctx.around.transfers.streamings += 1;
+        ctx.shared.transfers.streamings += 1;
     }
 
-    pub(super) fn drop_stream(&mut self, ctx: &mut Context) {
-        let Some(stream) = self.successor.as_mut().and_then(|successor| successor.stream.take()) else { return };
-        ctx.around.window.give_back(stream.share, stream.next_part - stream.received);
+    pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
+        let Some(transfer) = self.successor.as_mut().and_then(|successor| successor.transfer.take()) else { return };
+        ctx.shared.window.release(transfer.share, transfer.next_part - transfer.received);
     }
 
     /// The approximate cost of a full copy, in bytes.
@@ -195,44 +195,44 @@ impl RangeReplica {
     }
 
     /// The writes after this sequence number must stay in the backlog for the transfer in progress.
-    pub(super) fn streaming_floor(&self) -> Option<Sequence> {
-        let stream = self.successor.as_ref()?.stream.as_ref()?;
-        (stream.next_part > 0).then_some(stream.sent.sequence)
+    pub(super) fn transfer_floor(&self) -> Option<Sequence> {
+        let transfer = self.successor.as_ref()?.transfer.as_ref()?;
+        (transfer.next_part > 0).then_some(transfer.sent.sequence)
     }
 
     /// Whether clients write faster than the joiner receives. New writes then wait for the next chunk of keys, or the transfer would
     /// never finish.
-    pub(super) fn is_pressed(&self, limits: &Limits) -> bool {
-        let stream = self.successor.as_ref().and_then(|successor| successor.stream.as_ref());
-        stream.is_some_and(|stream| stream.writes >= WRITES_IN_A_ROW * limits.chunk_bytes)
+    pub(super) fn is_transfer_behind(&self, limits: &Limits) -> bool {
+        let transfer = self.successor.as_ref().and_then(|successor| successor.transfer.as_ref());
+        transfer.is_some_and(|transfer| transfer.writes >= MAX_WRITE_CHUNKS * limits.chunk_bytes)
     }
 
     /// Sends as many parts as flow control and the bandwidth budget allow.
-    pub(super) fn stream(&mut self, ctx: &mut Context) {
+    pub(super) fn send_parts(&mut self, ctx: &mut Context) {
         if self.is_lent() {
             return;
         }
-        let limits = ctx.around.limits;
-        while let Some(stream) = self.successor.as_ref().and_then(|successor| successor.stream.as_ref()) {
+        let limits = ctx.shared.limits;
+        while let Some(transfer) = self.successor.as_ref().and_then(|successor| successor.transfer.as_ref()) {
             // Before the first part the joiner misses no writes, because that part will reflect everything applied by then.
-            let behind = if stream.next_part == 0 { 0 } else { self.backlog.bytes_after(stream.sent.sequence) };
+            let behind = if transfer.next_part == 0 { 0 } else { self.backlog.bytes_after(transfer.sent.sequence) };
             if behind > limits.streaming_bytes {
                 // The joiner cannot keep up, and the writes that it lacks cannot be buffered for ever.
-                self.restart_stream(ctx);
+                self.restart_transfer(ctx);
                 continue;
             }
-            let open = stream.next_part - stream.received;
-            if stream.read && open == 0 {
-                return self.end_stream(ctx);
+            let open = transfer.next_part - transfer.received;
+            if transfer.read && open == 0 {
+                return self.finish_transfer(ctx);
             }
             let writes =
-                behind > if stream.read { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
-            if open >= limits.parts_a_range || stream.read && !writes {
+                behind > if transfer.read { limits.dirty_bytes } else { 0 } && !planted::is(Bug::ChunksMissWrites);
+            if open >= limits.parts_a_range || transfer.read && !writes {
                 return;
             }
             // Once the gate is closed, clients wait for the transfer, so the per-joiner window does not apply.
-            let share = stream.share_needed(writes).filter(|_| self.gate.is_none());
-            if !ctx.around.window.may_send(share, self.range, &limits) || !writes && !self.has_turn(ctx) {
+            let share = transfer.share_needed(writes).filter(|_| self.gate.is_none());
+            if !ctx.shared.window.may_send(share, self.range, &limits) || !writes && !self.budget_allows(ctx) {
                 return;
             }
             self.send_part(writes, ctx);
@@ -241,79 +241,84 @@ impl RangeReplica {
 
     /// Whether the bandwidth budget allows a part now. The budget is bypassed if clients wait for the transfer, or if the joiner would
     /// otherwise time out.
-    pub(super) fn has_turn(&self, ctx: &mut Context) -> bool {
-        !self.takes_turns(ctx)
-            || self.impatient_at(ctx).is_some_and(|at| at <= ctx.instant())
-            || ctx.around.budget.may_send(ctx.instant(), self.range, self.lacks(ctx))
+    pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
+        !self.is_throttled(ctx)
+            || self.keepalive_at(ctx).is_some_and(|at| at <= ctx.instant())
+            || ctx.shared.budget.may_send(ctx.instant(), self.range, self.is_under_replicated(ctx))
     }
 
     /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
-    fn takes_turns(&self, ctx: &Context) -> bool {
-        let limits = &ctx.around.limits;
-        limits.moving.is_some() && !self.is_pressed(limits) && self.has_copies(ctx) && self.gate.is_none()
+    fn is_throttled(&self, ctx: &Context) -> bool {
+        let limits = &ctx.shared.limits;
+        limits.moving.is_some() && !self.is_transfer_behind(limits) && self.has_min_replicas(ctx) && self.gate.is_none()
     }
 
     /// Bytes of keys and values for the next part. A throttled transfer uses smaller parts, down to a quarter of a chunk.
     fn part_bytes(&self, ctx: &Context) -> usize {
-        let most = ctx.around.limits.chunk_bytes;
-        let Some(a_second) = self.pace(ctx).filter(|_| self.takes_turns(ctx)) else { return most };
-        usize::try_from(a_second / TURNS_A_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
+        let most = ctx.shared.limits.chunk_bytes;
+        let Some(bytes_per_second) = self.bandwidth(ctx).filter(|_| self.is_throttled(ctx)) else { return most };
+        usize::try_from(bytes_per_second / PARTS_PER_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
     }
 
     /// When a part must be sent regardless of the budget, so that the joiner does not time out.
-    fn impatient_at(&self, ctx: &Context) -> Option<Instant> {
-        let stream = self.successor.as_ref()?.stream.as_ref()?;
-        (!stream.read && ctx.around.limits.moving.is_some()).then(|| stream.heard + stall(&ctx.around.timing) / 2)
+    fn keepalive_at(&self, ctx: &Context) -> Option<Instant> {
+        let transfer = self.successor.as_ref()?.transfer.as_ref()?;
+        (!transfer.read && ctx.shared.limits.moving.is_some())
+            .then(|| transfer.confirmed_at + stall_timeout(&ctx.shared.timing) / 2)
     }
 
     /// The deadline of a transfer that is waiting for the bandwidth budget.
-    pub(super) fn next_turn(&self, ctx: &Context) -> Option<Instant> {
-        self.impatient_at(ctx).filter(|at| *at > ctx.instant())
+    pub(super) fn next_keepalive(&self, ctx: &Context) -> Option<Instant> {
+        self.keepalive_at(ctx).filter(|at| *at > ctx.instant())
     }
 
-    fn lacks(&self, ctx: &Context) -> bool {
-        self.chain.serving().count() < ctx.around.factor
+    fn is_under_replicated(&self, ctx: &Context) -> bool {
+        self.chain.serving().count() < ctx.shared.factor
     }
 
     /// This range's bandwidth in bytes per second. It is higher if the range is under-replicated, or has a replica on a leaving node.
-    fn pace(&self, ctx: &Context) -> Option<u64> {
-        let moving = ctx.around.limits.moving?;
-        let leaves = |holder: &Holder| ctx.around.leavers.contains(&holder.node);
-        Some(if self.lacks(ctx) || self.chain.serving().any(leaves) { moving.saturating_mul(REPAIR) } else { moving })
+    fn bandwidth(&self, ctx: &Context) -> Option<u64> {
+        let moving = ctx.shared.limits.moving?;
+        let leaves = |holder: &Holder| ctx.shared.leavers.contains(&holder.node);
+        Some(if self.is_under_replicated(ctx) || self.chain.serving().any(leaves) {
+            moving.saturating_mul(REPAIR_SPEEDUP)
+        } else {
+            moving
+        })
     }
 
     /// Charges sent bytes to the bandwidth budget, which delays the next part.
-    pub(super) fn pay(&self, bytes: usize, ctx: &mut Context) {
-        if let Some(a_second) = self.pace(ctx) {
-            ctx.around.budget.spend(ctx.now.instant, bytes, a_second);
+    pub(super) fn charge_budget(&self, bytes: usize, ctx: &mut Context) {
+        if let Some(bytes_per_second) = self.bandwidth(ctx) {
+            ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
         }
     }
 
     fn send_part(&mut self, writes: bool, ctx: &mut Context) {
-        let limit = if writes { ctx.around.limits.chunk_bytes } else { self.part_bytes(ctx) };
+        let limit = if writes { ctx.shared.limits.chunk_bytes } else { self.part_bytes(ctx) };
         let applied = self.applied;
         let Some(successor) = &mut self.successor else { return };
-        let Some(stream) = &mut successor.stream else { return };
-        let (streaming, part) = (stream.number, stream.next_part);
-        stream.next_part += 1;
-        ctx.around.window.take(stream.share);
+        let Some(transfer) = &mut successor.transfer else { return };
+        let (streaming, part) = (transfer.number, transfer.next_part);
+        transfer.next_part += 1;
+        ctx.shared.window.take(transfer.share);
         let mut spent = 0;
         let message = if writes {
             let run = if planted::is(Bug::RecipesToJoiner) {
-                self.backlog.recipes_after(stream.sent, Sequence(0), limit, &mut ctx.around.sent)
+                self.backlog.recipes_after(transfer.sent, Sequence(0), limit, &mut ctx.shared.sent)
             } else {
-                self.backlog.batch_after(stream.sent, limit, &mut ctx.around.sent)
+                self.backlog.batch_after(transfer.sent, limit, &mut ctx.shared.sent)
             };
-            stream.writes += run.bytes;
-            let previous = std::mem::replace(&mut stream.sent, run.last);
+            transfer.writes += run.bytes;
+            let previous = std::mem::replace(&mut transfer.sent, run.last);
             ChainMessage::Streamed { streaming, part, previous, writes: run.writes }
         } else {
             // The chunk is read now, so it reflects every write applied so far. Earlier writes have already been sent.
-            stream.sent = applied;
-            stream.writes = 0;
-            let before = ctx.around.transfers;
-            let keys = stream.next_records(&self.keyspace, part, limit, &mut ctx.around.transfers);
-            let after = ctx.around.transfers;
+            transfer.sent = applied;
+            transfer.writes = 0;
+            let before = ctx.shared.transfers;
+            let keys = transfer.next_records(&self.keyspace, part, limit, &mut ctx.shared.transfers);
+            let after = ctx.shared.transfers;
             let count = (after.entries_streamed - before.entries_streamed) as usize;
             spent = (after.bytes_streamed - before.bytes_streamed) as usize + count * ENTRY_BYTES;
             keys
@@ -321,36 +326,36 @@ impl RangeReplica {
         let to = successor.node;
         self.send(to, message, ctx);
         if spent > 0 {
-            self.pay(spent, ctx);
+            self.charge_budget(spent, ctx);
         }
     }
 
     /// Switches to forwarding on the data lane, once the joiner has received everything sent on the bulk lane (G8).
-    fn end_stream(&mut self, ctx: &mut Context) {
-        let bind_at = self.applied.sequence;
+    fn finish_transfer(&mut self, ctx: &mut Context) {
+        let gate_at = self.applied.sequence;
         let Some(successor) = &mut self.successor else { return };
-        let Some(stream) = successor.stream.take() else { return };
-        successor.in_step = true;
-        successor.in_turns = None;
-        successor.sent = stream.sent;
-        successor.bind_at = bind_at;
-        if stream.sent == self.applied {
+        let Some(transfer) = successor.transfer.take() else { return };
+        successor.is_synced = true;
+        successor.throttled_bytes = None;
+        successor.sent = transfer.sent;
+        successor.gate_at = gate_at;
+        if transfer.sent == self.applied {
             let to = successor.node;
-            self.send(to, ChainMessage::Forward { previous: stream.sent, writes: Writes::default() }, ctx);
+            self.send(to, ChainMessage::Forward { previous: transfer.sent, writes: Writes::default() }, ctx);
         }
     }
 
     /// Handles the joiner's confirmation of all parts up to `part`.
     pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
-        successor.seen = successor.seen.max(streaming.min(successor.streamings));
-        let Some(stream) = &mut successor.stream else { return };
-        if stream.number != streaming || part >= stream.next_part || part < stream.received {
+        successor.newest_started = successor.newest_started.max(streaming.min(successor.streamings));
+        let Some(transfer) = &mut successor.transfer else { return };
+        if transfer.number != streaming || part >= transfer.next_part || part < transfer.received {
             return;
         }
-        ctx.around.window.give_back(stream.share, part + 1 - stream.received);
-        stream.received = part + 1;
-        stream.heard = ctx.instant();
+        ctx.shared.window.release(transfer.share, part + 1 - transfer.received);
+        transfer.received = part + 1;
+        transfer.confirmed_at = ctx.instant();
     }
 
     /// Handles a chunk of plain strings from the source.
@@ -366,7 +371,7 @@ impl RangeReplica {
             return;
         }
         for (key, value) in &entries {
-            self.keep(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+            self.archive_change(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
         }
         self.keyspace.put_all(entries);
         self.finish_records(complete, ctx);
@@ -401,14 +406,14 @@ impl RangeReplica {
     fn finish_records(&mut self, complete: Option<Stamp>, ctx: &mut Context) {
         if let Some(stamp) = complete {
             self.applied = stamp;
-            self.copy_untold();
+            self.copy_unflushed();
             self.backlog.begin_after(stamp);
             // All keys count as dirty until the next acknowledgement shows which writes are clean.
             self.dirty.note_all(stamp.sequence);
             self.whole = true;
-            self.note(ctx);
+            self.schedule_flush(ctx);
         }
-        self.took_part(complete.is_some(), ctx);
+        self.finish_part(complete.is_some(), ctx);
     }
 
     /// Handles writes that the source applied during the transfer.
@@ -424,65 +429,69 @@ impl RangeReplica {
         }
         if !self.whole {
             for (_, write) in writes.behind(previous) {
-                self.change(write, ctx);
-                write.changes().for_each(|change| self.keep(change, ctx));
+                self.apply_to_keyspace(write, ctx);
+                write.changes().for_each(|change| self.archive_change(change, ctx));
             }
         } else if previous == self.applied {
             writes.behind(previous).for_each(|(stamp, write)| self.record(stamp, write, ctx));
         }
-        self.took_part(false, ctx);
+        self.finish_part(false, ctx);
     }
 
     /// Whether a part is the expected one. Part 0 of a newer transfer starts that transfer and drops the existing copy (G6).
     pub(super) fn is_next_part(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
         let Some(predecessor) = &mut self.predecessor else { return false };
         if streaming > predecessor.streaming && part == 0 {
-            predecessor.begin_streaming(streaming);
-            self.drop_half_copy(ctx);
+            predecessor.start_transfer(streaming);
+            self.drop_partial_copy(ctx);
             return true;
         }
         let is_next = streaming == predecessor.streaming && predecessor.next_part == Some(part);
         // This fault is injected at only one part of a transfer, so that large copies still finish eventually.
         if is_next && part == 1 && sites::fires(Site::CopyRefused) {
-            self.refuse_half_copy(ctx);
+            self.abandon_partial_copy(ctx);
             return false;
         }
         is_next
     }
 
-    pub(super) fn took_part(&mut self, complete: bool, ctx: &mut Context) {
+    pub(super) fn finish_part(&mut self, complete: bool, ctx: &mut Context) {
         let now = ctx.instant();
         let Some(predecessor) = &mut self.predecessor else { return };
-        predecessor.owed = predecessor.take_part(complete, now);
-        self.say_received(ctx);
+        predecessor.unconfirmed = predecessor.take_part(complete, now);
+        self.confirm_part(ctx);
     }
 
     /// Confirms the last part, so that the source sends more. The confirmation is withheld while the archive is too far behind.
-    pub(super) fn say_received(&mut self, ctx: &mut Context) {
-        if ctx.around.keeping.is_full(&ctx.around.limits) {
+    pub(super) fn confirm_part(&mut self, ctx: &mut Context) {
+        if ctx.shared.archive.is_full(&ctx.shared.limits) {
             return;
         }
         let now = ctx.instant();
         let Some(predecessor) = &mut self.predecessor else { return };
-        let Some((streaming, part)) = predecessor.owed.take() else { return };
-        predecessor.go_on(now);
+        let Some((streaming, part)) = predecessor.unconfirmed.take() else { return };
+        predecessor.restart_timeout(now);
         let to = predecessor.node;
         self.send(to, ChainMessage::Received { streaming, part }, ctx);
     }
 
     /// Closes the gate once the joiner is nearly caught up (G15). Once it has caught up, reports that every heartbeat (G17).
-    pub(super) fn bind(&mut self, ctx: &mut Context) {
+    pub(super) fn close_gate(&mut self, ctx: &mut Context) {
         let Some(joiner) = self.successor.as_ref().filter(|successor| !successor.serves && self.serves()) else {
             return;
         };
-        if self.gate.is_none() && joiner.in_step && joiner.acks && joiner.acked.min(joiner.kept) >= joiner.bind_at {
+        if self.gate.is_none()
+            && joiner.is_synced
+            && joiner.has_acked
+            && joiner.acked.min(joiner.durable) >= joiner.gate_at
+        {
             // The gate closes before the report. Everything acknowledged without the joiner is at or before the last write applied.
-            self.gate = Some(Gate { bound: self.applied.sequence, said: None });
+            self.gate = Some(CatchUpGate { bound: self.applied.sequence, reported_at: None });
         }
         let Some(gate) = &mut self.gate else { return };
-        let due = gate.said.is_none_or(|said| ctx.instant() >= said + ctx.around.timing.beat());
-        if due && joiner.acked.min(joiner.kept) >= gate.bound {
-            gate.said = Some(ctx.instant());
+        let due = gate.reported_at.is_none_or(|reported_at| ctx.instant() >= reported_at + ctx.shared.timing.beat());
+        if due && joiner.acked.min(joiner.durable) >= gate.bound {
+            gate.reported_at = Some(ctx.instant());
             let holder = self.chain.holders.last().expect("the joiner is listed");
             ctx.effects.push(Effect::CaughtUp {
                 range: self.range,

@@ -15,11 +15,11 @@ use keyval_types::{Epoch, NodeId};
 impl RangeReplica {
     /// Starts comparing the interval that begins at `from`. A replica that is not the head in `epoch` stays silent, because the requester
     /// must learn the new chain first.
-    pub fn count(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {
-        if self.heads() && self.epoch == epoch && !self.is_lent() {
-            let (keys, bytes) = ctx.around.limits.counted_a_step;
+    pub fn start_verification(&mut self, asker: NodeId, id: u64, epoch: Epoch, from: u64, ctx: &mut Context) {
+        if self.is_head() && self.epoch == epoch && !self.is_lent() {
+            let (keys, bytes) = ctx.shared.limits.counted_a_step;
             let (contents, to) = self.keyspace.some_contents(from, keys, bytes);
-            self.tell_contents(asker, id, (from, to), contents, ctx);
+            self.report_digest(asker, id, (from, to), contents, ctx);
         }
     }
 
@@ -28,11 +28,11 @@ impl RangeReplica {
         // A joiner's copy is not compared, however complete it is.
         if self.serves() {
             let contents = self.keyspace.contents(interval.0, interval.1);
-            self.tell_contents(asker, id, interval, contents, ctx);
+            self.report_digest(asker, id, interval, contents, ctx);
         }
     }
 
-    fn tell_contents(
+    fn report_digest(
         &mut self,
         asker: NodeId,
         id: u64,
@@ -44,7 +44,7 @@ impl RangeReplica {
         ctx.effects.push(Effect::Counted { asker, id, counted: Counted { range, epoch, applied, to, contents } });
         self.forward(ctx);
         // A successor that has not been sent every write would digest at another stamp. The mark is dropped, and the requester retries.
-        let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.in_step);
+        let successor = self.successor.as_ref().filter(|successor| successor.serves && successor.is_synced);
         if let Some(successor) = successor.filter(|successor| successor.sent == applied) {
             self.send(successor.node, ChainMessage::Mark { asker, id, from, to }, ctx);
         }

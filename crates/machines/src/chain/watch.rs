@@ -144,7 +144,7 @@ impl RangeReplica {
             WatchRequest::Unwatch(_) => Some(Reply::ok()),
             WatchRequest::Exec(watched) => {
                 self.stage_expiries(watched.iter().map(|(key, _)| key), ctx);
-                let is_unchanged = ctx.around.change_log().is_empty() && self.is_unchanged(watched, ctx);
+                let is_unchanged = ctx.shared.change_log().is_empty() && self.is_unchanged(watched, ctx);
                 (!is_unchanged).then_some(Reply::NullArray)
             }
         }
@@ -153,7 +153,7 @@ impl RangeReplica {
     /// Updates the table after a request has been executed and committed.
     pub(super) fn update_watches(&self, args: Args<'_>, ctx: &mut Context) {
         let (token, now) = (self.next_token(ctx), ctx.instant());
-        let watches = &mut ctx.around.watches;
+        let watches = &mut ctx.shared.watches;
         match WatchRequest::parse(args) {
             Some(WatchRequest::Watch(keys)) => {
                 for key in keys {
@@ -171,11 +171,11 @@ impl RangeReplica {
     }
 
     fn next_token(&self, ctx: &Context) -> WatchToken {
-        WatchToken { epoch: self.epoch, serial: ctx.around.watches.next_serial }
+        WatchToken { epoch: self.epoch, serial: ctx.shared.watches.next_serial }
     }
 
     fn is_unchanged(&self, watched: Watched<'_>, ctx: &Context) -> bool {
-        let watches = &ctx.around.watches;
+        let watches = &ctx.shared.watches;
         watched
             .iter()
             .all(|(key, token)| token.is_some_and(|token| watches.is_unchanged(self.range, key, token, self.epoch)))
@@ -183,8 +183,8 @@ impl RangeReplica {
 
     /// Puts the deletion of those keys and fields that have expired into the change log.
     fn stage_expiries<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>, ctx: &mut Context) {
-        let (now, options) = (ctx.now, ctx.around.options(self.range));
-        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
+        let (now, options) = (ctx.now, ctx.shared.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);
         txn.configure(options);
         for key in keys {
             txn.peek(key);

@@ -46,7 +46,7 @@ impl Window {
     }
 
     /// Frees the room of parts that were confirmed or lost.
-    pub(super) fn give_back(&mut self, share: Share, count: u32) {
+    pub(super) fn release(&mut self, share: Share, count: u32) {
         let left = self.parts.remove(&share).unwrap_or(0) - count;
         if left > 0 {
             self.parts.insert(share, left);
@@ -54,7 +54,7 @@ impl Window {
     }
 
     /// The next waiting range that has room. Ranges exempt from the per-joiner windows go first, then under-replicated ones.
-    pub fn call(&mut self, limits: &Limits) -> Option<RangeId> {
+    pub fn next_range(&mut self, limits: &Limits) -> Option<RangeId> {
         let share = self.waiting.keys().copied().find(|share| self.has_room(*share, limits))?;
         let ranges = self.waiting.get_mut(&share)?;
         let range = ranges.pop_front();
@@ -65,7 +65,8 @@ impl Window {
     }
 
     fn has_room(&self, share: Option<Share>, limits: &Limits) -> bool {
-        let its = share.and_then(|share| self.parts.get(&share));
-        its.is_none_or(|its| *its < limits.parts_a_joiner) && self.parts.values().sum::<u32>() < limits.parts_a_store
+        let in_flight = share.and_then(|share| self.parts.get(&share));
+        in_flight.is_none_or(|in_flight| *in_flight < limits.parts_a_joiner)
+            && self.parts.values().sum::<u32>() < limits.parts_a_store
     }
 }

@@ -7,12 +7,12 @@ use super::Store;
 impl Store {
     /// `self.limits` keeps the node's own settings, which apply again when the mesh-wide value is removed.
     pub(super) fn adopt_config(&mut self, config: &RuntimeConfig) {
-        self.around.limits.memory = match config.max_memory {
+        self.shared.limits.memory = match config.max_memory {
             None => self.limits.memory,
             Some(0) => usize::MAX,
             Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX).div_ceil(self.config.workers),
         };
-        self.around.limits.eviction = config.eviction.unwrap_or(self.limits.eviction);
-        self.around.keyspace_events = config.keyspace_events;
+        self.shared.limits.eviction = config.eviction.unwrap_or(self.limits.eviction);
+        self.shared.keyspace_events = config.keyspace_events;
     }
 }

@@ -11,14 +11,14 @@ impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.
     #[inline(always)]
     pub fn key_map(&self, database: Database) -> Option<KeyMap> {
-        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.around.pin_zero))
+        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.shared.pin_zero))
     }
 
     pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
         self.ranges = Some(dictionary.sharded_ranges());
-        self.around.sharded_ranges = dictionary.sharded_ranges();
-        self.around.pin_zero = dictionary.settings.pin_zero;
-        self.around.unused_ranges = dictionary.unused_by_zero().ids();
+        self.shared.sharded_ranges = dictionary.sharded_ranges();
+        self.shared.pin_zero = dictionary.settings.pin_zero;
+        self.shared.unused_ranges = dictionary.unused_by_zero().ids();
         self.share_backlog(dictionary);
     }
 
@@ -26,9 +26,9 @@ impl Store {
     fn share_backlog(&mut self, dictionary: &Dictionary) {
         let sharded = dictionary.sharded().filter(|(range, _)| self.owns(*range)).count();
         let pinned = dictionary.pinned().filter(|(_, range, _)| self.owns(*range)).count();
-        let bytes = BACKLOG_BYTES.min(self.around.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
-        self.around.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
-        self.around.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
+        let bytes = BACKLOG_BYTES.min(self.shared.limits.memory / 8) / if pinned > 0 { 2 } else { 1 };
+        self.shared.limits.backlog_bytes = self.limits.backlog_bytes.min(bytes / sharded.max(1));
+        self.shared.pinned_backlog_bytes = self.limits.backlog_bytes.min(bytes / pinned.max(1));
     }
 
     /// Drops the ranges that `before` had and `dictionary` lacks. That happens only when a node that was behind takes over.
@@ -47,7 +47,7 @@ impl Store {
     /// Reports the memory of this worker's pinned ranges to the other workers, if it has changed noticeably.
     pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
         if self.config.workers > 1 {
-            effects.extend(self.around.memory.pinned.news(self.around.limits.memory).map(Effect::PinnedBytes));
+            effects.extend(self.shared.memory.pinned.take_report(self.shared.limits.memory).map(Effect::PinnedBytes));
         }
     }
 }

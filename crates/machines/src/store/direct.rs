@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use crate::chain::{Context, Invocation, Operation, ReplyTo, Status};
 use crate::dictionary::Dictionary;
-use crate::store::{GROUP, Store, Way, held};
+use crate::store::{GROUP, Store, Way, replica_in};
 
 mod transactions;
 
@@ -78,7 +78,7 @@ impl DirectCall<'_> {
         reply: &mut ReplyWriter<'_>,
     ) -> Execution {
         let range = self.way.range;
-        let Some(replica) = held(&mut store.replicas, range) else { return Execution::Declined };
+        let Some(replica) = replica_in(&mut store.replicas, range) else { return Execution::Declined };
         let invocation = Invocation {
             operation: Operation::Data(self.call, Some(self.way.hint)),
             writes,
@@ -87,7 +87,7 @@ impl DirectCall<'_> {
             reply_to: ReplyTo { ticket: client.ticket, place: client.place, since: now.instant },
         };
         let mut effects = Vec::new();
-        let mut ctx = Context { now, around: &mut store.around, effects: &mut effects, expected: 1 };
+        let mut ctx = Context { now, shared: &mut store.shared, effects: &mut effects, expected: 1 };
         let status = replica.execute(&invocation, reply, &mut ctx);
         assert!(effects.is_empty(), "{range}: a direct call has effects: {effects:?}");
         if matches!(status, Status::RepliedWithExpiry | Status::Waiting) {
@@ -186,19 +186,19 @@ impl Store {
     #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
-        self.around.dictionary.as_ref()
+        self.shared.dictionary.as_ref()
     }
 
     /// A counter that grows with each direct call by the size of its reply, if that has to wait. A step resets it.
     #[doc(hidden)]
     #[inline]
     pub fn waiting_reply_bytes(&self) -> usize {
-        self.around.read_bytes + self.around.copied_bytes
+        self.shared.read_bytes + self.shared.copied_bytes
     }
 
     /// The longest time from the commit of a write to its outcome.
     pub fn patience(&self) -> Duration {
-        self.around.patience()
+        self.shared.patience()
     }
 
     /// Whether direct calls left work for a step. The store must then get an input, at least [`Input::Timer`](super::Input::Timer).

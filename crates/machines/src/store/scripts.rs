@@ -14,19 +14,19 @@ impl Store {
     /// Lets long scripts run as jobs. The caller must run each job from [`Store::take_script_job`], and return it as
     /// [`Input::ScriptFinished`]. Without this, a script that exceeds the limits of a worker is stopped.
     pub fn allow_script_jobs(&mut self, clock: Clock) {
-        self.around.scripts.clock = Some(clock);
+        self.shared.scripts.clock = Some(clock);
     }
 
     /// A job that is ready to run.
     #[inline]
     pub fn take_script_job(&mut self) -> Option<ScriptJob> {
-        self.around.scripts.jobs.pop()
+        self.shared.scripts.jobs.pop()
     }
 
     /// The input to handle now in place of `input`, while some keyspace is lent.
     #[cold]
     pub(super) fn unless_deferred(&mut self, input: Input) -> Input {
-        let needs_keyspace = self.around.scripts.lent.iter().any(|range| self.needs_keyspace(&input, *range));
+        let needs_keyspace = self.shared.scripts.lent.iter().any(|range| self.needs_keyspace(&input, *range));
         let keeps_order = matches!(
             input,
             Input::Adopt(_) | Input::Leases(_) | Input::Park { .. } | Input::Vouch { .. } | Input::Recollect { .. }
@@ -35,13 +35,13 @@ impl Store {
             return input;
         }
         // All scripts stop, because the deferred inputs wait until no keyspace is lent.
-        self.around
+        self.shared
             .scripts
             .lent
             .iter()
             .filter_map(|range| self.replica(*range))
             .for_each(RangeReplica::interrupt_script);
-        self.around.scripts.is_recalling = true;
+        self.shared.scripts.is_recalling = true;
         self.deferred.push(input);
         Input::Timer
     }
@@ -57,8 +57,8 @@ impl Store {
     pub(super) fn on_script_finished(&mut self, now: Now, job: ScriptJob, effects: &mut Vec<Effect>) {
         let range = job.range;
         self.with(now, range, effects, |replica, ctx| replica.finish_script(job, ctx));
-        if self.around.scripts.lent.is_empty() {
-            self.around.scripts.is_recalling = false;
+        if self.shared.scripts.lent.is_empty() {
+            self.shared.scripts.is_recalling = false;
             std::mem::take(&mut self.deferred).into_iter().for_each(|input| self.step(now, input, effects));
         }
     }

@@ -8,11 +8,11 @@ impl Store {
     /// The hits, misses and samples since the store's actor last collected them.
     #[inline]
     pub fn tally(&mut self) -> &mut Tally {
-        &mut self.around.change_log().tally
+        &mut self.shared.change_log().tally
     }
 
     /// How many data commands each range has run here, by the range's number.
     pub fn commands_by_range(&self) -> &[u64] {
-        &self.around.commands_by_range
+        &self.shared.commands_by_range
     }
 }

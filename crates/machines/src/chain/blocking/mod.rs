@@ -87,7 +87,7 @@ impl RangeReplica {
         reply: &mut ReplyWriter<'_>,
         ctx: &mut Context,
     ) -> Status {
-        if self.answers(ctx) {
+        if self.may_reply(ctx) {
             reply.replace(value);
             return Status::Replied;
         }
@@ -150,8 +150,8 @@ impl RangeReplica {
     }
 
     fn conditions<'a>(&mut self, call: Call<'a>, ctx: &mut Context) -> Conditions<'a> {
-        let (now, options) = (ctx.now, ctx.around.options(self.range));
-        let mut txn = Txn::new(&mut self.keyspace, ctx.around.change_log(), now);
+        let (now, options) = (ctx.now, ctx.shared.options(self.range));
+        let mut txn = Txn::new(&mut self.keyspace, ctx.shared.change_log(), now);
         txn.configure(options);
         conditions(call, &mut txn)
     }
@@ -183,7 +183,7 @@ impl RangeReplica {
 
     fn enter_line<'a>(&self, caller: Caller, conditions: Conditions<'a>, ctx: &Context) -> (Reply, Update<'a>) {
         let is_in_line = self.waiters.as_ref().is_some_and(|waiters| waiters.contains(caller));
-        if !is_in_line && ctx.around.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
+        if !is_in_line && ctx.shared.waiter_bytes + waiters::footprint(&conditions) > MAX_WAITER_BYTES {
             return (Reply::error("ERR too many clients are blocked on the keys of this node"), Update::None);
         }
         (BlockingReply::Blocked(resolved_ids(&conditions)).into(), Update::Join(conditions))
@@ -199,7 +199,7 @@ impl RangeReplica {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);
         // Database 0 has moved to other ranges, which an attempt reports.
-        let is_unused = ctx.around.unused_ranges.contains(&self.range.0);
+        let is_unused = ctx.shared.unused_ranges.contains(&self.range.0);
         self.answer_listeners(idle, if is_unused { BlockingReply::Woken } else { BlockingReply::Idle }, ctx);
         if !self.is_lent() {
             self.answer_listeners(waiters.wake(&self.keyspace, ctx.now), BlockingReply::Woken, ctx);
@@ -215,7 +215,7 @@ impl RangeReplica {
         ctx: &mut Context,
     ) {
         for ReplyTo { ticket, place, .. } in listeners {
-            let outcome = match self.answers(ctx) {
+            let outcome = match self.may_reply(ctx) {
                 true => Outcome::Replied(reply.clone().into()),
                 false => Outcome::NotApplied(NotApplied::Held),
             };

@@ -106,17 +106,17 @@ impl RangeReplica {
 
     fn put_receipt(&self, name: &[u8], attempt: u64, reply: &[u8], ctx: &mut Context) {
         let value = [&self.applied.sequence.next().0.to_be_bytes(), &attempt.to_be_bytes(), reply].concat();
-        ctx.around.change_log().put_receipt(name, &value);
+        ctx.shared.change_log().put_receipt(name, &value);
     }
 
     /// Deletes the receipts that are old enough, and schedules the next purge.
     pub(in crate::chain) fn purge_receipts(&mut self, ctx: &mut Context) {
         let now = ctx.instant();
         if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
-            let is_done = !self.is_lent() && self.numbers(ctx) && self.delete_receipts(purge.through, ctx);
-            self.purge = (!is_done).then(|| Purge { at: now + ctx.around.timing.beat(), ..purge });
+            let is_done = !self.is_lent() && self.accepts_writes(ctx) && self.delete_receipts(purge.through, ctx);
+            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.timing.beat(), ..purge });
         }
-        if self.keyspace.receipt_count() > 0 && self.purge.is_none() && self.heads() {
+        if self.keyspace.receipt_count() > 0 && self.purge.is_none() && self.is_head() {
             self.purge = Some(Purge { at: now + RECEIPT_LIFETIME, through: self.applied.sequence });
         }
     }
@@ -127,7 +127,7 @@ impl RangeReplica {
         let deletions: Vec<_> = self.keyspace.delete_receipts(is_old).take(MAX_PURGED).collect();
         let count = deletions.len();
         if count > 0 {
-            self.number(deletions, ctx);
+            self.commit_internal(deletions, ctx);
         }
         count < MAX_PURGED
     }

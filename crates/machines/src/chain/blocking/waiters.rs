@@ -123,7 +123,7 @@ impl Waiters {
     fn insert(&mut self, caller: Caller, conditions: Conditions<'_>, ctx: &mut Context) -> Arrival {
         let arrival = self.next_arrival;
         self.next_arrival += 1;
-        ctx.around.waiter_bytes += footprint(&conditions);
+        ctx.shared.waiter_bytes += footprint(&conditions);
         let own = |(key, condition)| (Bytes::copy_from_slice(key), condition);
         let conditions: Vec<_> = conditions.into_iter().map(own).collect();
         for (key, condition) in &conditions {
@@ -152,7 +152,7 @@ impl Waiters {
         let arrival = self.arrivals.remove(&caller)?;
         let waiter = self.waiters.remove(&arrival).expect("every arrival has its waiter");
         self.deadlines.remove(&(waiter.deadline, arrival));
-        ctx.around.waiter_bytes -= footprint(&waiter.conditions);
+        ctx.shared.waiter_bytes -= footprint(&waiter.conditions);
         for (key, condition) in waiter.conditions {
             let Some(lines) = self.lines.get_mut(&key) else { continue };
             if lines.get_mut(&condition).is_some_and(|line| line.remove(&arrival) && line.is_empty()) {

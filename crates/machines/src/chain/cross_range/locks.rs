@@ -31,7 +31,7 @@ const KEPT_TIMEOUTS: u32 = 3;
 
 /// What the ranges of a store share for transactions.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct TransactionCounters {
     /// The highest priority value seen.
     pub(super) clock: u64,
     /// The last serial number of a token or a rank.
@@ -44,7 +44,7 @@ pub(crate) struct Counters {
 #[derive(Clone, Debug, Default)]
 pub(in crate::chain) struct Locks {
     /// The attempts that hold locks.
-    pub(super) holders: BTreeMap<AttemptId, Holder>,
+    pub(super) holders: BTreeMap<AttemptId, LockHolder>,
     /// The requests that wait for locks or intents.
     pub(super) waiters: Waiters,
     /// The keys that each waiting request needs, oldest request first.
@@ -59,7 +59,7 @@ pub(in crate::chain) struct Locks {
 
 /// An attempt with locks in the range.
 #[derive(Clone, Debug)]
-pub(super) struct Holder {
+pub(super) struct LockHolder {
     rank: Rank,
     pub token: LockToken,
     /// After this instant any request may take the locks away.
@@ -100,13 +100,13 @@ impl Rank {
     }
 
     /// For any other command: younger than every attempt so far, and older than those that start after hearing from this store.
-    fn of_command(counters: &mut Counters) -> Self {
+    fn of_command(counters: &mut TransactionCounters) -> Self {
         counters.serial += 1;
         Self { priority: counters.clock, node: NodeId(u64::MAX), worker: counters.serial, attempt: Reverse(0) }
     }
 }
 
-impl Holder {
+impl LockHolder {
     pub fn new(rank: Rank, token: LockToken, wall_ms: u64) -> Self {
         Self { rank, token, lease_until: Instant(0), wall_ms, draft: Draft::default() }
     }
@@ -114,12 +114,12 @@ impl Holder {
     /// T11: the end of the lease for a request that arrived at `since`. One that has waited long gets only the time for a renewal, so
     /// that the queued requests of a dead coordinator do not hold a key for a whole lease each.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {
-        let timing = &ctx.around.timing;
+        let timing = &ctx.shared.timing;
         (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.beat())
     }
 
     fn dropped_at(&self, ctx: &Context) -> Instant {
-        self.lease_until + KEPT_TIMEOUTS * ctx.around.timing.failure_timeout
+        self.lease_until + KEPT_TIMEOUTS * ctx.shared.timing.failure_timeout
     }
 }
 
@@ -143,7 +143,7 @@ impl Claim {
                 Some(Self { keys: key_set(keys.iter().copied()), access: Access::Read })
             }
             // T13: the stamps of a paused mesh are the cut of a backup, which must not divide a transaction.
-            _ if ctx.around.paused.is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
+            _ if ctx.shared.paused.is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
                 Some(Self { keys: LockSet::All, access: Access::Read })
             }
             _ => None,
@@ -177,7 +177,7 @@ pub(super) fn lock_names(locks: &LockSet) -> impl Iterator<Item = Vec<u8>> {
 }
 
 impl Locks {
-    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&Holder> {
+    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
         self.holders.get(&id).filter(|holder| holder.token == token)
     }
 
@@ -209,7 +209,7 @@ impl RangeReplica {
         has(ALL_KEYS) || has(&lock_name(key))
     }
 
-    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&Holder> {
+    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
         self.locks.as_ref()?.holder(id, token)
     }
 
@@ -222,13 +222,13 @@ impl RangeReplica {
     /// Returns false if the attempt has no locks here.
     pub(super) fn renew_locks(&mut self, id: AttemptId, since: Instant, ctx: &Context) -> bool {
         let Some(holder) = self.locks.as_mut().and_then(|locks| locks.holders.get_mut(&id)) else { return false };
-        holder.lease_until = holder.lease_until.max(Holder::lease(since, ctx));
+        holder.lease_until = holder.lease_until.max(LockHolder::lease(since, ctx));
         true
     }
 
     pub(super) fn next_lock_token(&self, ctx: &mut Context) -> LockToken {
-        ctx.around.transactions.serial += 1;
-        LockToken { epoch: self.epoch, serial: ctx.around.transactions.serial }
+        ctx.shared.transactions.serial += 1;
+        LockToken { epoch: self.epoch, serial: ctx.shared.transactions.serial }
     }
 
     /// T5: whether a command that is no part of a cross-range transaction may run now.
@@ -253,15 +253,15 @@ impl RangeReplica {
         if invocation.writes || matches!(invocation.operation, Operation::Participant) {
             return true;
         }
-        let changes = ctx.around.change_log().changes().filter(|change| !change.is_element());
+        let changes = ctx.shared.change_log().changes().filter(|change| !change.is_element());
         let claim = Claim { keys: key_set(changes.filter_map(ChangeRef::key)), access: Access::Write };
         self.admits(claim, invocation, ctx)
     }
 
     fn admits(&mut self, claim: Claim, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
         let retrying = self.locks.as_ref().and_then(|locks| locks.retrying);
-        let rank = retrying.unwrap_or_else(|| Rank::of_command(&mut ctx.around.transactions));
-        if invocation.is_direct || !self.heads() {
+        let rank = retrying.unwrap_or_else(|| Rank::of_command(&mut ctx.shared.transactions));
+        if invocation.is_direct || !self.is_head() {
             return self.victims(&claim, rank, ctx.instant()).is_some_and(|victims| victims.is_empty());
         }
         self.acquire(claim, rank, ctx).is_some()
@@ -320,7 +320,7 @@ impl RangeReplica {
         let locks =
             self.locks.take().filter(|it| !it.holders.is_empty() || !it.waiters.is_empty() || audit.is_some())?;
         let is_wanted = !locks.waiters.is_empty();
-        let end = |holder: &Holder| match is_wanted && now < holder.lease_until {
+        let end = |holder: &LockHolder| match is_wanted && now < holder.lease_until {
             true => holder.lease_until,
             false => holder.dropped_at(ctx),
         };

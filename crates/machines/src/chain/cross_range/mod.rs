@@ -22,9 +22,9 @@ use keyval_messages::cross_range::{
 use keyval_types::{Now, RangeId};
 use keyval_wire::codec;
 
-pub(crate) use locks::Counters;
 pub(super) use locks::Locks;
-use locks::{Access, Claim, Holder, Rank, lock_names};
+pub(crate) use locks::TransactionCounters;
+use locks::{Access, Claim, LockHolder, Rank, lock_names};
 pub(crate) use overdue::DECISION_LIFETIME;
 
 use crate::chain::{Context, Invocation, Operation, RangeReplica, Status};
@@ -48,7 +48,7 @@ impl RangeReplica {
         let is_deciding =
             matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
         // T13: a pause refuses new intents and decisions at once, and lets the existing ones finish.
-        let is_paused = is_deciding && ctx.around.paused.is_some();
+        let is_paused = is_deciding && ctx.shared.paused.is_some();
         let invocation =
             Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
         let mut answer = None;
@@ -60,7 +60,7 @@ impl RangeReplica {
             };
             match &answer {
                 Some(answer) => reply.replace(Reply::bulk(codec::encode(answer))),
-                None => ctx.around.is_declined = true,
+                None => ctx.shared.is_declined = true,
             }
         });
         let released = match (request, answer) {
@@ -100,7 +100,7 @@ impl RangeReplica {
             ParticipantRequest::Apply(id) => self.resolve(*id, true, ctx),
             ParticipantRequest::Abort(id) => self.resolve(*id, false, ctx),
             ParticipantRequest::Forget(ids) => {
-                ids.iter().for_each(|id| ctx.around.change_log().delete_ledger(Ledger::Decisions, &id.to_name()));
+                ids.iter().for_each(|id| ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name()));
                 ParticipantReply::Done
             }
         })
@@ -113,7 +113,7 @@ impl RangeReplica {
         invocation: &Invocation<'_>,
         ctx: &mut Context,
     ) -> Option<ParticipantReply> {
-        ctx.around.transactions.clock = ctx.around.transactions.clock.max(priority);
+        ctx.shared.transactions.clock = ctx.shared.transactions.clock.max(priority);
         let wanted = locks_of(steps);
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
             return Some(ParticipantReply::Refused(refusal));
@@ -131,10 +131,10 @@ impl RangeReplica {
         };
         let rank = Rank::of_attempt(id, priority);
         let missing = self.acquire(Claim { keys: missing, access: Access::Lock(id) }, rank, ctx)?;
-        let (token, lease_until) = (self.next_lock_token(ctx), Holder::lease(invocation.reply_to.since, ctx));
+        let (token, lease_until) = (self.next_lock_token(ctx), LockHolder::lease(invocation.reply_to.since, ctx));
         let locks = self.locks.get_or_insert_default();
         let waited = locks.is_retrying().then(|| ctx.instant().since(invocation.reply_to.since));
-        let mut holder = locks.holders.remove(&id).unwrap_or_else(|| Holder::new(rank, token, ctx.now.wall_ms));
+        let mut holder = locks.holders.remove(&id).unwrap_or_else(|| LockHolder::new(rank, token, ctx.now.wall_ms));
         (holder.token, holder.lease_until) = (token, holder.lease_until.max(lease_until));
         holder.draft.lock(missing, &self.keyspace);
         if holder.draft.key_count() > MAX_KEYS {
@@ -146,7 +146,7 @@ impl RangeReplica {
         };
         let writes = holder.draft.writes();
         self.locks.get_or_insert_default().holders.insert(id, holder);
-        Some(ParticipantReply::Ran { token, results, writes, clock: ctx.around.transactions.clock, waited })
+        Some(ParticipantReply::Ran { token, results, writes, clock: ctx.shared.transactions.clock, waited })
     }
 
     /// The error for keys that this range does not hold.
@@ -154,36 +154,41 @@ impl RangeReplica {
         let LockSet::Keys(keys) = keys else { return None };
         let scope = self.key_scope(ctx);
         match () {
-            () if ctx.around.unused_ranges.contains(&self.range.0) => Some(errors::database_moved()),
+            () if ctx.shared.unused_ranges.contains(&self.range.0) => Some(errors::database_moved()),
             () if !keys.iter().all(|key| scope.contains(key)) => Some(errors::cross_slot()),
             () => None,
         }
     }
 
-    fn run_draft(&mut self, holder: &mut Holder, steps: &[Step], ctx: &mut Context) -> Result<Vec<StepResult>, Reply> {
-        let (out_of_memory, options) = (self.refuse_growth(ctx), ctx.around.options(self.range));
-        let (around, range, epoch) = (&mut *ctx.around, self.range, self.epoch);
+    fn run_draft(
+        &mut self,
+        holder: &mut LockHolder,
+        steps: &[Step],
+        ctx: &mut Context,
+    ) -> Result<Vec<StepResult>, Reply> {
+        let (out_of_memory, options) = (self.refuse_growth(ctx), ctx.shared.options(self.range));
+        let (shared, range, epoch) = (&mut *ctx.shared, self.range, self.epoch);
         let is_unchanged = |key: &[u8], LockToken { epoch: issued, serial }| {
-            around.watches.is_unchanged(range, key, WatchToken { epoch: issued, serial }, epoch)
+            shared.watches.is_unchanged(range, key, WatchToken { epoch: issued, serial }, epoch)
         };
         let environment = Environment {
             now: Now { wall_ms: holder.wall_ms, ..ctx.now },
             options,
-            counts_reads: around.limits.eviction.evicts(),
-            audience: around.listening.audience.as_deref(),
+            counts_reads: shared.limits.eviction.evicts(),
+            audience: shared.listeners.audience.as_deref(),
             out_of_memory: out_of_memory.as_ref(),
             is_unchanged: &is_unchanged,
         };
-        let log = around.change_log.as_deref_mut().expect("no commit is under way");
+        let log = shared.change_log.as_deref_mut().expect("no commit is under way");
         holder.draft.run(steps, (&mut self.keyspace, log), environment)
     }
 
     /// T6: stages the intent. Returns false if the locks were lost.
     fn prepare(&self, id: AttemptId, token: LockToken, primary: RangeId, ctx: &mut Context) -> bool {
-        let Some(Holder { draft, .. }) = self.holder(id, token) else { return false };
+        let Some(LockHolder { draft, .. }) = self.holder(id, token) else { return false };
         let intent =
             Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
-        let log = ctx.around.change_log();
+        let log = ctx.shared.change_log();
         lock_names(&intent.locks).for_each(|name| log.put_ledger(Ledger::Locks, &name, b""));
         log.put_ledger(Ledger::Intents, &id.to_name(), &codec::encode(&intent));
         true
@@ -195,7 +200,7 @@ impl RangeReplica {
             return self.has_decision(id);
         }
         let decision = codec::encode(&Decision { others: others.to_vec() });
-        ctx.around.change_log().put_ledger(Ledger::Decisions, &id.to_name(), &decision);
+        ctx.shared.change_log().put_ledger(Ledger::Decisions, &id.to_name(), &decision);
         true
     }
 
@@ -203,8 +208,8 @@ impl RangeReplica {
     /// locks were lost.
     fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
         let holder = self.locks.as_ref().and_then(|locks| locks.holder(id, token));
-        let Some(Holder { draft, .. }) = holder else { return false };
-        cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.around.change_log());
+        let Some(LockHolder { draft, .. }) = holder else { return false };
+        cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.shared.change_log());
         true
     }
 
@@ -216,7 +221,7 @@ impl RangeReplica {
     fn status(&mut self, id: AttemptId, is_final: bool, ctx: &mut Context) -> Option<ParticipantReply> {
         if self.has_decision(id) {
             // The coordinator acknowledges the transaction on this reply.
-            return (!is_final || self.has_copies(ctx)).then_some(ParticipantReply::Done);
+            return (!is_final || self.has_min_replicas(ctx)).then_some(ParticipantReply::Done);
         }
         let holder = self.locks.as_ref().and_then(|locks| locks.holders.get(&id));
         if !is_final && holder.is_some_and(|holder| ctx.instant() < holder.lease_until) {
@@ -226,7 +231,7 @@ impl RangeReplica {
             self.release_locks(id);
         }
         // This write changes nothing, but its stamp outranks a commit that an earlier head applied and never replicated.
-        ctx.around.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
+        ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
         Some(ParticipantReply::Lost)
     }
 
@@ -239,7 +244,7 @@ impl RangeReplica {
             Ok(intent) => intent,
             Err(error) => return ParticipantReply::Refused(Reply::error(format!("ERR a damaged intent: {error}"))),
         };
-        let log = ctx.around.change_log();
+        let log = ctx.shared.change_log();
         if has_committed {
             cross_range::apply(&intent.changes, &intent.messages, &mut self.keyspace, log);
         }

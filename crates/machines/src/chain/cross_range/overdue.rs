@@ -57,13 +57,13 @@ impl Check {
 impl RangeReplica {
     /// Reports the overdue records. Returns when to check again, unless there are no records.
     pub(super) fn audit(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let (is_head, range, now) = (self.heads(), self.range, ctx.instant());
+        let (is_head, range, now) = (self.is_head(), self.range, ctx.instant());
         let audit = &mut self.locks.get_or_insert_default().audit;
         if !is_head {
             *audit = Audit::default();
             return None;
         }
-        let intents = audit.intents.run((&self.keyspace, Ledger::Intents), now, 2 * ctx.around.timing.beat());
+        let intents = audit.intents.run((&self.keyspace, Ledger::Intents), now, 2 * ctx.shared.timing.beat());
         let decisions = audit.decisions.run((&self.keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
         let intent =
             |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode::<Intent>(value).ok()?.primary });

@@ -27,20 +27,20 @@ impl Waiters {
 
     /// When the first request times out.
     pub fn deadline(&self, ctx: &Context) -> Option<Instant> {
-        self.requests.iter().map(|(pending, _)| pending.since + ctx.around.park).min()
+        self.requests.iter().map(|(pending, _)| pending.since + ctx.shared.park).min()
     }
 
     fn push(&mut self, pending: PendingRequest, rank: Option<Rank>, ctx: &mut Context) {
-        ctx.around.waiting.0 += 1;
-        ctx.around.waiting.1 += pending.bytes();
+        ctx.shared.waiting.0 += 1;
+        ctx.shared.waiting.1 += pending.bytes();
         *self.sessions.entry(pending.session()).or_default() += 1;
         self.requests.push_back((pending, rank));
     }
 
     fn take(&mut self, ctx: &mut Context) -> VecDeque<(PendingRequest, Option<Rank>)> {
         let Self { requests, .. } = std::mem::take(self);
-        ctx.around.waiting.0 -= requests.len();
-        ctx.around.waiting.1 -= requests.iter().map(|(pending, _)| pending.bytes()).sum::<usize>();
+        ctx.shared.waiting.0 -= requests.len();
+        ctx.shared.waiting.1 -= requests.iter().map(|(pending, _)| pending.bytes()).sum::<usize>();
         requests
     }
 }
@@ -66,12 +66,12 @@ impl RangeReplica {
     pub(in crate::chain) fn wait_for_lock(&mut self, pending: PendingRequest, ctx: &mut Context) {
         let locks = self.locks.get_or_insert_default();
         let refused = locks.refused.take();
-        let leaves_room = ctx.around.waiting.0 <= ctx.around.limits.waiting / 2;
-        if !leaves_room || !ctx.around.has_room_to_hold(&pending, locks.waiters.requests.len()) {
+        let leaves_room = ctx.shared.waiting.0 <= ctx.shared.limits.waiting / 2;
+        if !leaves_room || !ctx.shared.has_room_to_hold(&pending, locks.waiters.requests.len()) {
             return pending.refuse_busy(ctx);
         }
         let is_command = |(_, claim): &(Rank, Claim)| !matches!(claim.access, Access::Lock(_));
-        ctx.around.transactions.waits += u64::from(refused.as_ref().is_some_and(is_command));
+        ctx.shared.transactions.waits += u64::from(refused.as_ref().is_some_and(is_command));
         locks.waiters.push(pending, refused.as_ref().map(|(rank, _)| *rank), ctx);
         locks.claims.extend(refused);
     }
@@ -91,7 +91,7 @@ impl RangeReplica {
         let requests = self.locks.get_or_insert_default().waiters.take(ctx);
         let (count, mut stalled) = (requests.len(), BTreeSet::new());
         for (pending, rank) in requests {
-            let staying = if ctx.instant() >= pending.since + ctx.around.park {
+            let staying = if ctx.instant() >= pending.since + ctx.shared.park {
                 self.withdraw_claim(rank);
                 ctx.answer(pending.ticket, pending.place, Outcome::NotApplied(NotApplied::Held));
                 None

@@ -19,47 +19,47 @@ impl Audience for Nobody {
 }
 
 /// A chain of two, with notifications and tracking on.
-fn listening_world() -> World {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let dictionary = Arc::make_mut(&mut world.dictionary);
+fn listening_world() -> TestMesh {
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let dictionary = Arc::make_mut(&mut mesh.dictionary);
     dictionary.config = dictionary.config.with(&[ConfigChange::KeyspaceEvents(KeyspaceEvents::parse(b"KA").unwrap())]);
-    world.adopt_all();
-    for node in world.nodes.values_mut() {
+    mesh.adopt_all();
+    for node in mesh.nodes.values_mut() {
         node.store.set_listeners(Arc::new(Nobody), Arc::new(AtomicBool::new(true)));
     }
-    world
+    mesh
 }
 
-fn take_announced(world: &mut World) -> Vec<String> {
+fn take_announced(mesh: &mut TestMesh) -> Vec<String> {
     let show = |announcement| match announcement {
         Announcement::Published(publication) => publication.message.escape_ascii().to_string(),
         Announcement::Changed { keys, .. } => format!("changed {}", keys.len()),
         Announcement::Flushed => "flushed".into(),
         Announcement::Command(_) => unreachable!("a head announces no commands"),
     };
-    std::mem::take(&mut world.announced).into_iter().map(show).collect()
+    std::mem::take(&mut mesh.announced).into_iter().map(show).collect()
 }
 
 #[test]
 fn only_the_head_announces_and_only_once_the_write_is_on_all_replicas() {
-    let mut world = listening_world();
-    world.ask(A, "SET k v PX 10");
-    let publish = world.ask(A, "EVAL return(redis.call('PUBLISH','c','behind')) 0");
-    assert!(take_announced(&mut world).is_empty() && world.outcome(publish).is_none());
-    world.deliver();
-    assert_eq!(take_announced(&mut world), ["changed 1", "set", "expire", "behind"]);
-    world.advance(20);
-    world.deliver();
-    assert_eq!(take_announced(&mut world), ["changed 1", "expired"]);
+    let mut mesh = listening_world();
+    mesh.submit(A, "SET k v PX 10");
+    let publish = mesh.submit(A, "EVAL return(redis.call('PUBLISH','c','behind')) 0");
+    assert!(take_announced(&mut mesh).is_empty() && mesh.outcome(publish).is_none());
+    mesh.deliver();
+    assert_eq!(take_announced(&mut mesh), ["changed 1", "set", "expire", "behind"]);
+    mesh.advance(20);
+    mesh.deliver();
+    assert_eq!(take_announced(&mut mesh), ["changed 1", "expired"]);
 }
 
 #[test]
 fn a_head_that_is_dropped_announces_only_that_caches_may_be_stale() {
-    let mut world = listening_world();
-    world.break_link(A, B);
-    world.ask(A, "SET k lost");
-    world.serving(&[B]);
-    world.adopt_all();
-    world.deliver();
-    assert_eq!(take_announced(&mut world), ["flushed"]);
+    let mut mesh = listening_world();
+    mesh.break_link(A, B);
+    mesh.submit(A, "SET k lost");
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.deliver();
+    assert_eq!(take_announced(&mut mesh), ["flushed"]);
 }

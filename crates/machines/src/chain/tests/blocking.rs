@@ -23,12 +23,12 @@ fn popped(key: &str, element: &str) -> BlockingReply {
     BlockingReply::Result(Reply::Array(vec![Reply::text(key), Reply::text(element)]))
 }
 
-impl World {
+impl TestMesh {
     fn send(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
         self.tickets += 1;
         let ticket = self.tickets - 1;
         let requests = vec![Request { range: R, words, write, session: ticket }];
-        self.tell(at, Input::Batch { ticket, from: ORIGIN, requests });
+        self.step(at, Input::Batch { ticket, from: ORIGIN, requests });
         ticket
     }
 
@@ -66,7 +66,7 @@ impl World {
     }
 
     fn waiter_bytes(&self) -> usize {
-        self.nodes[&A].store.look_into(R).0.waiter_bytes
+        self.nodes[&A].store.internals(R).0.waiter_bytes
     }
 
     fn receipts(&self, at: NodeId) -> usize {
@@ -91,40 +91,40 @@ impl World {
 
 #[test]
 fn waiters_are_served_in_the_order_of_their_arrival() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let [first, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
-    world.at_once(A, "RPUSH k a b c");
-    assert_eq!((world.is_woken(first), world.is_woken(second)), (true, false));
-    let third = world.block(3, "BLPOP k 0");
-    assert_eq!(world.attempt(A, 1, 1, "BLPOP k 0"), popped("k", "a"));
-    assert_eq!((world.is_woken(second), world.is_woken(third)), (true, false));
-    assert_eq!(world.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "b"));
-    assert!(world.is_woken(third));
-    assert_eq!(world.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "c"));
-    assert_eq!(world.waiter_bytes(), 0);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let [first, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));
+    mesh.execute(A, "RPUSH k a b c");
+    assert_eq!((mesh.is_woken(first), mesh.is_woken(second)), (true, false));
+    let third = mesh.block(3, "BLPOP k 0");
+    assert_eq!(mesh.attempt(A, 1, 1, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!((mesh.is_woken(second), mesh.is_woken(third)), (true, false));
+    assert_eq!(mesh.attempt(A, 2, 1, "BLPOP k 0"), popped("k", "b"));
+    assert!(mesh.is_woken(third));
+    assert_eq!(mesh.attempt(A, 3, 1, "BLPOP k 0"), popped("k", "c"));
+    assert_eq!(mesh.waiter_bytes(), 0);
 }
 
 #[test]
 fn a_waiter_that_finds_its_element_gone_keeps_its_place() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let [_, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
-    world.ask_batch(A, &["RPUSH k a"]);
-    world.at_once(A, "LPOP k");
-    assert_eq!(world.attempt(A, 1, 1, "BLPOP k 0"), BLOCKED);
-    world.at_once(A, "RPUSH k b");
-    let late = world.send(A, waiter(1).wait(HOLD), false);
-    assert_eq!((world.is_woken(late), world.is_woken(second)), (true, false));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let [_, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));
+    mesh.submit_batch(A, &["RPUSH k a"]);
+    mesh.execute(A, "LPOP k");
+    assert_eq!(mesh.attempt(A, 1, 1, "BLPOP k 0"), BLOCKED);
+    mesh.execute(A, "RPUSH k b");
+    let late = mesh.send(A, waiter(1).wait(HOLD), false);
+    assert_eq!((mesh.is_woken(late), mesh.is_woken(second)), (true, false));
 }
 
 #[test]
 fn a_waiter_that_is_behind_on_one_key_gets_its_turn_on_another() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let [_, second] = [1, 2].map(|client| world.block(client, "BLPOP a 0"));
-    let both = world.block(3, "BLPOP a b 0");
-    world.ask_batch(A, &["RPUSH a x", "RPUSH b y"]);
-    assert!(!world.is_woken(both));
-    assert_eq!(world.attempt(A, 1, 1, "BLPOP a 0"), popped("a", "x"));
-    assert_eq!((world.is_woken(second), world.is_woken(both)), (false, true));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let [_, second] = [1, 2].map(|client| mesh.block(client, "BLPOP a 0"));
+    let both = mesh.block(3, "BLPOP a b 0");
+    mesh.submit_batch(A, &["RPUSH a x", "RPUSH b y"]);
+    assert!(!mesh.is_woken(both));
+    assert_eq!(mesh.attempt(A, 1, 1, "BLPOP a 0"), popped("a", "x"));
+    assert_eq!((mesh.is_woken(second), mesh.is_woken(both)), (false, true));
 }
 
 #[test]
@@ -144,79 +144,79 @@ fn only_a_write_that_ends_the_command_wakes_it() {
         (group, "FLUSHALL", true),
         (group, "XREADGROUP GROUP g other STREAMS s >", false),
     ] {
-        let mut world = World::chain_of(&[A, B], 2, 2);
-        world.ask_batch(A, &["RPUSH list a", "XADD s 5 f v", "XGROUP CREATE s g $"]);
-        let ticket = world.block(1, command);
-        world.at_once(A, write);
-        assert_eq!(world.is_woken(ticket), wakes, "{command}; {write}");
+        let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+        mesh.submit_batch(A, &["RPUSH list a", "XADD s 5 f v", "XGROUP CREATE s g $"]);
+        let ticket = mesh.block(1, command);
+        mesh.execute(A, write);
+        assert_eq!(mesh.is_woken(ticket), wakes, "{command}; {write}");
     }
 }
 
 #[test]
 fn the_turn_passes_on_when_a_waiter_leaves_vanishes_or_loses_its_link() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let [first, second] = [1, 2].map(|client| world.block(client, "BLPOP k 0"));
-    world.send(A, waiter(1).leave(), false);
-    assert!(world.outcome(first).is_some());
-    world.at_once(A, "RPUSH k a b");
-    assert!(world.is_woken(second));
-    let third = world.block(3, "BLPOP k 0");
-    world.pass_time(GRACE - HOLD);
-    assert_eq!(world.blocking_reply(third), Some(BlockingReply::Idle));
-    assert_eq!(world.attempt(A, 3, 1, "BLPOP k 0"), BLOCKED);
-    world.pass_time(HOLD);
-    assert_eq!(world.attempt(A, 3, 2, "BLPOP k 0"), popped("k", "a"));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let [first, second] = [1, 2].map(|client| mesh.block(client, "BLPOP k 0"));
+    mesh.send(A, waiter(1).leave(), false);
+    assert!(mesh.outcome(first).is_some());
+    mesh.execute(A, "RPUSH k a b");
+    assert!(mesh.is_woken(second));
+    let third = mesh.block(3, "BLPOP k 0");
+    mesh.pass_time(GRACE - HOLD);
+    assert_eq!(mesh.blocking_reply(third), Some(BlockingReply::Idle));
+    assert_eq!(mesh.attempt(A, 3, 1, "BLPOP k 0"), BLOCKED);
+    mesh.pass_time(HOLD);
+    assert_eq!(mesh.attempt(A, 3, 2, "BLPOP k 0"), popped("k", "a"));
 
-    let ticket = world.block(4, "BLPOP other 0");
-    world.tell(A, Input::LinkDown(ORIGIN));
-    assert!(world.outcome(ticket).is_some() && world.waiter_bytes() == 0);
+    let ticket = mesh.block(4, "BLPOP other 0");
+    mesh.step(A, Input::LinkDown(ORIGIN));
+    assert!(mesh.outcome(ticket).is_some() && mesh.waiter_bytes() == 0);
 }
 
 #[test]
 fn a_new_head_has_every_waiter_attempt_again() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let ticket = world.block(1, "BLPOP k 0");
-    world.hand_over(&[B]);
-    assert!(matches!(world.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
-    assert_eq!(world.waiter_bytes(), 0);
-    let ticket = world.send(B, waiter(1).wait(HOLD), false);
-    assert!(world.is_woken(ticket));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let ticket = mesh.block(1, "BLPOP k 0");
+    mesh.hand_over(&[B]);
+    assert!(matches!(mesh.outcome(ticket), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
+    assert_eq!(mesh.waiter_bytes(), 0);
+    let ticket = mesh.send(B, waiter(1).wait(HOLD), false);
+    assert!(mesh.is_woken(ticket));
 }
 
 #[test]
 fn the_memory_of_waiters_is_bounded() {
-    let mut world = World::chain_of(&[A], 1, 1);
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
     let line = format!("BLPOP {} 0", "k".repeat(MAX_WAITER_BYTES / 2));
-    assert_eq!(world.attempt(A, 1, 0, &line), BLOCKED);
+    assert_eq!(mesh.attempt(A, 1, 0, &line), BLOCKED);
     let refusal = Reply::error("ERR too many clients are blocked on the keys of this node");
-    assert_eq!(world.attempt(A, 2, 0, &line), BlockingReply::Result(refusal));
+    assert_eq!(mesh.attempt(A, 2, 0, &line), BlockingReply::Result(refusal));
 }
 
 #[test]
 fn a_result_outlasts_a_move_and_a_failover_and_is_purged_later() {
-    let mut world = World::chain_of(&[A, B], 3, 2);
-    world.at_once(A, "RPUSH k a");
-    assert_eq!(world.attempt(A, 1, 4, "BLPOP k 0"), popped("k", "a"));
+    let mut mesh = TestMesh::chain_of(&[A, B], 3, 2);
+    mesh.execute(A, "RPUSH k a");
+    assert_eq!(mesh.attempt(A, 1, 4, "BLPOP k 0"), popped("k", "a"));
     // So much is written that the joiner gets a copy, not the recent writes.
-    world.overwrite(1, 100);
-    world.join(C);
-    assert!(world.nodes[&B].store.transfers().streamings > 0);
-    world.promote(C);
-    world.hand_over(&[B, C]);
-    world.hand_over(&[C]);
-    world.pass_time(RECEIPT_LIFETIME - Duration::from_secs(3));
-    assert_eq!(world.recall(C, 1, 4), popped("k", "a"));
-    world.pass_time(Duration::from_secs(3));
-    assert_eq!(world.receipts(C), 0);
+    mesh.overwrite(1, 100);
+    mesh.join(C);
+    assert!(mesh.nodes[&B].store.transfers().streamings > 0);
+    mesh.promote(C);
+    mesh.hand_over(&[B, C]);
+    mesh.hand_over(&[C]);
+    mesh.pass_time(RECEIPT_LIFETIME - Duration::from_secs(3));
+    assert_eq!(mesh.recall(C, 1, 4), popped("k", "a"));
+    mesh.pass_time(Duration::from_secs(3));
+    assert_eq!(mesh.receipts(C), 0);
 }
 
 #[test]
 fn a_receipt_keeps_its_stored_form() {
-    let mut world = World::chain_of(&[A], 1, 1);
-    world.at_once(A, "RPUSH k a");
-    world.attempt(A, 7, 4, "BRPOPLPUSH k k 0");
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+    mesh.execute(A, "RPUSH k a");
+    mesh.attempt(A, 7, 4, "BRPOPLPUSH k k 0");
     let mut records = Vec::new();
-    world.nodes[&A].store.keyspace(R).expect("a replica").for_each_record(|record| records.push(record.to_change()));
+    mesh.nodes[&A].store.keyspace(R).expect("a replica").for_each_record(|record| records.push(record.to_change()));
     let Some(ChangeRef::PutElement(key, value, None)) = records.last().map(ChangeRef::from) else {
         panic!("{records:?}")
     };
@@ -226,30 +226,30 @@ fn a_receipt_keeps_its_stored_form() {
 
 #[test]
 fn a_pop_that_died_with_its_head_is_fenced_at_the_next() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.at_once(A, "RPUSH k a");
-    world.break_link(A, B);
-    world.start_attempt(A, 1, 0, "BLPOP k 0");
-    world.hand_over(&[B]);
-    assert_eq!(world.recall(B, 1, 0), BlockingReply::NotApplied);
-    assert_eq!(world.attempt(B, 1, 0, "BLPOP k 0"), BlockingReply::NotApplied);
-    assert_eq!(world.recall(B, 1, 0), BlockingReply::NotApplied);
-    assert_eq!(world.attempt(B, 1, 1, "BLPOP k 0"), popped("k", "a"));
-    assert_eq!(world.receipts(B), 1);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.execute(A, "RPUSH k a");
+    mesh.break_link(A, B);
+    mesh.start_attempt(A, 1, 0, "BLPOP k 0");
+    mesh.hand_over(&[B]);
+    assert_eq!(mesh.recall(B, 1, 0), BlockingReply::NotApplied);
+    assert_eq!(mesh.attempt(B, 1, 0, "BLPOP k 0"), BlockingReply::NotApplied);
+    assert_eq!(mesh.recall(B, 1, 0), BlockingReply::NotApplied);
+    assert_eq!(mesh.attempt(B, 1, 1, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!(mesh.receipts(B), 1);
 }
 
 #[test]
 fn a_result_without_room_is_reported_as_forgotten() {
-    let mut world = World::chain_of(&[A], 1, 1);
-    world.at_once(A, &format!("RPUSH k {} a b", "v".repeat(MAX_RECEIPT_BYTES)));
-    world.attempt(A, 0, 0, "BLPOP k 0");
-    assert_eq!(world.recall(A, 0, 0), BlockingReply::Forgotten);
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+    mesh.execute(A, &format!("RPUSH k {} a b", "v".repeat(MAX_RECEIPT_BYTES)));
+    mesh.attempt(A, 0, 0, "BLPOP k 0");
+    assert_eq!(mesh.recall(A, 0, 0), BlockingReply::Forgotten);
 
     let newcomer = MAX_RECEIPTS as u64;
-    (1..newcomer).for_each(|client| assert_eq!(world.recall(A, client, 0), BlockingReply::NotApplied));
-    assert_eq!(world.attempt(A, newcomer, 0, "BLPOP k 0"), popped("k", "a"));
-    assert_eq!(world.recall(A, newcomer, 0), BlockingReply::Forgotten);
-    assert_eq!(world.receipts(A), MAX_RECEIPTS + 1);
-    world.pass_time(2 * RECEIPT_LIFETIME + Duration::from_secs(3));
-    assert_eq!(world.receipts(A), 0);
+    (1..newcomer).for_each(|client| assert_eq!(mesh.recall(A, client, 0), BlockingReply::NotApplied));
+    assert_eq!(mesh.attempt(A, newcomer, 0, "BLPOP k 0"), popped("k", "a"));
+    assert_eq!(mesh.recall(A, newcomer, 0), BlockingReply::Forgotten);
+    assert_eq!(mesh.receipts(A), MAX_RECEIPTS + 1);
+    mesh.pass_time(2 * RECEIPT_LIFETIME + Duration::from_secs(3));
+    assert_eq!(mesh.receipts(A), 0);
 }

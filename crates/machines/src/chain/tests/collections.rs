@@ -14,14 +14,14 @@ const TYPES: [(&str, &str, &[&str]); 5] = [
     ("APPEND big ", "{}0123456789", &["APPEND big x", "SETRANGE big 1000 x", "SETBIT big 9 1"]),
 ];
 
-impl World {
+impl TestMesh {
     fn fill(&mut self, command: &str, element: &str, count: usize) {
         let elements: String = (0..count).map(|number| element.replace("{}", &number.to_string())).collect();
         self.succeed(&format!("{command}{elements}"));
     }
 
     fn succeed(&mut self, command: &str) -> Reply {
-        match self.at_once(A, command) {
+        match self.execute(A, command) {
             Some(Outcome::Replied(reply)) if !matches!(reply, Reply::Error(_)) => reply,
             other => panic!("{other:?} for {command:.60}"),
         }
@@ -43,43 +43,43 @@ impl World {
     /// The bytes that a write sends to the successor, and hands to the head's archive.
     fn cost(&mut self, command: &str) -> (usize, usize) {
         self.run_for(2);
-        self.nodes.get_mut(&A).expect("the head").unkept.clear();
-        self.ask(A, command);
+        self.nodes.get_mut(&A).expect("the head").unsynced.clear();
+        self.submit(A, command);
         let sent = self.links[&(A, B, false)].iter().map(|(_, frame)| codec::encode(frame).len()).sum();
         self.run_for(2);
-        let records = self.nodes[&A].unkept.iter().flat_map(|(_, records)| records);
+        let records = self.nodes[&A].unsynced.iter().flat_map(|(_, records)| records);
         (sent, records.map(|record| record.changes.bytes()).sum())
     }
 }
 
-fn archived_pair() -> World {
-    let limits = Limits { archiving: Archiving::Behind(Duration::from_millis(1)), ..unhurried() };
-    let mut world = World::with_limits(2, 2, limits);
-    world.adopt_all();
-    world.advance(600);
-    world.join(B);
+fn archived_pair() -> TestMesh {
+    let limits = Limits { archiving: Archiving::Behind(Duration::from_millis(1)), ..unthrottled() };
+    let mut mesh = TestMesh::with_limits(2, 2, limits);
+    mesh.adopt_all();
+    mesh.advance(600);
+    mesh.join(B);
     for _ in 0..3 {
-        world.run_for(1);
-        if let Some((number, _)) = world.nodes[&B].unkept.last() {
-            world.tell(B, Input::Archived(*number));
+        mesh.run_for(1);
+        if let Some((number, _)) = mesh.nodes[&B].unsynced.last() {
+            mesh.step(B, Input::Archived(*number));
         }
     }
-    world.promote(B);
-    world.advance(600);
-    world.run_for(1);
-    world
+    mesh.promote(B);
+    mesh.advance(600);
+    mesh.run_for(1);
+    mesh
 }
 
 #[test]
 fn the_cost_of_a_small_write_does_not_grow_with_the_collection() {
     for (command, element, writes) in TYPES {
         let [small, large] = [1_000, 20_000].map(|count| {
-            let mut world = archived_pair();
-            world.fill(command, element, count);
+            let mut mesh = archived_pair();
+            mesh.fill(command, element, count);
             // A string is split into blocks by the first write to a part of it.
-            world.fill(command, element, 1);
-            let costs: Vec<_> = writes.iter().map(|write| world.cost(write)).collect();
-            world.equal(&[A, B]);
+            mesh.fill(command, element, 1);
+            let costs: Vec<_> = writes.iter().map(|write| mesh.cost(write)).collect();
+            mesh.assert_equal(&[A, B]);
             costs
         });
         for ((write, small), large) in writes.iter().zip(small).zip(large) {
@@ -100,69 +100,69 @@ fn a_joiner_gets_a_collection_that_is_written_meanwhile() {
         ["HSET big f7 w", "HSET big long short", "HDEL big long", "DEL big", "RENAME big other", "SET big string"]
     {
         for exchanges in (0..40).step_by(4) {
-            let mut world = World::with_limits(2, 2, Limits { chunk_bytes: 500, parts_a_range: 1, ..unhurried() });
-            world.adopt_all();
-            world.advance(600);
-            world.lease(A);
-            world.fill("HSET big", " f{} v", 300);
-            world.succeed(&long);
-            world.commit_join(B);
-            world.adopt(A);
-            world.adopt(B);
+            let mut mesh = TestMesh::with_limits(2, 2, Limits { chunk_bytes: 500, parts_a_range: 1, ..unthrottled() });
+            mesh.adopt_all();
+            mesh.advance(600);
+            mesh.lease(A);
+            mesh.fill("HSET big", " f{} v", 300);
+            mesh.succeed(&long);
+            mesh.commit_join(B);
+            mesh.adopt(A);
+            mesh.adopt(B);
             for _ in 0..exchanges {
-                world.deliver_one(B, A, false);
-                world.deliver_one(A, B, true);
+                mesh.deliver_one(B, A, false);
+                mesh.deliver_one(A, B, true);
             }
-            world.ask(A, write);
-            world.deliver();
-            world.equal(&[A, B]);
-            assert_eq!(world.keyspace(A).element_count(), world.keyspace(B).element_count());
+            mesh.submit(A, write);
+            mesh.deliver();
+            mesh.assert_equal(&[A, B]);
+            assert_eq!(mesh.keyspace(A).element_count(), mesh.keyspace(B).element_count());
         }
     }
 }
 
 #[test]
 fn the_next_head_finishes_the_sweep_of_a_deleted_collection() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.fill("SADD big", " m{}", 3_000);
-    world.succeed("DEL big");
-    assert_eq!(world.keyspace(B).orphan_count(), 3_000);
-    world.run_for(3);
-    assert!((2_000..3_000).contains(&world.keyspace(B).orphan_count()));
-    world.serving(&[B]);
-    world.adopt_all();
-    world.run_for(1_000);
-    assert_eq!((world.keyspace(B).record_count(), world.keyspace(B).orphan_bytes()), (0, 0));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("SADD big", " m{}", 3_000);
+    mesh.succeed("DEL big");
+    assert_eq!(mesh.keyspace(B).orphan_count(), 3_000);
+    mesh.run_for(3);
+    assert!((2_000..3_000).contains(&mesh.keyspace(B).orphan_count()));
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    mesh.run_for(1_000);
+    assert_eq!((mesh.keyspace(B).record_count(), mesh.keyspace(B).orphan_bytes()), (0, 0));
 }
 
 #[test]
 fn orphans_do_not_pile_up_while_no_time_passes() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.fill("SADD source", " m{}", 1_000);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("SADD source", " m{}", 1_000);
     for _ in 0..20 {
-        world.succeed("COPY source target REPLACE");
-        assert!(world.keyspace(A).orphan_count() <= 2_000);
+        mesh.succeed("COPY source target REPLACE");
+        assert!(mesh.keyspace(A).orphan_count() <= 2_000);
     }
 }
 
 #[test]
 fn the_head_deletes_expired_fields_that_nobody_reads() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.succeed("HSET big lasting v brief v");
-    world.succeed("HPEXPIRE big 5 FIELDS 1 brief");
-    world.succeed("HSETEX gone PX 5 FIELDS 1 brief v");
-    world.run_for(10);
-    assert_eq!((world.keyspace(B).len(), world.keyspace(B).element_count()), (1, 1));
-    world.equal(&[A, B]);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.succeed("HSET big lasting v brief v");
+    mesh.succeed("HPEXPIRE big 5 FIELDS 1 brief");
+    mesh.succeed("HSETEX gone PX 5 FIELDS 1 brief v");
+    mesh.run_for(10);
+    assert_eq!((mesh.keyspace(B).len(), mesh.keyspace(B).element_count()), (1, 1));
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_read_waits_for_a_write_to_an_element() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.fill("HSET big", " f{} v", 300);
-    world.ask(A, "HSET big f7 new");
-    let read = world.ask(A, "HGET big f7");
-    assert_eq!(world.outcome(read), None);
-    world.deliver();
-    assert_eq!(world.outcome(read), Some(&Outcome::Replied(Reply::text("new"))));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.fill("HSET big", " f{} v", 300);
+    mesh.submit(A, "HSET big f7 new");
+    let read = mesh.submit(A, "HGET big f7");
+    assert_eq!(mesh.outcome(read), None);
+    mesh.deliver();
+    assert_eq!(mesh.outcome(read), Some(&Outcome::Replied(Reply::text("new"))));
 }

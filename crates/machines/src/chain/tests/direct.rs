@@ -10,9 +10,9 @@ use super::*;
 use crate::direct::{Client, DirectCall, Execution};
 
 /// Runs a command directly on the store of node A. A reply that has to wait comes under `ticket`.
-pub(super) fn call_directly(world: &mut World, command: &str, ticket: u64) -> (Execution, Option<Reply>) {
-    let (now, args) = (world.now_of(A), command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+pub(super) fn call_directly(mesh: &mut TestMesh, command: &str, ticket: u64) -> (Execution, Option<Reply>) {
+    let (now, args) = (mesh.now_of(A), command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let call = Call::new(Args(&args)).expect("a data command");
     let way = store.way(call.routing_key().expect("one slot"), true).expect("its range is held");
     let (client, mut reply) = (Client { replica_reads: false, ticket, place: 0 }, ReplyWriter::building());
@@ -71,19 +71,19 @@ const COMMANDS: &[&str] = &[
 ];
 
 /// Injects an event other than a command.
-fn happen(world: &mut World, what: u32, random: &mut ChaCha8Rng) {
+fn inject_event(mesh: &mut TestMesh, what: u32, random: &mut ChaCha8Rng) {
     match what {
-        0..40 => world.deliver(),
-        40..70 => world.advance(random.gen_range(1..60)),
-        70..80 => world.lease_all(),
+        0..40 => mesh.deliver(),
+        40..70 => mesh.advance(random.gen_range(1..60)),
+        70..80 => mesh.lease_all(),
         // The leases expire.
-        80..84 => world.advance(3_000),
-        84..88 => world.break_link(A, B),
-        88..94 => world.mend_link(A, B),
+        80..84 => mesh.advance(3_000),
+        84..88 => mesh.break_link(A, B),
+        88..94 => mesh.restore_link(A, B),
         _ => {
-            let pause = world.dictionary.paused.is_none().then_some(Pause { by: A, since_ms: 0, for_ms: None });
-            world.apply(&Command::Pause(pause));
-            world.adopt_all();
+            let pause = mesh.dictionary.paused.is_none().then_some(Pause { by: A, since_ms: 0, for_ms: None });
+            mesh.apply(&Command::Pause(pause));
+            mesh.adopt_all();
         }
     }
 }
@@ -100,35 +100,32 @@ fn a_direct_call_and_a_request_have_the_same_result() {
     let mut replied = 0;
     for (seed, members) in (0..200).zip([&[A][..], &[A, B]].into_iter().cycle()) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut world = World::chain_of(members, 2, members.len() as u8);
+        let mut mesh = TestMesh::chain_of(members, 2, members.len() as u8);
         let mut waited = 0;
         for _ in 0..90 {
             let command = tagged(COMMANDS.choose(&mut random).expect("some"));
-            let (mut other, ticket) = (world.clone(), world.tickets);
-            let (execution, reply) = call_directly(&mut world, &command, ticket);
+            let (mut other, ticket) = (mesh.clone(), mesh.tickets);
+            let (execution, reply) = call_directly(&mut mesh, &command, ticket);
             if execution == Execution::Declined {
-                assert_eq!((world.see(A), reply), (other.see(A), None), "seed {seed}: {command}");
+                assert_eq!((mesh.inspect(A), reply), (other.inspect(A), None), "seed {seed}: {command}");
             } else {
-                world.tickets += 1;
-                world.tell(A, Input::Timer);
-                assert_eq!(other.ask(A, &command), ticket);
+                mesh.tickets += 1;
+                mesh.step(A, Input::Timer);
+                assert_eq!(other.submit(A, &command), ticket);
                 assert_eq!(other.outcome(ticket), reply.map(Outcome::Replied).as_ref(), "seed {seed}: {command}");
-                assert!(
-                    world.outcome(ticket).is_none(),
-                    "seed {seed}: {command} was answered before it was replicated"
-                );
-                assert_eq!(world.see(A).digest, other.see(A).digest, "seed {seed}: {command}");
+                assert!(mesh.outcome(ticket).is_none(), "seed {seed}: {command} was answered before it was replicated");
+                assert_eq!(mesh.inspect(A).digest, other.inspect(A).digest, "seed {seed}: {command}");
                 replied += usize::from(execution == Execution::Replied);
             }
             if execution == Execution::Waiting {
                 waited += 1;
-                let mut world = world.clone();
-                world.deliver();
+                let mut mesh = mesh.clone();
+                mesh.deliver();
                 other.deliver();
-                assert_eq!(world.outcome(ticket), other.outcome(ticket), "seed {seed}: {command}");
+                assert_eq!(mesh.outcome(ticket), other.outcome(ticket), "seed {seed}: {command}");
             }
             let what = random.gen_range(0..if waited > 0 { 100 } else { 94 });
-            happen(&mut world, what, &mut random);
+            inject_event(&mut mesh, what, &mut random);
         }
         assert_eq!(waited > 0, members.len() > 1, "seed {seed}: {waited} waited");
     }
@@ -137,28 +134,28 @@ fn a_direct_call_and_a_request_have_the_same_result() {
 
 #[test]
 fn a_direct_read_of_a_write_that_is_not_replicated_yet_is_declined() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    assert_eq!(call_directly(&mut world, &tagged("SET a 1"), 100), (Execution::Waiting, None));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    assert_eq!(call_directly(&mut mesh, &tagged("SET a 1"), 100), (Execution::Waiting, None));
     for read in ["GET a", "STRLEN a", "SETNX a 2", "MGET b a", "INCRBY a 9223372036854775807"] {
-        assert_eq!(call_directly(&mut world, &tagged(read), 101), (Execution::Declined, None), "{read}");
+        assert_eq!(call_directly(&mut mesh, &tagged(read), 101), (Execution::Declined, None), "{read}");
     }
-    assert_eq!(call_directly(&mut world, &tagged("GET b"), 101), (Execution::Replied, Some(Reply::Null)));
+    assert_eq!(call_directly(&mut mesh, &tagged("GET b"), 101), (Execution::Replied, Some(Reply::Null)));
 }
 
 #[test]
 fn an_expiry_set_by_a_direct_call_deletes_the_key_in_time() {
     for members in [&[A][..], &[A, B]] {
         for command in ["SET a v PX 40", "PEXPIRE a 40", "GETEX a PX 40"] {
-            let mut world = World::chain_of(members, 2, members.len() as u8);
-            world.ask(A, &tagged("SET a lasting"));
-            world.deliver();
-            assert_ne!(call_directly(&mut world, &tagged(command), 100).0, Execution::Declined);
-            assert!(world.nodes[&A].store.is_unsettled(), "{command}");
-            world.tell(A, Input::Timer);
-            world.deliver();
-            assert_eq!(world.nodes[&A].store.keys(R), 1);
-            world.advance(45);
-            assert_eq!(world.nodes[&A].store.keys(R), 0);
+            let mut mesh = TestMesh::chain_of(members, 2, members.len() as u8);
+            mesh.submit(A, &tagged("SET a lasting"));
+            mesh.deliver();
+            assert_ne!(call_directly(&mut mesh, &tagged(command), 100).0, Execution::Declined);
+            assert!(mesh.nodes[&A].store.is_unsettled(), "{command}");
+            mesh.step(A, Input::Timer);
+            mesh.deliver();
+            assert_eq!(mesh.nodes[&A].store.keys(R), 1);
+            mesh.advance(45);
+            assert_eq!(mesh.nodes[&A].store.keys(R), 0);
         }
     }
 }
@@ -166,17 +163,17 @@ fn an_expiry_set_by_a_direct_call_deletes_the_key_in_time() {
 #[test]
 fn a_direct_call_that_changes_nothing_leaves_nothing_to_settle() {
     for command in ["PEXPIRE a 40", "DEL a"] {
-        let mut world = World::chain_of(&[A, B], 2, 2);
-        assert_eq!(call_directly(&mut world, &tagged(command), 100), (Execution::Replied, Some(Reply::Integer(0))));
-        assert!(!world.nodes[&A].store.is_unsettled(), "{command}");
+        let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+        assert_eq!(call_directly(&mut mesh, &tagged(command), 100), (Execution::Replied, Some(Reply::Integer(0))));
+        assert!(!mesh.nodes[&A].store.is_unsettled(), "{command}");
     }
 }
 
 #[test]
 fn a_command_above_the_committed_feature_level_is_refused_without_effect() {
-    let (mut world, key) = (World::chain_of(&[A], 1, 1), tagged("a"));
-    let (now, committed) = (world.now_of(A), world.dictionary.feature_level());
-    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+    let (mut mesh, key) = (TestMesh::chain_of(&[A], 1, 1), tagged("a"));
+    let (now, committed) = (mesh.now_of(A), mesh.dictionary.feature_level());
+    let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let args = [b"INCR", key.as_bytes()];
     let (incr, way) = (Call::new(Args(&args)).expect("a data command"), store.way(args[1], true).expect("it is held"));
     let mut incr_of_level = |level| {
@@ -200,9 +197,9 @@ fn the_deprecated_entry_points_still_work() {
 
     use crate::store::{Told, Written};
 
-    let (mut world, key) = (World::chain_of(&[A], 1, 1), tagged("a"));
-    let (now, key) = (world.now_of(A), key.as_bytes());
-    let store = &mut world.nodes.get_mut(&A).expect("a node").store;
+    let (mut mesh, key) = (TestMesh::chain_of(&[A], 1, 1), tagged("a"));
+    let (now, key) = (mesh.now_of(A), key.as_bytes());
+    let store = &mut mesh.nodes.get_mut(&A).expect("a node").store;
     let way = store.way(key, true).expect("its range is held");
     let mut write = |args: &[&[u8]]| store.write_at_once(now, way, &brief(args, now.wall_ms).expect("brief"), (0, 0));
     assert_eq!(write(&[b"PSETEX", key, b"40", b"1"]), Written::Clean(Told::Ok));

@@ -6,50 +6,50 @@ use keyval_wire::codec;
 const CHUNK: usize = 1000;
 
 /// A heads a range with a large value between small ones; B begins to load it.
-fn world() -> World {
-    let limits = Limits { chunk_bytes: CHUNK, parts_a_range: 3, ..unhurried() };
-    let mut world = World::with_limits(2, 2, limits);
-    world.adopt_all();
-    world.advance(600);
-    world.lease(A);
+fn mesh() -> TestMesh {
+    let limits = Limits { chunk_bytes: CHUNK, parts_a_range: 3, ..unthrottled() };
+    let mut mesh = TestMesh::with_limits(2, 2, limits);
+    mesh.adopt_all();
+    mesh.advance(600);
+    mesh.lease(A);
     for n in 0..20 {
-        world.at_once(A, &format!("SET k{n} small"));
+        mesh.execute(A, &format!("SET k{n} small"));
     }
-    world.at_once(A, &format!("SET large {}", "y".repeat(20_000)));
-    world.commit_join(B);
-    world.adopt(A);
-    world.adopt(B);
-    world
+    mesh.execute(A, &format!("SET large {}", "y".repeat(20_000)));
+    mesh.commit_join(B);
+    mesh.adopt(A);
+    mesh.adopt(B);
+    mesh
 }
 
 /// Delivers one frame on each lane. Returns whether there was any.
-fn exchange(world: &mut World) -> bool {
-    world.deliver_one(B, A, false) | world.deliver_one(A, B, true) | world.deliver_one(A, B, false)
+fn exchange(mesh: &mut TestMesh) -> bool {
+    mesh.deliver_one(B, A, false) | mesh.deliver_one(A, B, true) | mesh.deliver_one(A, B, false)
 }
 
 #[test]
 fn no_frame_to_a_joiner_is_much_larger_than_a_chunk() {
-    let mut world = world();
+    let mut mesh = mesh();
     let mut largest = 0;
-    while exchange(&mut world) {
-        let waiting = world.links.get(&(A, B, true)).into_iter().flatten();
+    while exchange(&mut mesh) {
+        let waiting = mesh.links.get(&(A, B, true)).into_iter().flatten();
         largest = waiting.map(|(_, frame)| codec::encode(frame).len()).fold(largest, usize::max);
     }
     assert!((CHUNK..CHUNK + 300).contains(&largest), "{largest} bytes");
-    world.equal(&[A, B]);
-    assert_eq!(world.nodes[&A].store.transfers().entries_streamed, 21);
+    mesh.assert_equal(&[A, B]);
+    assert_eq!(mesh.nodes[&A].store.transfers().entries_streamed, 21);
 }
 
 #[test]
 fn a_long_key_is_sent_once() {
-    let mut world = world();
+    let mut mesh = mesh();
     let (key, mut sent) = ("k".repeat(20_000), 0);
-    world.at_once(A, &format!("SET {key} {}", "z".repeat(20_000)));
-    while exchange(&mut world) {
-        let waiting = world.links.get(&(A, B, true)).into_iter().flatten();
+    mesh.execute(A, &format!("SET {key} {}", "z".repeat(20_000)));
+    while exchange(&mut mesh) {
+        let waiting = mesh.links.get(&(A, B, true)).into_iter().flatten();
         sent += waiting.map(|(_, frame)| codec::encode(frame).len()).sum::<usize>();
     }
-    world.equal(&[A, B]);
+    mesh.assert_equal(&[A, B]);
     // Up to three parts are in flight at once, so each is counted up to three times.
     assert!(sent < 4 * 60_000, "{sent} bytes");
 }
@@ -68,18 +68,18 @@ fn the_joiner_matches_the_source_whatever_is_written_during_the_transfer() {
     for write in writes {
         for second in ["", "PEXPIRE large 200000", "PERSIST large", &format!("SET large {other}"), "DEL large"] {
             for after in (0..40).step_by(3) {
-                let mut world = world();
+                let mut mesh = mesh();
                 for _ in 0..after {
-                    exchange(&mut world);
+                    exchange(&mut mesh);
                 }
-                world.ask(A, write);
-                exchange(&mut world);
+                mesh.submit(A, write);
+                exchange(&mut mesh);
                 if !second.is_empty() {
-                    world.ask(A, second);
+                    mesh.submit(A, second);
                 }
-                world.deliver();
-                assert!(world.see(B).whole, "{write}, then {second}, after {after} exchanges");
-                world.equal(&[A, B]);
+                mesh.deliver();
+                assert!(mesh.inspect(B).whole, "{write}, then {second}, after {after} exchanges");
+                mesh.assert_equal(&[A, B]);
             }
         }
     }
@@ -87,14 +87,14 @@ fn the_joiner_matches_the_source_whatever_is_written_during_the_transfer() {
 
 #[test]
 fn a_transfer_that_breaks_in_the_middle_of_a_value_restarts() {
-    let mut world = world();
+    let mut mesh = mesh();
     for _ in 0..12 {
-        exchange(&mut world);
+        exchange(&mut mesh);
     }
-    world.break_link(A, B);
-    world.mend_link(A, B);
-    world.deliver();
-    assert!(world.see(B).whole);
-    world.equal(&[A, B]);
-    assert_eq!(world.nodes[&A].store.transfers().streamings, 2);
+    mesh.break_link(A, B);
+    mesh.restore_link(A, B);
+    mesh.deliver();
+    assert!(mesh.inspect(B).whole);
+    mesh.assert_equal(&[A, B]);
+    assert_eq!(mesh.nodes[&A].store.transfers().streamings, 2);
 }

@@ -15,11 +15,11 @@ const MAX: usize = 64 << 10;
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'. ";
 
 fn limits(eviction: Eviction) -> Limits {
-    Limits { memory: MAX, eviction, ..unhurried() }
+    Limits { memory: MAX, eviction, ..unthrottled() }
 }
 
-fn chain_of(members: &[NodeId], limits: Limits) -> World {
-    World::with_limits(members.len() as u64, members.len() as u8, limits).chained(members)
+fn chain_of(members: &[NodeId], limits: Limits) -> TestMesh {
+    TestMesh::with_limits(members.len() as u64, members.len() as u8, limits).chained(members)
 }
 
 fn refusal(outcome: Option<Outcome>) -> Option<String> {
@@ -29,63 +29,63 @@ fn refusal(outcome: Option<Outcome>) -> Option<String> {
     }
 }
 
-fn held(world: &World, node: NodeId) -> usize {
-    world.nodes[&node].store.held()
+fn held(mesh: &TestMesh, node: NodeId) -> usize {
+    mesh.nodes[&node].store.held()
 }
 
 /// Writes keys until one is refused. Returns how many were accepted, and the error.
-fn fill(world: &mut World, rest: &str) -> (usize, String) {
+fn fill(mesh: &mut TestMesh, rest: &str) -> (usize, String) {
     let value = "v".repeat(100);
     for number in 0..10_000 {
-        if let Some(why) = refusal(world.at_once(A, &format!("SET k{number} {value}{rest}"))) {
+        if let Some(why) = refusal(mesh.execute(A, &format!("SET k{number} {value}{rest}"))) {
             return (number, why);
         }
     }
-    panic!("{} bytes are held, and nothing was refused", held(world, A));
+    panic!("{} bytes are held, and nothing was refused", held(mesh, A));
 }
 
 #[test]
 fn a_full_node_refuses_growth_and_nothing_else() {
     for members in [&[A][..], &[A, B]] {
-        let mut world = chain_of(members, limits(Eviction::No));
-        let (taken, why) = fill(&mut world, "");
+        let mut mesh = chain_of(members, limits(Eviction::No));
+        let (taken, why) = fill(&mut mesh, "");
         assert!(why.starts_with(OOM) && why.contains("n1 is full"), "{why}");
-        assert!((MAX..MAX + 1_000).contains(&held(&world, A)), "{}", held(&world, A));
-        assert_eq!(world.see(A).len, taken, "what was acknowledged is there, what was refused is not");
-        assert!(world.read(A, "k7").is_some());
-        assert!(refusal(world.at_once(A, "APPEND k7 more")).is_some(), "a command that may need memory");
-        assert_eq!(refusal(world.at_once(A, "PEXPIRE k7 100000")), None, "a write that needs no memory");
+        assert!((MAX..MAX + 1_000).contains(&held(&mesh, A)), "{}", held(&mesh, A));
+        assert_eq!(mesh.inspect(A).len, taken, "what was acknowledged is there, what was refused is not");
+        assert!(mesh.read(A, "k7").is_some());
+        assert!(refusal(mesh.execute(A, "APPEND k7 more")).is_some(), "a command that may need memory");
+        assert_eq!(refusal(mesh.execute(A, "PEXPIRE k7 100000")), None, "a write that needs no memory");
         for number in 0..taken / 2 {
-            assert_eq!(refusal(world.at_once(A, &format!("DEL k{number}"))), None);
+            assert_eq!(refusal(mesh.execute(A, &format!("DEL k{number}"))), None);
         }
-        assert_eq!(refusal(world.at_once(A, "SET k1 again")), None);
-        world.equal(members);
+        assert_eq!(refusal(mesh.execute(A, "SET k1 again")), None);
+        mesh.assert_equal(members);
     }
 }
 
 #[test]
 fn the_error_names_the_full_replica() {
-    let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::No) });
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into()), (C, 1_200.into())]))));
-    let why = refusal(world.at_once(A, "SET k v")).expect("it is refused");
+    let mut mesh = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::No) });
+    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into()), (C, 1_200.into())]))));
+    let why = refusal(mesh.execute(A, "SET k v")).expect("it is refused");
     assert!(why.starts_with(OOM) && why.contains("n2 is full"), "{why}");
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200.into())]))));
-    assert_eq!(refusal(world.at_once(A, "SET k v")), None, "a full node without a replica does not matter");
+    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(C, 1_200.into())]))));
+    assert_eq!(refusal(mesh.execute(A, "SET k v")), None, "a full node without a replica does not matter");
 }
 
 #[test]
 fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
     for (worker, stays) in [(R.0 % 2, false), ((R.0 + 1) % 2, true)] {
-        let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
-        (0..100).for_each(|number| drop(world.at_once(A, &format!("SET k{number} v"))));
+        let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
+        (0..100).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} v"))));
         let levels = Levels([0, 1].map(|each| if each == worker { 1_300 } else { 0 }).into());
-        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
+        mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, levels)]))));
         for _ in 0..5 {
-            world.lease_all();
-            world.advance(100);
-            world.deliver();
+            mesh.lease_all();
+            mesh.advance(100);
+            mesh.deliver();
         }
-        assert_eq!(world.see(A).len == 100, stays, "{} keys are left", world.see(A).len);
+        assert_eq!(mesh.inspect(A).len == 100, stays, "{} keys are left", mesh.inspect(A).len);
     }
 }
 
@@ -93,116 +93,116 @@ fn a_full_worker_of_a_replica_causes_no_eviction_in_other_workers_ranges() {
 fn eviction_keeps_the_replicas_equal() {
     for (name, policy) in Eviction::ALL.into_iter().filter(|(_, policy)| policy.evicts()) {
         for members in [&[A][..], &[A, B]] {
-            let mut world = chain_of(members, limits(policy));
+            let mut mesh = chain_of(members, limits(policy));
             let value = "v".repeat(100);
             for number in 0..3_000 {
                 // A few keys have no TTL. They survive under the `volatile-*` policies.
                 let end = if number >= 20 { " PX 10000000" } else { "" };
-                let outcome = world.at_once(A, &format!("SET k{number} {value}{end}"));
+                let outcome = mesh.execute(A, &format!("SET k{number} {value}{end}"));
                 assert_eq!(outcome, Some(Outcome::Replied(Reply::ok())), "{name}");
-                assert!(members.iter().all(|node| held(&world, *node) < MAX + MAX / 20), "{name}");
+                assert!(members.iter().all(|node| held(&mesh, *node) < MAX + MAX / 20), "{name}");
             }
-            assert!(held(&world, A) > MAX * 9 / 10, "{name}: {} of {MAX} bytes are used", held(&world, A));
-            assert_eq!(world.see(A).len + world.nodes[&A].store.gone().evicted as usize, 3_000, "{name}");
-            let lasting = (0..20).filter(|number| world.read(A, &format!("k{number}")).is_some()).count();
+            assert!(held(&mesh, A) > MAX * 9 / 10, "{name}: {} of {MAX} bytes are used", held(&mesh, A));
+            assert_eq!(mesh.inspect(A).len + mesh.nodes[&A].store.gone().evicted as usize, 3_000, "{name}");
+            let lasting = (0..20).filter(|number| mesh.read(A, &format!("k{number}")).is_some()).count();
             assert_eq!(lasting == 20, policy.spares_lasting(), "{name}: {lasting} are left");
-            world.equal(members);
+            mesh.assert_equal(members);
         }
     }
 }
 
 #[test]
 fn keys_that_the_policy_protects_are_not_evicted() {
-    let mut world = chain_of(&[A], limits(Eviction::EndingIdlest));
-    let (taken, why) = fill(&mut world, "");
+    let mut mesh = chain_of(&[A], limits(Eviction::EndingIdlest));
+    let (taken, why) = fill(&mut mesh, "");
     assert!(why.starts_with(OOM), "{why}");
-    assert_eq!(world.see(A).len, taken);
+    assert_eq!(mesh.inspect(A).len, taken);
     // As soon as a key is evictable, it is evicted.
-    world.at_once(A, "PEXPIRE k3 1000000");
-    world.advance(200);
-    world.lease_all();
-    world.at_once(A, "PEXPIRE k4 1000000");
-    assert_eq!(world.read(A, "k3"), None);
+    mesh.execute(A, "PEXPIRE k3 1000000");
+    mesh.advance(200);
+    mesh.lease_all();
+    mesh.execute(A, "PEXPIRE k4 1000000");
+    assert_eq!(mesh.read(A, "k3"), None);
 }
 
 #[test]
 fn a_head_without_evictable_keys_still_accepts_keys_with_a_ttl() {
-    let mut world = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
-    (0..500).for_each(|number| set_anywhere(&mut world, &format!("lasting{number}")));
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+    let mut mesh = chain_of(&[A, B], Limits { memory: usize::MAX, ..limits(Eviction::EndingIdlest) });
+    (0..500).for_each(|number| set_anywhere(&mut mesh, &format!("lasting{number}")));
+    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     // From here on the head has a small eviction debt.
-    assert_eq!(refusal(world.at_once(A, &format!("SET one {}", "v".repeat(700)))), None);
+    assert_eq!(refusal(mesh.execute(A, &format!("SET one {}", "v".repeat(700)))), None);
     for number in 0..50 {
-        world.lease_all();
-        world.advance(30);
-        assert_eq!(refusal(world.at_once(A, &format!("SET k{number} v PX 1000000"))), None, "{number}");
+        mesh.lease_all();
+        mesh.advance(30);
+        assert_eq!(refusal(mesh.execute(A, &format!("SET k{number} v PX 1000000"))), None, "{number}");
     }
     let value = "v".repeat(1_000);
-    let taken = (0..50).take_while(|number| refusal(world.at_once(A, &format!("SET more{number} {value}"))).is_none());
+    let taken = (0..50).take_while(|number| refusal(mesh.execute(A, &format!("SET more{number} {value}"))).is_none());
     assert!(taken.count() < 5, "keys without a TTL are soon refused");
 }
 
 #[test]
 fn a_head_evicts_volatile_keys_until_its_replica_has_room_even_without_writes() {
-    let mut world = chain_of(&[A, B], limits(Eviction::EndingIdlest));
+    let mut mesh = chain_of(&[A, B], limits(Eviction::EndingIdlest));
     let value = "v".repeat(100);
-    (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value} PX 10000000"))));
-    let (bound, mut beats) = (held(&world, B), 0);
+    (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value} PX 10000000"))));
+    let (bound, mut beats) = (held(&mesh, B), 0);
     // A full node keeps reporting full until its usage has dropped to 98%.
-    while held(&world, B) > bound * 98 / 100 {
-        world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
-        world.lease_all();
-        world.advance(100);
-        world.deliver();
+    while held(&mesh, B) > bound * 98 / 100 {
+        mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+        mesh.lease_all();
+        mesh.advance(100);
+        mesh.deliver();
         beats += 1;
-        assert!(beats < 15, "{} of {bound}", held(&world, B));
+        assert!(beats < 15, "{} of {bound}", held(&mesh, B));
     }
-    assert!(held(&world, B) > bound * 96 / 100, "{} of {bound}", held(&world, B));
-    world.equal(&[A, B]);
+    assert!(held(&mesh, B) > bound * 96 / 100, "{} of {bound}", held(&mesh, B));
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_head_evicts_for_a_replica_with_a_lower_limit() {
-    let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
+    let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
     let value = "v".repeat(100);
-    (0..400).for_each(|number| drop(world.at_once(A, &format!("SET k{number} {value}"))));
-    let before = world.see(A).len;
+    (0..400).for_each(|number| drop(mesh.execute(A, &format!("SET k{number} {value}"))));
+    let before = mesh.inspect(A).len;
     // B's limit is a quarter below its usage, and A gets its report every heartbeat.
-    let bound = held(&world, B) * 3 / 4;
+    let bound = held(&mesh, B) * 3 / 4;
     for _ in 0..40 {
-        let level = (held(&world, B) * 1_000 / bound) as u16;
+        let level = (held(&mesh, B) * 1_000 / bound) as u16;
         let full = (level >= 1_000).then(|| (B, level.into()));
-        world.tell(A, Input::Full(Arc::new(full.into_iter().collect())));
-        world.lease_all();
-        world.advance(100);
-        world.deliver();
+        mesh.step(A, Input::Full(Arc::new(full.into_iter().collect())));
+        mesh.lease_all();
+        mesh.advance(100);
+        mesh.deliver();
     }
-    assert!(held(&world, B) < bound * 102 / 100, "{} of {bound}", held(&world, B));
-    assert!(world.see(A).len > before * 2 / 3, "{} of {before} are left", world.see(A).len);
-    world.equal(&[A, B]);
+    assert!(held(&mesh, B) < bound * 102 / 100, "{} of {bound}", held(&mesh, B));
+    assert!(mesh.inspect(A).len > before * 2 / 3, "{} of {before} are left", mesh.inspect(A).len);
+    mesh.assert_equal(&[A, B]);
 }
 
 /// Writes 1,000 bytes to a key, in whichever of the sixteen ranges it belongs to.
-fn set_anywhere(world: &mut World, key: &str) {
-    let (ticket, range) = (world.tickets, RangeId::of_key(key.as_bytes(), 16));
-    world.tickets += 1;
+fn set_anywhere(mesh: &mut TestMesh, key: &str) {
+    let (ticket, range) = (mesh.tickets, RangeId::of_key(key.as_bytes(), 16));
+    mesh.tickets += 1;
     let set = Request { range, ..request(&format!("SET {key} {}", "v".repeat(1_000))) };
-    world.tell(A, Input::Batch { ticket, from: A, requests: vec![set] });
-    world.deliver();
-    assert!(world.ok(ticket), "{key}: {:?}", world.outcome(ticket));
+    mesh.step(A, Input::Batch { ticket, from: A, requests: vec![set] });
+    mesh.deliver();
+    assert!(mesh.ok(ticket), "{key}: {:?}", mesh.outcome(ticket));
 }
 
 #[test]
 fn a_sample_spans_several_ranges_if_they_have_few_keys() {
-    let mut world = chain_of(&[A], limits(Eviction::Idlest));
+    let mut mesh = chain_of(&[A], limits(Eviction::Idlest));
     let mut lost = 0;
     for number in 0..600 {
-        world.advance(1_000);
-        world.lease(A);
-        set_anywhere(&mut world, &format!("k{number}"));
+        mesh.advance(1_000);
+        mesh.lease(A);
+        set_anywhere(&mut mesh, &format!("k{number}"));
         // There is room for about fifty keys, or three per range.
         let young = format!("k{}", number.max(15) - 15);
-        let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(young.as_bytes(), 16)).expect("it is held");
+        let keyspace = mesh.nodes[&A].store.keyspace(RangeId::of_key(young.as_bytes(), 16)).expect("it is held");
         lost += usize::from(keyspace.peek(young.as_bytes()).is_none());
     }
     assert!(lost <= 3, "{lost} of 600 were evicted while they were among the youngest third");
@@ -210,37 +210,37 @@ fn a_sample_spans_several_ranges_if_they_have_few_keys() {
 
 #[test]
 fn young_keys_of_one_tag_outlast_old_ones_elsewhere() {
-    let mut world = chain_of(&[A], Limits { memory: 512 << 10, ..limits(Eviction::Idlest) });
-    (0..600).for_each(|number| set_anywhere(&mut world, &format!("old{number}")));
-    world.advance(5_000);
-    world.lease(A);
+    let mut mesh = chain_of(&[A], Limits { memory: 512 << 10, ..limits(Eviction::Idlest) });
+    (0..600).for_each(|number| set_anywhere(&mut mesh, &format!("old{number}")));
+    mesh.advance(5_000);
+    mesh.lease(A);
     let young: Vec<String> = (0..200).map(|number| format!("{{tag}}{number}")).collect();
     for key in &young {
-        world.advance(10);
-        world.lease(A);
-        set_anywhere(&mut world, key);
+        mesh.advance(10);
+        mesh.lease(A);
+        set_anywhere(&mut mesh, key);
     }
-    let keyspace = world.nodes[&A].store.keyspace(RangeId::of_key(b"tag", 16)).expect("it is held");
+    let keyspace = mesh.nodes[&A].store.keyspace(RangeId::of_key(b"tag", 16)).expect("it is held");
     assert_eq!(young.iter().filter(|key| keyspace.peek(key.as_bytes()).is_none()).count(), 0);
 }
 
 #[test]
 fn eviction_keeps_up_with_any_number_of_writes_in_one_heartbeat() {
-    let mut world = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
+    let mut mesh = chain_of(&[A], Limits { memory: 4 << 10, ..limits(Eviction::Idlest) });
     for number in 0..600 {
-        set_anywhere(&mut world, &format!("k{number}"));
-        assert!(held(&world, A) <= 4 << 10, "{number}: {} bytes", held(&world, A));
+        set_anywhere(&mut mesh, &format!("k{number}"));
+        assert!(held(&mesh, A) <= 4 << 10, "{number}: {} bytes", held(&mesh, A));
     }
 }
 
 #[test]
 fn a_nearly_empty_head_refuses_nothing_for_a_full_replica() {
-    let mut world = chain_of(&[A, B], limits(Eviction::Idlest));
-    world.tell(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
+    let mut mesh = chain_of(&[A, B], limits(Eviction::Idlest));
+    mesh.step(A, Input::Full(Arc::new(BTreeMap::from([(B, 1_000.into())]))));
     for _ in 0..3 {
-        let first = world.ask_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
-        world.deliver();
-        assert!((first..first + 3).all(|ticket| world.ok(ticket)), "{:?}", world.outcome(first + 2));
+        let first = mesh.submit_batch(A, &["SET a 1", "SET b 2", "SET c 3"]);
+        mesh.deliver();
+        assert!((first..first + 3).all(|ticket| mesh.ok(ticket)), "{:?}", mesh.outcome(first + 2));
     }
 }
 
@@ -268,8 +268,8 @@ impl Exact {
 }
 
 /// Tries a `SET` of `length` bytes as a direct call, and returns whether it ran.
-fn set_directly(world: &mut World, key: &str, length: usize, ticket: u64) -> bool {
-    call_directly(world, &format!("SET {key} {}", "v".repeat(length)), ticket).0 != Execution::Declined
+fn set_directly(mesh: &mut TestMesh, key: &str, length: usize, ticket: u64) -> bool {
+    call_directly(mesh, &format!("SET {key} {}", "v".repeat(length)), ticket).0 != Execution::Declined
 }
 
 /// Runs a cache workload: reads keys with a Zipf distribution, and writes those that miss. Returns the hit rate, and that of an exact LRU
@@ -279,22 +279,22 @@ fn play(policy: Eviction) -> (f64, f64) {
     const READS: usize = 150_000;
     let mut random = ChaCha8Rng::seed_from_u64(7);
     let popularity = WeightedIndex::new((1..=KEYS).map(|rank| 1.0 / (rank as f64).powf(0.9))).expect("weights");
-    let mut world = chain_of(&[A], Limits { memory: 256 << 10, ..limits(policy) });
+    let mut mesh = chain_of(&[A], Limits { memory: 256 << 10, ..limits(policy) });
     let (mut exact, mut found, mut capacity) = (Exact::default(), (0, 0), usize::MAX);
     for read in 0..READS {
         if read % 100 == 0 {
-            world.advance(1_000);
-            world.lease(A);
+            mesh.advance(1_000);
+            mesh.lease(A);
         }
         let key = popularity.sample(&mut random);
         let name = format!("key:{key:08}");
-        let is_there = call_directly(&mut world, &format!("GET {name}"), 0).1.expect("it may answer") != Reply::Null;
-        while !is_there && !set_directly(&mut world, &name, 64, 0) {
+        let is_there = call_directly(&mut mesh, &format!("GET {name}"), 0).1.expect("it may answer") != Reply::Null;
+        while !is_there && !set_directly(&mut mesh, &name, 64, 0) {
             // A declined command becomes a request, and its step evicts.
-            world.tell(A, Input::Timer);
+            mesh.step(A, Input::Timer);
         }
         if read == READS / 3 {
-            capacity = (0..16).map(|range| world.nodes[&A].store.keys(RangeId(range))).sum();
+            capacity = (0..16).map(|range| mesh.nodes[&A].store.keys(RangeId(range))).sum();
         }
         let would = exact.read(key, capacity);
         if read > READS / 2 {
@@ -307,18 +307,18 @@ fn play(policy: Eviction) -> (f64, f64) {
 
 #[test]
 fn volatile_ttl_evicts_the_keys_that_expire_first() {
-    let mut world = chain_of(&[A], limits(Eviction::EndingFirst));
+    let mut mesh = chain_of(&[A], limits(Eviction::EndingFirst));
     let value = "v".repeat(100);
     for n in 0..2_000 {
         let ends = 1_000_000 + (n * 7_919 % 2_000) * 1_000;
-        assert_eq!(refusal(world.at_once(A, &format!("SET k{n} {value} PX {ends}"))), None);
+        assert_eq!(refusal(mesh.execute(A, &format!("SET k{n} {value} PX {ends}"))), None);
         if n % 100 == 0 {
-            world.advance(100);
-            world.lease(A);
+            mesh.advance(100);
+            mesh.lease(A);
         }
     }
     let left: Vec<usize> =
-        (0..2_000).filter(|n| world.read(A, &format!("k{n}")).is_some()).map(|n| n * 7_919 % 2_000).collect();
+        (0..2_000).filter(|n| mesh.read(A, &format!("k{n}")).is_some()).map(|n| n * 7_919 % 2_000).collect();
     let mean = left.iter().sum::<usize>() / left.len();
     assert!(left.len() < 1_000 && mean > 1_300, "{} are left, with a mean TTL of {mean} s", left.len());
 }
@@ -326,49 +326,49 @@ fn volatile_ttl_evicts_the_keys_that_expire_first() {
 #[test]
 fn a_read_resets_the_idle_time_even_without_eviction() {
     for read in ["GET k", "STRLEN k", "GETEX k EX 100", "EXPIRE k 100"] {
-        let mut world = World::chain_of(&[A], 1, 1);
-        world.at_once(A, "SET k v");
-        world.advance(3_000);
-        world.lease(A);
-        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))));
-        world.at_once(A, read);
-        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{read}");
+        let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+        mesh.execute(A, "SET k v");
+        mesh.advance(3_000);
+        mesh.lease(A);
+        assert_eq!(mesh.execute(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))));
+        mesh.execute(A, read);
+        assert_eq!(mesh.execute(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{read}");
     }
 }
 
 #[test]
 fn a_key_that_is_only_inspected_stays_idle() {
-    let mut world = World::chain_of(&[A], 1, 1);
-    world.at_once(A, "SET k v");
-    world.advance(3_000);
-    world.lease(A);
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+    mesh.execute(A, "SET k v");
+    mesh.advance(3_000);
+    mesh.lease(A);
     for look in ["EXISTS k", "TTL k", "PTTL k"] {
-        world.at_once(A, look);
-        assert_eq!(world.at_once(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{look}");
+        mesh.execute(A, look);
+        assert_eq!(mesh.execute(A, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{look}");
     }
 }
 
 #[test]
 fn any_replica_reports_idle_time_and_access_frequency() {
     for anywhere in [false, true] {
-        let world = World::with_limits(2, 2, limits(Eviction::Rarest));
-        let (who, mut world) = if anywhere { (B, read_anywhere(world)) } else { (A, world.chained(&[A, B])) };
-        world.at_once(A, "SET k v");
-        world.deliver();
+        let mesh = TestMesh::with_limits(2, 2, limits(Eviction::Rarest));
+        let (who, mut mesh) = if anywhere { (B, with_replica_reads(mesh)) } else { (A, mesh.chained(&[A, B])) };
+        mesh.execute(A, "SET k v");
+        mesh.deliver();
         for _ in 0..6 {
-            world.advance(500);
-            world.lease_all();
-            world.deliver();
+            mesh.advance(500);
+            mesh.lease_all();
+            mesh.deliver();
         }
-        assert_eq!(world.at_once(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{who}");
-        let often = |world: &mut World| match world.at_once(who, "OBJECT FREQ k") {
+        assert_eq!(mesh.execute(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(3))), "{who}");
+        let often = |mesh: &mut TestMesh| match mesh.execute(who, "OBJECT FREQ k") {
             Some(Outcome::Replied(Reply::Integer(often))) => often,
             other => panic!("{other:?}"),
         };
-        let before = often(&mut world);
-        (0..500).for_each(|_| drop(world.at_once(who, "GET k")));
-        assert_eq!(world.at_once(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{who}");
-        let after = often(&mut world);
+        let before = often(&mut mesh);
+        (0..500).for_each(|_| drop(mesh.execute(who, "GET k")));
+        assert_eq!(mesh.execute(who, "OBJECT IDLETIME k"), Some(Outcome::Replied(Reply::Integer(0))), "{who}");
+        let after = often(&mut mesh);
         assert!(after > before + 3, "{before}, then {after}");
     }
 }
@@ -387,21 +387,21 @@ fn sampled_lru_has_nearly_the_hit_rate_of_exact_lru() {
 #[test]
 fn direct_writes_respect_the_memory_limit() {
     let mut random = ChaCha8Rng::seed_from_u64(3);
-    let mut world = chain_of(&[A, B], limits(Eviction::Random));
+    let mut mesh = chain_of(&[A, B], limits(Eviction::Random));
     let mut written = BTreeSet::new();
     for number in 0..4_000 {
-        if random.gen_bool(0.5) && set_directly(&mut world, &format!("k{number}"), 90, number) {
+        if random.gen_bool(0.5) && set_directly(&mut mesh, &format!("k{number}"), 90, number) {
             written.insert(number);
         }
         if number % 8 == 0 {
-            world.tickets = number + 1;
-            world.tell(A, Input::Timer);
-            world.deliver();
+            mesh.tickets = number + 1;
+            mesh.step(A, Input::Timer);
+            mesh.deliver();
         }
-        assert!(held(&world, A) < MAX + MAX / 16, "{number}: {}", held(&world, A));
+        assert!(held(&mesh, A) < MAX + MAX / 16, "{number}: {}", held(&mesh, A));
     }
-    world.tell(A, Input::Timer);
-    world.deliver();
+    mesh.step(A, Input::Timer);
+    mesh.deliver();
     assert!(written.len() > 1_000, "{} were written directly", written.len());
-    world.equal(&[A, B]);
+    mesh.assert_equal(&[A, B]);
 }

@@ -1,21 +1,21 @@
 //! The test harness: a few stores with queues for links. Tests deliver frames, dictionaries and leases explicitly.
 
 mod announcements;
+mod archiving;
 mod blocking;
-mod changes;
 mod collections;
+mod command_replay;
 mod direct;
 mod exhaustive;
 mod follow;
 mod guards;
-mod keeping;
 mod large;
+mod membership;
 mod memory;
-mod moving;
 mod random;
-mod recipes;
 mod scripts;
 mod transactions;
+mod transfer;
 mod waiting;
 mod window;
 
@@ -66,13 +66,13 @@ pub(super) struct Node {
     pub vouched: Vec<(u64, Vec<RangeId>)>,
     pub counted: Vec<Counted>,
     /// The batches that were handed to the node's archive and are not durable yet.
-    pub unkept: Vec<(u64, Vec<Record>)>,
+    pub unsynced: Vec<(u64, Vec<Record>)>,
     /// The records that are durable.
-    pub kept: Vec<Record>,
+    pub synced: Vec<Record>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct World {
+pub(super) struct TestMesh {
     pub now: Now,
     pub dictionary: Arc<Dictionary>,
     pub nodes: BTreeMap<NodeId, Node>,
@@ -88,14 +88,14 @@ pub(super) struct World {
 }
 
 /// Limits without a bandwidth budget, because time stands still while these tests deliver messages.
-pub fn unhurried() -> Limits {
+pub fn unthrottled() -> Limits {
     Limits { moving: None, ..Limits::default() }
 }
 
-impl World {
+impl TestMesh {
     /// A mesh of `nodes` nodes. The first founds it, and is the only replica of all ranges.
     pub fn new(nodes: u64, factor: u8) -> Self {
-        Self::with_limits(nodes, factor, unhurried())
+        Self::with_limits(nodes, factor, unthrottled())
     }
 
     pub fn with_limits(nodes: u64, factor: u8, limits: Limits) -> Self {
@@ -111,7 +111,7 @@ impl World {
             assert!(matches!(applied, Applied::Changed(_)), "{applied:?}");
         }
         let now = Now { instant: Instant(1_000_000_000), wall_ms: 1_700_000_000_000 };
-        let mut world = Self {
+        let mut mesh = Self {
             now,
             dictionary: Arc::new(dictionary),
             nodes: BTreeMap::new(),
@@ -124,9 +124,9 @@ impl World {
             workers,
         };
         for node in 1..=nodes {
-            world.start(NodeId(node), Incarnation(1));
+            mesh.start(NodeId(node), Incarnation(1));
         }
-        world
+        mesh
     }
 
     /// A mesh whose chain has these members, all serving, with valid leases and past their lease wait.
@@ -136,15 +136,15 @@ impl World {
 
     /// Builds such a chain in a new mesh.
     pub fn chained(mut self, members: &[NodeId]) -> Self {
-        let world = &mut self;
-        world.adopt_all();
+        let mesh = &mut self;
+        mesh.adopt_all();
         for joiner in &members[1..] {
-            world.join(*joiner);
-            world.promote(*joiner);
+            mesh.join(*joiner);
+            mesh.promote(*joiner);
         }
-        world.advance(600);
-        world.lease_all();
-        world.deliver();
+        mesh.advance(600);
+        mesh.lease_all();
+        mesh.deliver();
         self
     }
 
@@ -170,8 +170,8 @@ impl World {
             parked: Vec::new(),
             vouched: Vec::new(),
             counted: Vec::new(),
-            unkept: Vec::new(),
-            kept: Vec::new(),
+            unsynced: Vec::new(),
+            synced: Vec::new(),
         };
         self.nodes.insert(id, node);
     }
@@ -182,11 +182,11 @@ impl World {
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|peer| *peer != id).collect();
         peers.iter().for_each(|peer| self.break_link(id, *peer));
         self.start(id, incarnation);
-        peers.iter().for_each(|peer| self.mend_link(id, *peer));
+        peers.iter().for_each(|peer| self.restore_link(id, *peer));
     }
 
     /// Steps one node's store with an input, and records its effects.
-    pub fn tell(&mut self, id: NodeId, input: Input) {
+    pub fn step(&mut self, id: NodeId, input: Input) {
         let mut effects = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node");
         node.store.step(clock(self.now, node.rate_ppm), input, &mut effects);
@@ -218,7 +218,7 @@ impl World {
                     self.nodes.get_mut(&id).expect("a node").counted.push(counted);
                 }
                 Effect::Archive { number, records, .. } => {
-                    self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
+                    self.nodes.get_mut(&id).expect("a node").unsynced.push((number, records));
                 }
                 // Tests that need these reports pass them on explicitly.
                 Effect::Filled(_) | Effect::PinnedBytes(_) => {}
@@ -235,7 +235,7 @@ impl World {
         let Some((incarnation, frame)) = queue.pop_front() else { return false };
         // Every frame goes through the codec, as it would on a link.
         let frame = keyval_wire::codec::decode(&keyval_wire::codec::encode(&frame)).expect("what was encoded");
-        self.tell(to, Input::Peer { from, incarnation, frame });
+        self.step(to, Input::Peer { from, incarnation, frame });
         true
     }
 
@@ -261,7 +261,7 @@ impl World {
             let next = self.nodes.iter().filter_map(|(id, node)| Some((node.store.deadline()?, *id))).min();
             let Some((deadline, id)) = next.filter(|(deadline, _)| *deadline <= end) else { break };
             self.pass_to(deadline.max(self.now.instant));
-            self.tell(id, Input::Timer);
+            self.step(id, Input::Timer);
         }
         self.pass_to(end);
     }
@@ -274,15 +274,15 @@ impl World {
     pub fn break_link(&mut self, one: NodeId, other: NodeId) {
         self.links.retain(|(from, to, _), _| (*from, *to) != (one, other) && (*from, *to) != (other, one));
         self.cut.extend([(one, other), (other, one)]);
-        self.tell(one, Input::LinkDown(other));
-        self.tell(other, Input::LinkDown(one));
+        self.step(one, Input::LinkDown(other));
+        self.step(other, Input::LinkDown(one));
     }
 
-    pub fn mend_link(&mut self, one: NodeId, other: NodeId) {
+    pub fn restore_link(&mut self, one: NodeId, other: NodeId) {
         self.cut.remove(&(one, other));
         self.cut.remove(&(other, one));
-        self.tell(one, Input::LinkUp(other));
-        self.tell(other, Input::LinkUp(one));
+        self.step(one, Input::LinkUp(other));
+        self.step(other, Input::LinkUp(one));
     }
 
     pub fn adopt(&mut self, id: NodeId) {
@@ -292,7 +292,7 @@ impl World {
         let published =
             Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Seats::default() };
         let adoption = Adoption { published: Arc::new(published), promises: node.promises.clone() };
-        self.tell(id, Input::Adopt(Arc::new(adoption)));
+        self.step(id, Input::Adopt(Arc::new(adoption)));
     }
 
     pub fn adopt_all(&mut self) {
@@ -392,7 +392,7 @@ impl World {
             given.remove(0);
         }
         let leases = Arc::new(node.leases.clone());
-        self.tell(to, Input::Leases(leases));
+        self.step(to, Input::Leases(leases));
     }
 
     /// The commander's lease, confirmed at the newest version.
@@ -407,27 +407,27 @@ impl World {
         let node = self.nodes.get_mut(&to).expect("a node");
         node.leases.commander = Some(lease);
         let leases = Arc::new(node.leases.clone());
-        self.tell(to, Input::Leases(leases));
+        self.step(to, Input::Leases(leases));
     }
 
     /// Submits a client's command, and returns the ticket of its outcome.
-    pub fn ask(&mut self, at: NodeId, words: &str) -> u64 {
-        self.ask_batch(at, &[words])
+    pub fn submit(&mut self, at: NodeId, words: &str) -> u64 {
+        self.submit_batch(at, &[words])
     }
 
     /// Submits commands as one batch. Their outcomes are stored under the returned ticket and the numbers after it.
-    pub fn ask_batch(&mut self, at: NodeId, commands: &[&str]) -> u64 {
+    pub fn submit_batch(&mut self, at: NodeId, commands: &[&str]) -> u64 {
         let ticket = self.tickets;
         self.tickets += commands.len() as u64;
         let requests = commands.iter().map(|words| request(words)).collect();
-        self.tell(at, Input::Batch { ticket, from: at, requests });
+        self.step(at, Input::Batch { ticket, from: at, requests });
         ticket
     }
 
     /// Writes 1,000-byte values at A, cycling through `keys` keys. Each write is replicated before the next.
     pub fn overwrite(&mut self, keys: usize, writes: usize) {
         for number in 0..writes {
-            self.ask(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
+            self.submit(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
             self.deliver();
         }
     }
@@ -441,22 +441,22 @@ impl World {
     }
 
     /// Submits a command, delivers all frames, and returns the outcome if there is one by then.
-    pub fn at_once(&mut self, at: NodeId, words: &str) -> Option<Outcome> {
-        let ticket = self.ask(at, words);
+    pub fn execute(&mut self, at: NodeId, words: &str) -> Option<Outcome> {
+        let ticket = self.submit(at, words);
         self.deliver();
         self.outcomes.get(&ticket).cloned()
     }
 
     /// Reads a key at a node, which must reply.
     pub fn read(&mut self, at: NodeId, key: &str) -> Option<String> {
-        match self.at_once(at, &format!("GET {key}")) {
+        match self.execute(at, &format!("GET {key}")) {
             Some(Outcome::Replied(Reply::Bulk(data))) => Some(String::from_utf8(data.to_vec()).expect("text")),
             Some(Outcome::Replied(Reply::Null)) => None,
             other => panic!("{at:?} did not answer: {other:?}"),
         }
     }
 
-    pub fn see(&self, id: NodeId) -> Inspect {
+    pub fn inspect(&self, id: NodeId) -> Inspect {
         self.nodes[&id].store.inspect(R, self.now_of(id)).expect("it holds the range")
     }
 
@@ -465,9 +465,9 @@ impl World {
     }
 
     /// Asserts that the copies of these nodes are equal.
-    pub fn equal(&self, ids: &[NodeId]) {
-        let seen: BTreeSet<_> = ids.iter().map(|id| (self.see(*id).applied, self.see(*id).digest)).collect();
-        assert!(seen.len() == 1, "copies differ: {:?}", ids.iter().map(|id| self.see(*id)).collect::<Vec<_>>());
+    pub fn assert_equal(&self, ids: &[NodeId]) {
+        let seen: BTreeSet<_> = ids.iter().map(|id| (self.inspect(*id).applied, self.inspect(*id).digest)).collect();
+        assert!(seen.len() == 1, "copies differ: {:?}", ids.iter().map(|id| self.inspect(*id)).collect::<Vec<_>>());
     }
 }
 
@@ -490,11 +490,11 @@ pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> Candidate {
 }
 
 /// Makes A and B the replicas of the range, with replica reads enabled.
-pub(super) fn read_anywhere(mut world: World) -> World {
-    let mut dictionary = Dictionary::clone(&world.dictionary);
+pub(super) fn with_replica_reads(mut mesh: TestMesh) -> TestMesh {
+    let mut dictionary = Dictionary::clone(&mesh.dictionary);
     dictionary.settings.read_any = Some(Version(0));
-    world.dictionary = Arc::new(dictionary);
-    world.chained(&[A, B])
+    mesh.dictionary = Arc::new(dictionary);
+    mesh.chained(&[A, B])
 }
 
 pub(super) fn request(words: &str) -> Request {
@@ -504,7 +504,7 @@ pub(super) fn request(words: &str) -> Request {
 }
 
 /// One encoded write, whose epoch is `epochs` higher than that of the previous write.
-pub(super) fn a_write(epochs: u64, key: &str, data: &str) -> Writes {
+pub(super) fn encoded_write(epochs: u64, key: &str, data: &str) -> Writes {
     let put = ChangeRef::Put(key.as_bytes(), DataRef::Among(data.as_bytes()), None);
     let mut text = Vec::new();
     put_write(&mut text, epochs, WriteRef::One(put));
@@ -519,6 +519,6 @@ pub(super) fn held() -> Outcome {
     Outcome::NotApplied(NotApplied::Held)
 }
 
-pub(super) fn version_of(world: &World, id: NodeId) -> Version {
-    world.nodes[&id].store.version()
+pub(super) fn version_of(mesh: &TestMesh, id: NodeId) -> Version {
+    mesh.nodes[&id].store.version()
 }

@@ -9,22 +9,22 @@ use rand_chacha::ChaCha8Rng;
 type Possible = Option<BTreeSet<Option<u64>>>;
 
 /// A lease request or grant in flight.
-enum Beat {
+enum LeaseMessage {
     Ask { at: Instant },
     Grant { lease: Lease },
 }
 
-struct Asking {
+struct PendingCommand {
     at: NodeId,
     key: usize,
     /// The value of a SET; none for a GET.
     value: Option<u64>,
 }
 
-struct Story {
-    world: World,
+struct Run {
+    mesh: TestMesh,
     random: ChaCha8Rng,
-    beats: BTreeMap<(NodeId, NodeId), VecDeque<Beat>>,
+    beats: BTreeMap<(NodeId, NodeId), VecDeque<LeaseMessage>>,
     next_beat: BTreeMap<NodeId, Instant>,
     /// The nodes that are partitioned from the commander.
     cut_off: BTreeSet<NodeId>,
@@ -33,18 +33,18 @@ struct Story {
     parked: BTreeSet<Epoch>,
     /// What the commander has decided and not yet committed.
     proposals: Vec<SetChain>,
-    asking: BTreeMap<u64, Asking>,
+    pending: BTreeMap<u64, PendingCommand>,
     keys: Vec<Possible>,
     values: u64,
     /// How many of a thousand events are actions of the commander.
     busy: u32,
     /// The most milliseconds that pass in one event.
-    hurry: u64,
+    max_step_ms: u64,
     acknowledged: u64,
     answered: u64,
 }
 
-impl Story {
+impl Run {
     fn new(seed: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let limits = Limits {
@@ -54,18 +54,18 @@ impl Story {
             dirty_bytes: *[300, 1 << 20].choose(&mut random).expect("some"),
             streaming_bytes: *[500, 1 << 20].choose(&mut random).expect("some"),
             parts_a_range: random.gen_range(1..4),
-            ..unhurried()
+            ..unthrottled()
         };
         let factor = random.gen_range(1..4);
-        let mut world = World::with_limits(4, factor, limits);
-        for node in world.nodes.values_mut() {
+        let mut mesh = TestMesh::with_limits(4, factor, limits);
+        for node in mesh.nodes.values_mut() {
             node.rate_ppm = random.gen_range(976_000..=1_024_000);
         }
         let busy = *[20, 80, 200].choose(&mut random).expect("some");
-        let hurry = *[10, 60, 100].choose(&mut random).expect("some");
+        let max_step_ms = *[10, 60, 100].choose(&mut random).expect("some");
         let keys = vec![Some(BTreeSet::from([None])); 4];
         Self {
-            world,
+            mesh,
             random,
             beats: BTreeMap::new(),
             next_beat: BTreeMap::new(),
@@ -74,18 +74,18 @@ impl Story {
             caught_up: BTreeSet::new(),
             parked: BTreeSet::new(),
             proposals: Vec::new(),
-            asking: BTreeMap::new(),
+            pending: BTreeMap::new(),
             keys,
             values: 0,
             busy,
-            hurry,
+            max_step_ms,
             acknowledged: 0,
             answered: 0,
         }
     }
 
     fn ids(&self) -> Vec<NodeId> {
-        self.world.nodes.keys().copied().collect()
+        self.mesh.nodes.keys().copied().collect()
     }
 
     fn any_node(&mut self) -> NodeId {
@@ -96,7 +96,7 @@ impl Story {
         !self.paused.contains(&id)
     }
 
-    fn happen(&mut self) {
+    fn random_event(&mut self) {
         if self.random.gen_ratio(self.busy, 1000) {
             self.command();
             return self.check();
@@ -104,7 +104,7 @@ impl Story {
         match self.random.gen_range(0..1000) {
             0..500 => self.deliver_some(),
             500..640 => {
-                let ms = self.random.gen_range(0..self.hurry);
+                let ms = self.random.gen_range(0..self.max_step_ms);
                 self.pass(ms);
             }
             640..800 => self.ask_something(),
@@ -113,7 +113,7 @@ impl Story {
                 self.adopt(id);
             }
             900..975 => self.deliver_some(),
-            975..981 => self.break_or_mend(),
+            975..981 => self.toggle_link(),
             981..987 => {
                 let id = self.any_node();
                 self.cut_off.insert(id);
@@ -122,7 +122,7 @@ impl Story {
                 let id = self.any_node();
                 self.paused.insert(id);
             }
-            991..998 => self.mend_one(),
+            991..998 => self.end_faults(),
             _ => self.restart(),
         }
         self.check();
@@ -130,11 +130,11 @@ impl Story {
 
     fn deliver_some(&mut self) {
         for _ in 0..self.random.gen_range(1..6) {
-            let frames = self.world.links.iter().filter(|(_, queue)| !queue.is_empty()).map(|(lane, _)| *lane);
+            let frames = self.mesh.links.iter().filter(|(_, queue)| !queue.is_empty()).map(|(lane, _)| *lane);
             let lane = frames.filter(|(_, to, _)| !self.paused.contains(to)).choose(&mut self.random);
             if let Some((from, to, bulk)) = lane {
-                self.world.deliver_one(from, to, bulk);
-                self.hear();
+                self.mesh.deliver_one(from, to, bulk);
+                self.collect_outputs();
             }
             let lane = self.beats.iter().filter(|(_, queue)| !queue.is_empty()).map(|(lane, _)| *lane);
             let lane = lane.filter(|(_, to)| !self.paused.contains(to)).choose(&mut self.random);
@@ -146,67 +146,67 @@ impl Story {
 
     fn deliver_beat(&mut self, from: NodeId, to: NodeId) {
         match self.beats.get_mut(&(from, to)).and_then(VecDeque::pop_front) {
-            Some(Beat::Ask { at }) => {
-                let timing = self.world.timing();
-                let now = self.world.now_of(to).instant;
-                let node = self.world.nodes.get_mut(&to).expect("a node");
+            Some(LeaseMessage::Ask { at }) => {
+                let timing = self.mesh.timing();
+                let now = self.mesh.now_of(to).instant;
+                let node = self.mesh.nodes.get_mut(&to).expect("a node");
                 let Some(version) = node.dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
                 node.promises.insert(from, now + timing.giver(timing.lease()));
                 // The requester measures the lease on its own clock, from the instant of its request.
                 let lease = Lease { giver: node.incarnation, version, until: at + timing.holder(timing.lease()) };
-                self.say(to, from, Beat::Grant { lease });
+                self.send(to, from, LeaseMessage::Grant { lease });
             }
-            Some(Beat::Grant { lease }) => {
-                self.world.give(to, from, lease);
-                self.hear();
+            Some(LeaseMessage::Grant { lease }) => {
+                self.mesh.give(to, from, lease);
+                self.collect_outputs();
             }
             None => {}
         }
     }
 
-    fn say(&mut self, from: NodeId, to: NodeId, beat: Beat) {
-        if !self.world.cut.contains(&(from, to)) {
+    fn send(&mut self, from: NodeId, to: NodeId, beat: LeaseMessage) {
+        if !self.mesh.cut.contains(&(from, to)) {
             self.beats.entry((from, to)).or_default().push_back(beat);
         }
     }
 
     fn pass(&mut self, ms: u64) {
-        let end = self.world.now.instant + Duration::from_millis(ms);
-        self.world.pass_to(end);
+        let end = self.mesh.now.instant + Duration::from_millis(ms);
+        self.mesh.pass_to(end);
         for id in self.ids().into_iter().filter(|id| self.is_awake(*id)).collect::<Vec<_>>() {
-            let now = self.world.now_of(id).instant;
+            let now = self.mesh.now_of(id).instant;
             if self.next_beat.get(&id).is_none_or(|next| *next <= now) {
-                self.next_beat.insert(id, now + self.world.timing().beat());
+                self.next_beat.insert(id, now + self.mesh.timing().beat());
                 for other in self.ids().into_iter().filter(|other| *other != id) {
-                    self.say(id, other, Beat::Ask { at: now });
+                    self.send(id, other, LeaseMessage::Ask { at: now });
                 }
                 if !self.cut_off.contains(&id) {
                     // The commander's lease is requested, granted and delivered at once, at the newest version.
-                    let timing = self.world.timing();
+                    let timing = self.mesh.timing();
                     let until = now + timing.holder(timing.sole_lease());
-                    let version = self.world.dictionary.version;
-                    self.world.give_sole(id, Lease { giver: Incarnation(1), version, until });
+                    let version = self.mesh.dictionary.version;
+                    self.mesh.give_sole(id, Lease { giver: Incarnation(1), version, until });
                 }
             }
-            if self.world.nodes[&id].store.deadline().is_some_and(|deadline| deadline <= now) {
-                self.world.tell(id, Input::Timer);
+            if self.mesh.nodes[&id].store.deadline().is_some_and(|deadline| deadline <= now) {
+                self.mesh.step(id, Input::Timer);
             }
-            self.hear();
+            self.collect_outputs();
         }
     }
 
     fn adopt(&mut self, id: NodeId) {
         if self.is_awake(id) && !self.cut_off.contains(&id) {
-            self.world.adopt(id);
-            self.hear();
+            self.mesh.adopt(id);
+            self.collect_outputs();
         }
     }
 
     fn ask_something(&mut self) {
         let free: Vec<usize> =
-            (0..self.keys.len()).filter(|key| self.asking.values().all(|asking| asking.key != *key)).collect();
+            (0..self.keys.len()).filter(|key| self.pending.values().all(|pending| pending.key != *key)).collect();
         let Some(key) = free.choose(&mut self.random).copied() else { return };
-        let head = self.world.chain().holders[0].node;
+        let head = self.mesh.chain().holders[0].node;
         let at = if self.random.gen_bool(0.8) { head } else { self.any_node() };
         if !self.is_awake(at) {
             return;
@@ -219,18 +219,18 @@ impl Story {
             Some(value) => format!("SET key-number-{key} {value}"),
             None => format!("GET key-number-{key}"),
         };
-        self.asking.insert(self.world.tickets, Asking { at, key, value });
-        self.world.ask(at, &words);
-        self.hear();
+        self.pending.insert(self.mesh.tickets, PendingCommand { at, key, value });
+        self.mesh.submit(at, &words);
+        self.collect_outputs();
     }
 
     /// Collects the replies to clients and the reports to the commander.
-    fn hear(&mut self) {
-        for (ticket, outcome) in std::mem::take(&mut self.world.outcomes) {
-            let asking = self.asking.remove(&ticket).expect("every outcome has a request");
-            self.learn(&asking, outcome);
+    fn collect_outputs(&mut self) {
+        for (ticket, outcome) in std::mem::take(&mut self.mesh.outcomes) {
+            let pending = self.pending.remove(&ticket).expect("every outcome has a request");
+            self.learn(&pending, outcome);
         }
-        for (id, node) in &mut self.world.nodes {
+        for (id, node) in &mut self.mesh.nodes {
             let (caught_up, parked) = (std::mem::take(&mut node.caught_up), std::mem::take(&mut node.parked));
             if !self.cut_off.contains(id) {
                 self.caught_up.extend(caught_up);
@@ -239,10 +239,10 @@ impl Story {
         }
     }
 
-    fn learn(&mut self, asking: &Asking, outcome: Outcome) {
+    fn learn(&mut self, pending: &PendingCommand, outcome: Outcome) {
         self.answered += 1;
-        let possible = &mut self.keys[asking.key];
-        match (asking.value, outcome) {
+        let possible = &mut self.keys[pending.key];
+        match (pending.value, outcome) {
             (Some(value), Outcome::Replied(_)) => {
                 *possible = Some(BTreeSet::from([Some(value)]));
                 self.acknowledged += 1;
@@ -259,7 +259,7 @@ impl Story {
                     other => panic!("{other:?}"),
                 };
                 if let Some(possible) = possible {
-                    assert!(possible.contains(&read), "key {} holds {read:?}, not {possible:?}", asking.key);
+                    assert!(possible.contains(&read), "key {} holds {read:?}, not {possible:?}", pending.key);
                 }
                 *possible = Some(BTreeSet::from([read]));
             }
@@ -268,49 +268,49 @@ impl Story {
         }
     }
 
-    fn break_or_mend(&mut self) {
+    fn toggle_link(&mut self) {
         let (one, other) = (self.any_node(), self.any_node());
         if one == other {
             return;
         }
         self.beats.retain(|(from, to), _| (*from, *to) != (one, other) && (*from, *to) != (other, one));
         // The link breaks either for a moment or until it is restored later.
-        let mended = self.world.cut.contains(&(one, other));
-        self.world.break_link(one, other);
-        if mended || self.random.gen_bool(0.5) {
-            self.world.mend_link(one, other);
+        let was_cut = self.mesh.cut.contains(&(one, other));
+        self.mesh.break_link(one, other);
+        if was_cut || self.random.gen_bool(0.5) {
+            self.mesh.restore_link(one, other);
         }
-        self.hear();
+        self.collect_outputs();
     }
 
     /// Ends some faults. They end a little faster than they start.
-    fn mend_one(&mut self) {
+    fn end_faults(&mut self) {
         let id = self.any_node();
         self.cut_off.remove(&id);
         self.paused.remove(&id);
         self.cut_off.pop_first();
         self.paused.pop_last();
-        if let Some((one, other)) = self.world.cut.first().copied() {
-            self.world.mend_link(one, other);
+        if let Some((one, other)) = self.mesh.cut.first().copied() {
+            self.mesh.restore_link(one, other);
         }
-        self.hear();
+        self.collect_outputs();
     }
 
     fn restart(&mut self) {
         let id = self.any_node();
         self.beats.retain(|(from, to), _| *from != id && *to != id);
         self.next_beat.remove(&id);
-        let cut = self.world.cut.clone();
-        self.world.restart(id);
+        let cut = self.mesh.cut.clone();
+        self.mesh.restart(id);
         for (one, other) in cut.into_iter().filter(|(one, other)| one < other) {
-            self.world.break_link(one, other);
+            self.mesh.break_link(one, other);
         }
-        self.hear();
+        self.collect_outputs();
         // The node's clients never get their replies.
         let lost: Vec<u64> =
-            self.asking.iter().filter(|(_, asking)| asking.at == id).map(|(ticket, _)| *ticket).collect();
-        for asking in lost.iter().filter_map(|ticket| self.asking.remove(ticket)) {
-            if let (Some(value), Some(possible)) = (asking.value, &mut self.keys[asking.key]) {
+            self.pending.iter().filter(|(_, pending)| pending.at == id).map(|(ticket, _)| *ticket).collect();
+        for pending in lost.iter().filter_map(|ticket| self.pending.remove(ticket)) {
+            if let (Some(value), Some(possible)) = (pending.value, &mut self.keys[pending.key]) {
                 possible.insert(Some(value));
             }
         }
@@ -329,23 +329,23 @@ impl Story {
             1 => return self.park(),
             // Choose among all possible changes, so that many happen within one lease.
             2..6 => {
-                vec![self.join(), self.promote(), self.drop_one(), self.drop_dead(), self.swap(), self.begin_anew()]
+                vec![self.join(), self.promote(), self.drop_one(), self.drop_dead(), self.swap(), self.restart_range()]
             }
-            6..8 => vec![self.join(), self.promote(), self.swap(), self.begin_anew()],
-            _ => vec![self.drop_dead(), self.begin_anew()],
+            6..8 => vec![self.join(), self.promote(), self.swap(), self.restart_range()],
+            _ => vec![self.drop_dead(), self.restart_range()],
         };
         let Some((holders, cause)) = possible.into_iter().flatten().choose(&mut self.random) else { return };
         let anew = matches!(cause, Cause::BegunAnew { .. });
-        let change = SetChain { range: R, expected: self.world.chain().epoch, holders, anew, cause };
+        let change = SetChain { range: R, expected: self.mesh.chain().epoch, holders, anew, cause };
         if self.random.gen_bool(0.6) { self.commit(change) } else { self.proposals.push(change) }
     }
 
     fn commit(&mut self, change: SetChain) {
-        let mut dictionary = Dictionary::clone(&self.world.dictionary);
+        let mut dictionary = Dictionary::clone(&self.mesh.dictionary);
         let anew = change.anew;
         let (applied, _) = dictionary.apply(&Command::SetChains(vec![change]));
         if matches!(applied, Applied::Changed(_)) {
-            self.world.dictionary = Arc::new(dictionary);
+            self.mesh.dictionary = Arc::new(dictionary);
             if anew {
                 self.keys.iter_mut().for_each(|possible| *possible = None);
             }
@@ -353,17 +353,17 @@ impl Story {
     }
 
     fn admit(&mut self) {
-        for (id, node) in &self.world.nodes {
-            let mut dictionary = Dictionary::clone(&self.world.dictionary);
+        for (id, node) in &self.mesh.nodes {
+            let mut dictionary = Dictionary::clone(&self.mesh.dictionary);
             let (applied, _) = dictionary.apply(&Command::Admit(candidate(*id, node.incarnation)));
             if matches!(applied, Applied::Changed(_)) {
-                self.world.dictionary = Arc::new(dictionary);
+                self.mesh.dictionary = Arc::new(dictionary);
             }
         }
     }
 
     fn holders(&self) -> Vec<Holder> {
-        self.world.chain().holders.clone()
+        self.mesh.chain().holders.clone()
     }
 
     fn join(&mut self) -> Option<(Vec<Holder>, Cause)> {
@@ -372,33 +372,33 @@ impl Story {
         if holders.len() >= 3 || holders.iter().any(|holder| holder.node == id || !holder.state.serves()) {
             return None;
         }
-        holders.push(Holder { node: id, incarnation: self.world.nodes[&id].incarnation, state: HolderState::Loading });
+        holders.push(Holder { node: id, incarnation: self.mesh.nodes[&id].incarnation, state: HolderState::Loading });
         Some((holders, Cause::Placement))
     }
 
     fn promote(&mut self) -> Option<(Vec<Holder>, Cause)> {
         let mut holders = self.holders();
         let joiner = holders.last_mut().filter(|holder| !holder.state.serves())?;
-        let said = (self.world.chain().epoch, joiner.node, joiner.incarnation);
-        if !self.caught_up.contains(&said) {
+        let report = (self.mesh.chain().epoch, joiner.node, joiner.incarnation);
+        if !self.caught_up.contains(&report) {
             return None;
         }
         joiner.state = HolderState::Serving;
-        Some((holders, Cause::CaughtUp(said.1)))
+        Some((holders, Cause::CaughtUp(report.1)))
     }
 
     /// G19: whether a remaining replica confirms now that it serves, in its listed incarnation and this epoch.
     fn is_vouched_without(&mut self, lost: NodeId) -> bool {
-        let epoch = self.world.chain().epoch;
-        let others: Vec<NodeId> = self.world.chain().serving().map(|h| h.node).filter(|id| *id != lost).collect();
+        let epoch = self.mesh.chain().epoch;
+        let others: Vec<NodeId> = self.mesh.chain().serving().map(|h| h.node).filter(|id| *id != lost).collect();
         others.into_iter().any(|id| {
-            let listed = self.world.chain().holders.iter().find(|holder| holder.node == id).expect("it is listed");
-            let lives = self.world.nodes[&id].incarnation == listed.incarnation;
+            let listed = self.mesh.chain().holders.iter().find(|holder| holder.node == id).expect("it is listed");
+            let lives = self.mesh.nodes[&id].incarnation == listed.incarnation;
             if !lives || !self.is_awake(id) || self.cut_off.contains(&id) {
                 return false;
             }
-            self.world.tell(id, Input::Vouch { id: 1, ranges: vec![(R, epoch)] });
-            let vouched = std::mem::take(&mut self.world.nodes.get_mut(&id).expect("a node").vouched);
+            self.mesh.step(id, Input::Vouch { id: 1, ranges: vec![(R, epoch)] });
+            let vouched = std::mem::take(&mut self.mesh.nodes.get_mut(&id).expect("a node").vouched);
             vouched.last().is_some_and(|(_, ranges)| ranges.contains(&R))
         })
     }
@@ -414,21 +414,21 @@ impl Story {
     }
 
     fn drop_dead(&mut self) -> Option<(Vec<Holder>, Cause)> {
-        let dead = |h: &Holder| self.world.dictionary.is_dead(h.node, h.incarnation) || self.paused.contains(&h.node);
+        let dead = |h: &Holder| self.mesh.dictionary.is_dead(h.node, h.incarnation) || self.paused.contains(&h.node);
         let lost = self.holders().into_iter().find(dead)?.node;
         self.drop_member(lost)
     }
 
     fn park(&mut self) {
-        let (head, epoch) = (self.world.chain().holders[0].node, self.world.chain().epoch);
-        if self.world.chain().serving().count() > 1 && self.is_awake(head) {
-            self.world.tell(head, Input::Park { range: R, epoch });
-            self.hear();
+        let (head, epoch) = (self.mesh.chain().holders[0].node, self.mesh.chain().epoch);
+        if self.mesh.chain().serving().count() > 1 && self.is_awake(head) {
+            self.mesh.step(head, Input::Park { range: R, epoch });
+            self.collect_outputs();
         }
     }
 
     fn swap(&mut self) -> Option<(Vec<Holder>, Cause)> {
-        if !self.parked.contains(&self.world.chain().epoch) {
+        if !self.parked.contains(&self.mesh.chain().epoch) {
             return None;
         }
         let mut holders = self.holders();
@@ -443,28 +443,28 @@ impl Story {
     }
 
     /// G22: restarts the range if all its serving replicas are known to be dead.
-    fn begin_anew(&mut self) -> Option<(Vec<Holder>, Cause)> {
-        let dictionary = &self.world.dictionary;
-        let chain = self.world.chain();
+    fn restart_range(&mut self) -> Option<(Vec<Holder>, Cause)> {
+        let dictionary = &self.mesh.dictionary;
+        let chain = self.mesh.chain();
         if chain.serving().any(|holder| !dictionary.is_dead(holder.node, holder.incarnation)) {
             return None;
         }
         let from = dictionary.newest_copy(chain).map(|former| former.node);
-        let node = from.unwrap_or_else(|| *self.world.nodes.keys().choose(&mut self.random).expect("a node"));
-        let holder = Holder { node, incarnation: self.world.nodes[&node].incarnation, state: HolderState::Serving };
+        let node = from.unwrap_or_else(|| *self.mesh.nodes.keys().choose(&mut self.random).expect("a node"));
+        let holder = Holder { node, incarnation: self.mesh.nodes[&node].incarnation, state: HolderState::Serving };
         Some((vec![holder], Cause::BegunAnew { from, lost: Vec::new() }))
     }
 
     fn check(&self) {
-        let answering: Vec<NodeId> = self.ids().into_iter().filter(|id| self.world.answers(*id)).collect();
-        assert!(answering.len() <= 1, "{answering:?} answer: {:?}", self.world.chain());
+        let answering: Vec<NodeId> = self.ids().into_iter().filter(|id| self.mesh.answers(*id)).collect();
+        assert!(answering.len() <= 1, "{answering:?} answer: {:?}", self.mesh.chain());
         let members: Vec<_> = self
-            .world
+            .mesh
             .chain()
             .serving()
-            .filter(|holder| self.world.nodes[&holder.node].incarnation == holder.incarnation)
-            .filter_map(|holder| self.world.nodes[&holder.node].store.inspect(R, self.world.now_of(holder.node)))
-            .filter(|seen| seen.epoch == self.world.chain().epoch)
+            .filter(|holder| self.mesh.nodes[&holder.node].incarnation == holder.incarnation)
+            .filter_map(|holder| self.mesh.nodes[&holder.node].store.inspect(R, self.mesh.now_of(holder.node)))
+            .filter(|seen| seen.epoch == self.mesh.chain().epoch)
             .collect();
         for pair in members.windows(2) {
             assert!(pair[0].applied >= pair[1].applied, "a predecessor lacks something: {pair:?}");
@@ -476,15 +476,15 @@ impl Story {
         self.cut_off.clear();
         self.paused.clear();
         self.proposals.clear();
-        let pairs: Vec<_> = self.world.cut.iter().copied().filter(|(one, other)| one < other).collect();
-        pairs.into_iter().for_each(|(one, other)| self.world.mend_link(one, other));
+        let pairs: Vec<_> = self.mesh.cut.iter().copied().filter(|(one, other)| one < other).collect();
+        pairs.into_iter().for_each(|(one, other)| self.mesh.restore_link(one, other));
         for _ in 0..200 {
             self.admit();
             self.parked.clear();
-            let change = self.drop_dead().or_else(|| self.begin_anew()).or_else(|| self.promote());
+            let change = self.drop_dead().or_else(|| self.restart_range()).or_else(|| self.promote());
             if let Some((holders, cause)) = change {
                 let anew = matches!(cause, Cause::BegunAnew { .. });
-                self.commit(SetChain { range: R, expected: self.world.chain().epoch, holders, anew, cause });
+                self.commit(SetChain { range: R, expected: self.mesh.chain().epoch, holders, anew, cause });
             }
             self.pass(50);
             for id in self.ids() {
@@ -494,39 +494,39 @@ impl Story {
                 let lanes: Vec<_> = self.beats.keys().copied().collect();
                 lanes.into_iter().for_each(|(from, to)| self.deliver_beat(from, to));
             }
-            self.world.deliver();
-            self.hear();
+            self.mesh.deliver();
+            self.collect_outputs();
             if self.swap().is_some() {
                 let change = (self.holders(), Cause::CalledOff);
-                let expected = self.world.chain().epoch;
+                let expected = self.mesh.chain().epoch;
                 self.commit(SetChain { range: R, expected, holders: change.0, anew: false, cause: change.1 });
             }
             self.check();
         }
-        let head = self.world.chain().holders[0].node;
-        assert!(self.world.chain().serving().count() == self.holders().len(), "{:?} never caught up", self.holders());
-        assert!(self.world.answers(head), "{:?} does not serve: {:?}", self.world.chain(), self.world.see(head));
-        let serving: Vec<NodeId> = self.world.chain().serving().map(|holder| holder.node).collect();
-        self.world.equal(&serving);
+        let head = self.mesh.chain().holders[0].node;
+        assert!(self.mesh.chain().serving().count() == self.holders().len(), "{:?} never caught up", self.holders());
+        assert!(self.mesh.answers(head), "{:?} does not serve: {:?}", self.mesh.chain(), self.mesh.inspect(head));
+        let serving: Vec<NodeId> = self.mesh.chain().serving().map(|holder| holder.node).collect();
+        self.mesh.assert_equal(&serving);
         for key in 0..self.keys.len() {
-            assert!(self.asking.values().all(|asking| asking.key != key), "a command was never answered");
-            self.asking.insert(self.world.tickets, Asking { at: head, key, value: None });
+            assert!(self.pending.values().all(|pending| pending.key != key), "a command was never answered");
+            self.pending.insert(self.mesh.tickets, PendingCommand { at: head, key, value: None });
             let before = self.answered;
-            self.world.ask(head, &format!("GET key-number-{key}"));
-            self.hear();
+            self.mesh.submit(head, &format!("GET key-number-{key}"));
+            self.collect_outputs();
             assert_eq!(self.answered, before + 1);
         }
     }
 }
 
 fn play(seed: u64, steps: usize) -> (u64, u64) {
-    let mut story = Story::new(seed);
-    story.world.adopt_all();
+    let mut run = Run::new(seed);
+    run.mesh.adopt_all();
     for _ in 0..steps {
-        story.happen();
+        run.random_event();
     }
-    story.heal();
-    (story.acknowledged, story.world.chain().epoch.0)
+    run.heal();
+    (run.acknowledged, run.mesh.chain().epoch.0)
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn key() -> String {
     (0..).map(|key: u32| key.to_string()).find(|key| RangeId::of_key(key.as_bytes(), 16) == R).expect("a key")
 }
 
-impl World {
+impl TestMesh {
     fn store_at(&mut self, id: NodeId) -> &mut Store {
         &mut self.nodes.get_mut(&id).expect("a node").store
     }
@@ -18,14 +18,14 @@ impl World {
     fn send_words(&mut self, words: impl IntoIterator<Item = Bytes>) -> u64 {
         self.tickets += 1;
         let request = Request { range: R, words: words.into_iter().collect(), write: true, session: self.tickets };
-        self.tell(A, Input::Batch { ticket: self.tickets - 1, from: A, requests: vec![request] });
+        self.step(A, Input::Batch { ticket: self.tickets - 1, from: A, requests: vec![request] });
         self.tickets - 1
     }
 
     /// Sets the key to 1, starts a long script at `A`, and then delivers all frames.
     fn start_long_script(&mut self) -> (u64, ScriptJob) {
         self.store_at(A).allow_script_jobs(|| Duration::ZERO);
-        self.ask(A, &format!("SET {} 1", key()));
+        self.submit(A, &format!("SET {} 1", key()));
         let ticket = self.send_words(["EVAL".into(), LONG.into(), "0".into(), key().into()]);
         self.deliver();
         (ticket, self.store_at(A).take_script_job().expect("a job"))
@@ -33,7 +33,7 @@ impl World {
 
     fn finish_job(&mut self, mut job: ScriptJob) {
         job.run();
-        self.tell(A, Input::ScriptFinished(Box::new(job)));
+        self.step(A, Input::ScriptFinished(Box::new(job)));
         self.deliver();
     }
 }
@@ -44,64 +44,64 @@ fn replied(number: i64) -> Option<Outcome> {
 
 #[test]
 fn commands_wait_behind_a_long_script_which_is_one_write() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let (script, job) = world.start_long_script();
-    let (before, behind) = (world.see(A).applied.sequence, world.ask(A, &format!("INCR {}", key())));
-    assert_eq!((world.outcome(script), world.outcome(behind)), (None, None));
-    world.finish_job(job);
-    assert_eq!((world.outcome(script).cloned(), world.outcome(behind).cloned()), (replied(2), replied(3)));
-    assert_eq!(world.see(A).applied.sequence, before.next().next());
-    world.equal(&[A, B]);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let (script, job) = mesh.start_long_script();
+    let (before, behind) = (mesh.inspect(A).applied.sequence, mesh.submit(A, &format!("INCR {}", key())));
+    assert_eq!((mesh.outcome(script), mesh.outcome(behind)), (None, None));
+    mesh.finish_job(job);
+    assert_eq!((mesh.outcome(script).cloned(), mesh.outcome(behind).cloned()), (replied(2), replied(3)));
+    assert_eq!(mesh.inspect(A).applied.sequence, before.next().next());
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_killed_script_is_rolled_back() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let (script, job) = world.start_long_script();
-    let kill = world.send_words(kill_request().iter().cloned());
-    assert!(world.ok(kill));
-    world.finish_job(job);
-    assert!(matches!(world.outcome(script), Some(Outcome::Replied(Reply::Error(text))) if text.contains("killed")));
-    assert_eq!(world.read(A, &key()).as_deref(), Some("1"));
-    world.equal(&[A, B]);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let (script, job) = mesh.start_long_script();
+    let kill = mesh.send_words(kill_request().iter().cloned());
+    assert!(mesh.ok(kill));
+    mesh.finish_job(job);
+    assert!(matches!(mesh.outcome(script), Some(Outcome::Replied(Reply::Error(text))) if text.contains("killed")));
+    assert_eq!(mesh.read(A, &key()).as_deref(), Some("1"));
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_script_whose_head_is_replaced_is_not_applied() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let (script, job) = world.start_long_script();
-    world.serving(&[B]);
-    world.adopt_all();
-    assert!(world.see(A).heads, "the change waits for the keyspace");
-    world.finish_job(job);
-    assert!(matches!(world.outcome(script), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
-    world.advance(2_000);
-    world.lease_all();
-    assert_eq!(world.read(B, &key()).as_deref(), Some("1"));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let (script, job) = mesh.start_long_script();
+    mesh.serving(&[B]);
+    mesh.adopt_all();
+    assert!(mesh.inspect(A).heads, "the change waits for the keyspace");
+    mesh.finish_job(job);
+    assert!(matches!(mesh.outcome(script), Some(Outcome::NotApplied(NotApplied::NotHead(_)))));
+    mesh.advance(2_000);
+    mesh.lease_all();
+    assert_eq!(mesh.read(B, &key()).as_deref(), Some("1"));
 }
 
 #[test]
 fn a_joiner_gets_no_copy_while_the_keyspace_is_lent() {
-    let mut world = World::with_limits(2, 2, unhurried()).chained(&[A]);
+    let mut mesh = TestMesh::with_limits(2, 2, unthrottled()).chained(&[A]);
     // More than a chunk, so that the joiner needs a copy and not just the backlog.
-    world.overwrite(100, 100);
-    world.commit_join(B);
-    world.adopt(A);
-    world.adopt(B);
-    world.lease_all();
-    let (script, job) = world.start_long_script();
-    assert!(!world.see(B).whole);
-    world.finish_job(job);
-    assert_eq!(world.outcome(script).cloned(), replied(2));
-    world.equal(&[A, B]);
+    mesh.overwrite(100, 100);
+    mesh.commit_join(B);
+    mesh.adopt(A);
+    mesh.adopt(B);
+    mesh.lease_all();
+    let (script, job) = mesh.start_long_script();
+    assert!(!mesh.inspect(B).whole);
+    mesh.finish_job(job);
+    assert_eq!(mesh.outcome(script).cloned(), replied(2));
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_script_that_outlasts_the_leases_is_rolled_back() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let (script, job) = world.start_long_script();
-    world.advance(600_000);
-    world.finish_job(job);
-    assert_eq!(world.outcome(script), Some(&held()));
-    world.equal(&[A, B]);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let (script, job) = mesh.start_long_script();
+    mesh.advance(600_000);
+    mesh.finish_job(job);
+    assert_eq!(mesh.outcome(script), Some(&held()));
+    mesh.assert_equal(&[A, B]);
 }

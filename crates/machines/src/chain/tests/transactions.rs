@@ -8,17 +8,17 @@ use crate::chain::watch::{MAX_AGE, MAX_ENTRIES};
 
 const ABORTED: Reply = Reply::NullArray;
 
-impl World {
-    fn submit(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
+impl TestMesh {
+    fn submit_request(&mut self, at: NodeId, words: Words, write: bool) -> u64 {
         self.tickets += 1;
         let (ticket, requests) = (self.tickets - 1, vec![Request { range: R, words, write, session: 0 }]);
-        self.tell(at, Input::Batch { ticket, from: at, requests });
+        self.step(at, Input::Batch { ticket, from: at, requests });
         ticket
     }
 
     fn start_exec(&mut self, at: NodeId, watched: &[(Bytes, WatchToken)], lines: &[&str]) -> u64 {
         let commands = lines.iter().map(|line| request(line).words.iter().cloned().collect()).collect();
-        self.submit(at, exec_request(Bytes::new(), watched.to_vec(), commands), true)
+        self.submit_request(at, exec_request(Bytes::new(), watched.to_vec(), commands), true)
     }
 
     fn reply_to(&mut self, ticket: u64) -> Reply {
@@ -30,7 +30,7 @@ impl World {
     }
 
     fn watch(&mut self, at: NodeId, key: &str) -> [(Bytes, WatchToken); 1] {
-        let ticket = self.ask(at, &format!("WATCH {key}"));
+        let ticket = self.submit(at, &format!("WATCH {key}"));
         let Reply::Bulk(token) = self.reply_to(ticket) else { panic!("no token") };
         [(Bytes::from(key.to_owned()), WatchToken::parse(&token).expect("a token"))]
     }
@@ -44,7 +44,7 @@ impl World {
     }
 
     fn has_watches(&self, at: NodeId) -> bool {
-        !self.nodes[&at].store.look_into(R).0.watches.is_empty()
+        !self.nodes[&at].store.internals(R).0.watches.is_empty()
     }
 
     fn change_chain(&mut self, members: &[NodeId]) {
@@ -65,21 +65,21 @@ fn keys() -> [String; 2] {
 
 #[test]
 fn a_transaction_is_one_write_and_its_reply_waits_for_the_chain() {
-    let (mut world, [a, b]) = (World::chain_of(&[A, B], 2, 2), keys());
-    let before = world.see(A).applied.sequence;
-    let ticket = world.start_exec(A, &[], &[&format!("SET {a} 1"), &format!("RPUSH {b} x y"), &format!("INCR {a}")]);
-    assert_eq!(world.outcome(ticket), None);
-    assert_eq!(world.reply_to(ticket), Reply::Array(vec![Reply::ok(), Reply::Integer(2), Reply::Integer(2)]));
-    assert_eq!(world.see(A).applied.sequence, before.next());
-    world.equal(&[A, B]);
+    let (mut mesh, [a, b]) = (TestMesh::chain_of(&[A, B], 2, 2), keys());
+    let before = mesh.inspect(A).applied.sequence;
+    let ticket = mesh.start_exec(A, &[], &[&format!("SET {a} 1"), &format!("RPUSH {b} x y"), &format!("INCR {a}")]);
+    assert_eq!(mesh.outcome(ticket), None);
+    assert_eq!(mesh.reply_to(ticket), Reply::Array(vec![Reply::ok(), Reply::Integer(2), Reply::Integer(2)]));
+    assert_eq!(mesh.inspect(A).applied.sequence, before.next());
+    mesh.assert_equal(&[A, B]);
 }
 
 #[test]
 fn a_transaction_with_a_key_of_another_range_changes_nothing() {
-    let (mut world, [a, _]) = (World::chain_of(&[A, B], 2, 2), keys());
-    let ticket = world.start_exec(A, &[], &[&format!("SET {a} 1"), "SET a 1"]);
-    assert!(matches!(world.reply_to(ticket), Reply::Error(text) if text.starts_with("EXECABORT")));
-    assert_eq!(world.see(A).len, 0);
+    let (mut mesh, [a, _]) = (TestMesh::chain_of(&[A, B], 2, 2), keys());
+    let ticket = mesh.start_exec(A, &[], &[&format!("SET {a} 1"), "SET a 1"]);
+    assert!(matches!(mesh.reply_to(ticket), Reply::Error(text) if text.starts_with("EXECABORT")));
+    assert_eq!(mesh.inspect(A).len, 0);
 }
 
 #[test]
@@ -94,95 +94,95 @@ fn only_a_change_of_the_watched_key_aborts() {
         ("SETNX k 2", true),
     ];
     for (command, commits) in cases {
-        let mut world = World::chain_of(&[A, B], 2, 2);
-        world.at_once(A, "SET k 1");
-        let watched = world.watch(A, "k");
-        world.at_once(A, command);
-        assert_eq!(world.commits(A, &watched), commits, "{command}");
-        assert!(!world.has_watches(A));
+        let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+        mesh.execute(A, "SET k 1");
+        let watched = mesh.watch(A, "k");
+        mesh.execute(A, command);
+        assert_eq!(mesh.commits(A, &watched), commits, "{command}");
+        assert!(!mesh.has_watches(A));
     }
 }
 
 #[test]
 fn a_flush_does_not_change_a_missing_key() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.at_once(A, "SET other 1");
-    let watched = world.watch(A, "k");
-    world.at_once(A, "FLUSHALL");
-    assert!(world.commits(A, &watched));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.execute(A, "SET other 1");
+    let watched = mesh.watch(A, "k");
+    mesh.execute(A, "FLUSHALL");
+    assert!(mesh.commits(A, &watched));
 }
 
 #[test]
 fn a_later_watch_does_not_revive_an_earlier_one() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let first = world.watch(A, "k");
-    world.at_once(A, "SET k 1");
-    let (second, third) = (world.watch(A, "k"), world.watch(A, "k"));
-    assert_eq!([first, second, third].map(|watched| world.commits(A, &watched)), [false, true, true]);
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let first = mesh.watch(A, "k");
+    mesh.execute(A, "SET k 1");
+    let (second, third) = (mesh.watch(A, "k"), mesh.watch(A, "k"));
+    assert_eq!([first, second, third].map(|watched| mesh.commits(A, &watched)), [false, true, true]);
 }
 
 #[test]
 fn a_key_that_expires_aborts_unless_it_had_expired_before_the_watch() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    world.at_once(A, "SET k 1 PX 10");
-    let watched = world.watch(A, "k");
-    world.now.wall_ms += 20;
-    assert!(!world.commits(A, &watched));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    mesh.execute(A, "SET k 1 PX 10");
+    let watched = mesh.watch(A, "k");
+    mesh.now.wall_ms += 20;
+    assert!(!mesh.commits(A, &watched));
 
-    world.at_once(A, "SET k 1 PX 10");
-    world.now.wall_ms += 20;
-    let watched = world.watch(A, "k");
-    assert!(world.commits(A, &watched));
+    mesh.execute(A, "SET k 1 PX 10");
+    mesh.now.wall_ms += 20;
+    let watched = mesh.watch(A, "k");
+    assert!(mesh.commits(A, &watched));
 }
 
 #[test]
 fn the_reply_to_watch_waits_for_earlier_writes() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let ticket = world.ask_batch(A, &["SET k 1", "WATCH k"]) + 1;
-    assert_eq!(world.outcome(ticket), None);
-    assert!(matches!(world.reply_to(ticket), Reply::Bulk(_)));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let ticket = mesh.submit_batch(A, &["SET k 1", "WATCH k"]) + 1;
+    assert_eq!(mesh.outcome(ticket), None);
+    assert!(matches!(mesh.reply_to(ticket), Reply::Bulk(_)));
 }
 
 #[test]
 fn a_new_head_aborts_even_if_the_key_is_watched_there() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let old = world.watch(A, "k");
-    world.change_chain(&[B]);
-    assert!(!world.has_watches(A));
-    let new = world.watch(B, "k");
-    assert!(!world.commits(B, &old));
-    assert!(world.commits(B, &new));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let old = mesh.watch(A, "k");
+    mesh.change_chain(&[B]);
+    assert!(!mesh.has_watches(A));
+    let new = mesh.watch(B, "k");
+    assert!(!mesh.commits(B, &old));
+    assert!(mesh.commits(B, &new));
 }
 
 #[test]
 fn a_watch_survives_the_loss_of_another_replica() {
-    let mut world = World::chain_of(&[A, B], 2, 2);
-    let watched = world.watch(A, "k");
-    world.change_chain(&[A]);
-    assert!(world.commits(A, &watched));
+    let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
+    let watched = mesh.watch(A, "k");
+    mesh.change_chain(&[A]);
+    assert!(mesh.commits(A, &watched));
 }
 
 #[test]
 fn entries_are_released_by_unwatch_and_by_age() {
-    let mut world = World::chain_of(&[A], 1, 1);
-    let watched = world.watch(A, "k");
-    world.submit(A, unwatch_request(watched.to_vec()), false);
-    assert!(!world.has_watches(A));
-    world.watch(A, "k");
-    world.advance(MAX_AGE.as_millis() as u64 - 1);
-    assert!(world.has_watches(A));
-    world.advance(1);
-    assert!(!world.has_watches(A));
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+    let watched = mesh.watch(A, "k");
+    mesh.submit_request(A, unwatch_request(watched.to_vec()), false);
+    assert!(!mesh.has_watches(A));
+    mesh.watch(A, "k");
+    mesh.advance(MAX_AGE.as_millis() as u64 - 1);
+    assert!(mesh.has_watches(A));
+    mesh.advance(1);
+    assert!(!mesh.has_watches(A));
 }
 
 #[test]
 fn an_overflow_aborts_the_oldest_watch() {
-    let mut world = World::chain_of(&[A], 1, 1);
-    let oldest = world.watch(A, "k");
-    world.advance(1);
-    let newer = world.watch(A, "l");
+    let mut mesh = TestMesh::chain_of(&[A], 1, 1);
+    let oldest = mesh.watch(A, "k");
+    mesh.advance(1);
+    let newer = mesh.watch(A, "l");
     let many: Vec<String> = (1..MAX_ENTRIES).map(|number| number.to_string()).collect();
-    world.watch(A, &many.join(" "));
-    assert!(!world.commits(A, &oldest));
-    assert!(world.commits(A, &newer));
+    mesh.watch(A, &many.join(" "));
+    assert!(!mesh.commits(A, &oldest));
+    assert!(mesh.commits(A, &newer));
 }

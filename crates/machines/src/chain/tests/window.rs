@@ -9,26 +9,26 @@ use keyval_messages::chain::ChainMessage;
 const KEYS: usize = 10;
 
 fn narrow(parts_a_joiner: u32, parts_a_store: u32) -> Limits {
-    Limits { chunk_bytes: 10, parts_a_range: 4, parts_a_joiner, parts_a_store, ..unhurried() }
+    Limits { chunk_bytes: 10, parts_a_range: 4, parts_a_joiner, parts_a_store, ..unthrottled() }
 }
 
 /// A is the only replica of all ranges, which are filled with keys.
-fn filled(factor: u8, limits: Limits) -> World {
-    let mut world = World::with_limits(3, factor, limits);
-    world.adopt_all();
-    world.advance(600);
-    world.lease(A);
+fn filled(factor: u8, limits: Limits) -> TestMesh {
+    let mut mesh = TestMesh::with_limits(3, factor, limits);
+    mesh.adopt_all();
+    mesh.advance(600);
+    mesh.lease(A);
     for (range, key) in (0..16).flat_map(|range| (0..KEYS).map(move |key| (RangeId(range), key))) {
-        world.write(range, key);
+        mesh.write(range, key);
     }
-    world
+    mesh
 }
 
-impl World {
+impl TestMesh {
     fn write(&mut self, range: RangeId, key: usize) {
         let requests = vec![Request { range, ..request(&format!("SET key-{key} value")) }];
         self.tickets += 1;
-        self.tell(A, Input::Batch { ticket: self.tickets, from: A, requests });
+        self.step(A, Input::Batch { ticket: self.tickets, from: A, requests });
     }
 
     /// Adds a joiner to these ranges. It sends its Hellos, and is sent as many parts as the windows allow.
@@ -75,92 +75,92 @@ impl World {
 #[test]
 fn concurrent_transfers_share_the_windows_of_the_store_and_the_joiner() {
     for (factor, limits, most) in [(2, narrow(16, 5), 5), (1, narrow(6, 64), 6)] {
-        let mut world = filled(factor, limits);
-        world.load(0..16, &[A], B);
-        assert_eq!(world.take_in(B), most);
-        assert!(world.has_all(B, 0..16));
+        let mut mesh = filled(factor, limits);
+        mesh.load(0..16, &[A], B);
+        assert_eq!(mesh.take_in(B), most);
+        assert!(mesh.has_all(B, 0..16));
     }
 }
 
 #[test]
 fn a_stalled_joiner_blocks_no_other() {
-    let mut world = filled(1, narrow(6, 16));
-    world.load(0..8, &[A], B);
-    world.load(8..16, &[A], C);
-    world.take_in(C);
-    assert!(world.has_all(C, 8..16));
-    assert_eq!(world.under_way(B).len(), 6);
+    let mut mesh = filled(1, narrow(6, 16));
+    mesh.load(0..8, &[A], B);
+    mesh.load(8..16, &[A], C);
+    mesh.take_in(C);
+    assert!(mesh.has_all(C, 8..16));
+    assert_eq!(mesh.under_way(B).len(), 6);
 }
 
 #[test]
 fn an_under_replicated_range_does_not_wait_for_ranges_that_move() {
-    let mut world = filled(2, narrow(6, 64));
-    world.load(0..8, &[A], C);
-    world.take_in(C);
+    let mut mesh = filled(2, narrow(6, 64));
+    mesh.load(0..8, &[A], C);
+    mesh.take_in(C);
     // The last serving replica is the source.
     for serving in [[A, C], [C, A]] {
-        world.set_chains(0..8, serving.map(|node| (node, HolderState::Serving)));
-        world.deliver();
+        mesh.set_chains(0..8, serving.map(|node| (node, HolderState::Serving)));
+        mesh.deliver();
     }
-    world.load(0..8, &[C, A], B);
-    assert_eq!(world.under_way(B), [0, 0, 0, 0, 1, 1]);
-    world.load(8..16, &[A], B);
-    assert_eq!(world.under_way(B)[6..], [8, 8, 8, 8, 9, 9]);
+    mesh.load(0..8, &[C, A], B);
+    assert_eq!(mesh.under_way(B), [0, 0, 0, 0, 1, 1]);
+    mesh.load(8..16, &[A], B);
+    assert_eq!(mesh.under_way(B)[6..], [8, 8, 8, 8, 9, 9]);
 }
 
 #[test]
 fn a_started_transfer_continues_when_others_have_filled_its_window() {
-    let mut world = filled(1, Limits { moving: Some(10_000), ..narrow(2, 64) });
-    world.load(9..10, &[A], B);
-    world.load(0..2, &[A], B);
-    while world.under_way(B).len() < 2 {
-        world.advance(1);
+    let mut mesh = filled(1, Limits { moving: Some(10_000), ..narrow(2, 64) });
+    mesh.load(9..10, &[A], B);
+    mesh.load(0..2, &[A], B);
+    while mesh.under_way(B).len() < 2 {
+        mesh.advance(1);
     }
-    assert_eq!(world.under_way(B), [9, 9]);
+    assert_eq!(mesh.under_way(B), [9, 9]);
     // Range 9 now has to wait for the bandwidth budget.
-    world.take_in(B);
-    (0..200).for_each(|_| world.advance(1));
-    assert_eq!(world.under_way(B), [0, 1, 9]);
+    mesh.take_in(B);
+    (0..200).for_each(|_| mesh.advance(1));
+    assert_eq!(mesh.under_way(B), [0, 1, 9]);
 }
 
 #[test]
 fn transfers_start_in_the_order_of_their_requests() {
-    let mut world = filled(2, narrow(1, 64));
-    [5, 9, 2].into_iter().for_each(|range| world.load(range..range + 1, &[A], B));
-    while world.under_way(B).iter().all(|range| *range == 5) {
-        assert!(world.deliver_one(A, B, true) || world.deliver_one(B, A, false));
+    let mut mesh = filled(2, narrow(1, 64));
+    [5, 9, 2].into_iter().for_each(|range| mesh.load(range..range + 1, &[A], B));
+    while mesh.under_way(B).iter().all(|range| *range == 5) {
+        assert!(mesh.deliver_one(A, B, true) || mesh.deliver_one(B, A, false));
     }
-    assert_eq!(world.under_way(B), [9]);
+    assert_eq!(mesh.under_way(B), [9]);
 }
 
 #[test]
 fn writes_do_not_crowd_out_the_keys_of_their_range() {
-    let mut world = filled(1, narrow(1, 64));
-    world.load(0..1, &[A], B);
-    world.lease(A);
-    let streamed = |world: &World| world.nodes[&A].store.transfers().entries_streamed;
-    let before = streamed(&world);
-    world.write(RangeId(0), 0);
-    assert_eq!((world.under_way(B).len(), streamed(&world)), (3, before + 1));
+    let mut mesh = filled(1, narrow(1, 64));
+    mesh.load(0..1, &[A], B);
+    mesh.lease(A);
+    let streamed = |mesh: &TestMesh| mesh.nodes[&A].store.transfers().entries_streamed;
+    let before = streamed(&mesh);
+    mesh.write(RangeId(0), 0);
+    assert_eq!((mesh.under_way(B).len(), streamed(&mesh)), (3, before + 1));
 }
 
 #[test]
 fn a_transfer_that_clients_wait_for_bypasses_the_joiners_window() {
-    let mut world = filled(1, narrow(2, 64));
-    world.load(0..1, &[A], B);
-    while world.deliver_one(A, B, true) {
-        world.deliver_one(B, A, false);
+    let mut mesh = filled(1, narrow(2, 64));
+    mesh.load(0..1, &[A], B);
+    while mesh.deliver_one(A, B, true) {
+        mesh.deliver_one(B, A, false);
     }
     // The source closes the gate on the first acknowledgement, while the joiner still lacks one write.
-    world.lease(A);
-    world.write(R, 0);
-    while !world.see(A).gate {
-        assert!(world.deliver_one(B, A, false) || world.deliver_one(A, B, false));
+    mesh.lease(A);
+    mesh.write(R, 0);
+    while !mesh.inspect(A).gate {
+        assert!(mesh.deliver_one(B, A, false) || mesh.deliver_one(A, B, false));
     }
-    world.links.remove(&(A, B, false));
-    world.load(1..2, &[A], B);
-    assert_eq!(world.under_way(B), [1, 1]);
-    let epoch = world.chain().epoch;
-    guards::forge(&mut world, B, A, epoch, ChainMessage::Hello { applied: stamp(epoch.0, 99), refused: 1 });
-    assert_eq!(world.under_way(B), [1, 1, 0, 0, 0, 0]);
+    mesh.links.remove(&(A, B, false));
+    mesh.load(1..2, &[A], B);
+    assert_eq!(mesh.under_way(B), [1, 1]);
+    let epoch = mesh.chain().epoch;
+    guards::forge(&mut mesh, B, A, epoch, ChainMessage::Hello { applied: stamp(epoch.0, 99), refused: 1 });
+    assert_eq!(mesh.under_way(B), [1, 1, 0, 0, 0, 0]);
 }

@@ -34,7 +34,7 @@ impl RangeReplica {
             }
             replica.run(invocation, reply, ctx);
             // A transaction whose script has to run again is rolled back.
-            if ctx.around.scripts.retry.is_none() {
+            if ctx.shared.scripts.retry.is_none() {
                 let result = reply.take_value().expect("a queued command's reply is built as a value");
                 replica.keep_reply(&name, id, &result, ctx);
                 reply.replace(result);

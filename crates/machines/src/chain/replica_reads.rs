@@ -9,54 +9,56 @@
 
 use std::collections::BTreeMap;
 
-use crate::chain::{Archiving, Around, Context, RangeReplica};
+use crate::chain::{Archiving, Context, RangeReplica, StoreContext};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Chain, Holder};
 use keyval_types::{Instant, NodeId};
 
 impl RangeReplica {
     /// Whether this replica, which is not the head, may serve reads now.
-    pub(super) fn is_read(&mut self, ctx: &Context) -> bool {
-        self.is_reader(ctx.around) && self.has_right(ctx)
+    pub(super) fn serves_replica_reads(&mut self, ctx: &Context) -> bool {
+        self.allows_replica_reads(ctx.shared) && self.has_valid_leases(ctx)
     }
 
     /// The same check without the lease cache.
-    pub fn would_be_read(&self, now: Instant, around: &Around) -> bool {
-        self.is_reader(around) && self.would_have_right(now, around)
+    pub fn serves_replica_reads_at(&self, now: Instant, shared: &StoreContext) -> bool {
+        self.allows_replica_reads(shared) && self.has_valid_leases_at(now, shared)
     }
 
     /// With a synchronous archive there are no replica reads: a replica knows that a write is durable after it in the chain, but not before.
-    fn is_reader(&self, around: &Around) -> bool {
-        around.read_any.is_some() && around.limits.archiving != Archiving::Through && self.serves() && !self.heads()
+    fn allows_replica_reads(&self, shared: &StoreContext) -> bool {
+        shared.read_any.is_some() && shared.limits.archiving != Archiving::Through && self.serves() && !self.is_head()
     }
 
-    /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. `owes` means that
+    /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. `has_unknown_grants` means that
     /// this replica did not serve in every epoch, so others may have granted leases that it does not know of.
-    pub(super) fn hold_back(
+    pub(super) fn freeze_clean(
         &mut self,
         before: &Chain,
-        owes: bool,
+        has_unknown_grants: bool,
         promises: &BTreeMap<NodeId, Instant>,
         ctx: &Context,
     ) {
         // Other nodes' grants depend on their own clocks and dictionaries. So a replica that cannot know them waits if replica reads were ever on.
-        let may_be_read = ctx.around.reads_anywhere(ctx.instant()) || owes && ctx.around.read_any_until.is_some();
+        let may_be_read = ctx.shared.may_have_replica_reads(ctx.instant())
+            || has_unknown_grants && ctx.shared.read_any_until.is_some();
         if !may_be_read || planted::is(Bug::ReaderForgotten) {
             return;
         }
-        let serves = |node, life| self.chain.holder(node, life).is_some_and(|holder| holder.state.serves());
+        let serves =
+            |node, incarnation| self.chain.holder(node, incarnation).is_some_and(|holder| holder.state.serves());
         // G21: a head that has released the range sends no more replies in that epoch.
         let released = before.head().filter(|_| self.head_released).map(|head| head.node);
         let is_gone = |holder: &&Holder| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
         let promised = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
-        let timing = &ctx.around.timing;
-        let owed = owes.then(|| ctx.instant() + timing.giver(timing.lease()));
-        self.held_back_until = promised.into_iter().chain(owed).fold(self.held_back_until, Instant::max);
+        let timing = &ctx.shared.timing;
+        let owed = has_unknown_grants.then(|| ctx.instant() + timing.giver(timing.lease()));
+        self.clean_frozen_until = promised.into_iter().chain(owed).fold(self.clean_frozen_until, Instant::max);
     }
 
     /// Whether the commit point is frozen (G26).
-    pub(super) fn is_held_back(&self, ctx: &Context) -> bool {
-        ctx.instant() < self.held_back_until
+    pub(super) fn is_clean_frozen(&self, ctx: &Context) -> bool {
+        ctx.instant() < self.clean_frozen_until
     }
 }

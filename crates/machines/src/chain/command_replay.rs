@@ -20,7 +20,7 @@ use keyval_messages::ownership::ReplicationMode;
 use keyval_types::{FeatureLevel, Now};
 
 /// The approximate wire overhead of an argument, of a change, and of a replicated command as a whole.
-const WORD_BYTES: usize = 3;
+const ARGUMENT_BYTES: usize = 3;
 const CHANGE_BYTES: usize = 10;
 const RECIPE_BYTES: usize = 20;
 
@@ -28,17 +28,17 @@ impl RangeReplica {
     /// The command to replicate in place of its changes, if the mesh is set to do so, the successor can replay it, and it is shorter.
     #[inline]
     pub(super) fn recipe(&self, Call { command, args }: Call<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
-        let wanted = ctx.around.mode == ReplicationMode::Command
+        let wanted = ctx.shared.mode == ReplicationMode::Command
             && command.work.level == FeatureLevel::BASE
             && !log.changes().any(ChangeRef::needs_data_types)
             && self.successor.as_ref().is_some_and(|successor| successor.serves)
-            && size_of_words(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
+            && size_of_arguments(&args) < log.changes().map(|change| CHANGE_BYTES + change.data_bytes()).sum();
         let copied = || args.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
         wanted.then(|| Recipe { words: copied(), wall_ms: ctx.now.wall_ms, digest: digest(log.changes()) })
     }
 
     /// Replays a replicated command on this copy, and returns the resulting write. None if the result differs from the head's.
-    pub(super) fn follow(&mut self, recipe: &Recipe, ctx: &Context) -> Option<Write> {
+    pub(super) fn replay(&mut self, recipe: &Recipe, ctx: &Context) -> Option<Write> {
         if !self.serves() {
             return None;
         }
@@ -53,11 +53,11 @@ impl RangeReplica {
 
 /// The approximate size of a replicated command in bytes.
 pub(super) fn size_of_recipe(recipe: &Recipe) -> usize {
-    size_of_words(&recipe.words)
+    size_of_arguments(&recipe.words)
 }
 
-fn size_of_words(words: &[impl AsRef<[u8]>]) -> usize {
-    RECIPE_BYTES + words.iter().map(|word| WORD_BYTES + word.as_ref().len()).sum::<usize>()
+fn size_of_arguments(words: &[impl AsRef<[u8]>]) -> usize {
+    RECIPE_BYTES + words.iter().map(|word| ARGUMENT_BYTES + word.as_ref().len()).sum::<usize>()
 }
 
 /// XXH3 (Collet) of the changes, each hash seeding the next.

@@ -10,7 +10,7 @@ use crate::store::Store;
 impl Store {
     /// `audience` counts the subscribers for transactions and scripts. While `has_trackers` is set, every write announces its keys.
     pub fn set_listeners(&mut self, audience: Arc<dyn Audience>, has_trackers: Arc<AtomicBool>) {
-        self.around.listening.audience = Some(audience);
-        self.around.listening.has_trackers = has_trackers;
+        self.shared.listeners.audience = Some(audience);
+        self.shared.listeners.has_trackers = has_trackers;
     }
 }

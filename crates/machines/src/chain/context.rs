@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::queue::Session;
-use super::{Archiving, Budget, Counters, Expiry, Garbage, Keeping, Listening, Memory, ScriptState, Watches, Window};
+use super::{
+    ArchiveQueue, Archiving, Budget, ExpiryScheduler, Garbage, Listeners, Memory, ScriptState, TransactionCounters,
+    Watches, Window,
+};
 use crate::dictionary::Dictionary;
 use crate::heartbeat::Leases;
 use crate::large_transfers::LargeTransfers;
@@ -121,7 +124,7 @@ pub struct Transfers {
 
 /// The state that all ranges of a store share.
 #[derive(Clone, Debug)]
-pub struct Around {
+pub struct StoreContext {
     /// This node.
     pub me: NodeId,
     /// This node's incarnation.
@@ -161,7 +164,7 @@ pub struct Around {
     /// Limits the bandwidth of full copies.
     pub budget: Budget,
     /// Spreads the deletion of expired keys over time.
-    pub expiry: Expiry,
+    pub expiry: ExpiryScheduler,
     /// The number of waiting commands and replies, and the bytes of the commands.
     pub waiting: (usize, usize),
     /// Bytes of values read for replies in this step, whether those were sent or are waiting.
@@ -201,23 +204,23 @@ pub struct Around {
     /// The memory taken by blocked clients in all ranges.
     pub waiter_bytes: usize,
     /// The logical clock and counters of cross-range transactions.
-    pub(crate) transactions: Counters,
+    pub(crate) transactions: TransactionCounters,
     /// Set by a running coordinator request that finds it must wait.
     pub is_declined: bool,
     /// The subscribers and tracking clients that writes are announced to.
-    pub(crate) listening: Listening,
+    pub(crate) listeners: Listeners,
     /// The state of running scripts.
     pub scripts: ScriptState,
     /// The changes that are not yet durable in the archive.
-    pub keeping: Keeping,
+    pub archive: ArchiveQueue,
     /// Until this instant, copies loaded from the archive are retained even if other nodes now hold their ranges.
-    pub recall_until: Option<Instant>,
+    pub retain_until: Option<Instant>,
     /// The instant of the previous step.
     #[cfg(feature = "planted")]
     pub step_before: Instant,
 }
 
-impl Around {
+impl StoreContext {
     #[inline]
     pub fn change_log(&mut self) -> &mut ChangeLog {
         self.change_log.as_mut().expect("no commit is under way")
@@ -262,7 +265,7 @@ impl Around {
     }
 
     /// Adopts the setting for replica reads. When they are switched off, other nodes may go on serving them for one more lease.
-    pub fn read_by(&mut self, now: Instant, settings: &MeshSettings) {
+    pub fn adopt_replica_reads(&mut self, now: Instant, settings: &MeshSettings) {
         if self.read_any_until != settings.read_any_until {
             self.read_until = now + self.timing.giver(self.timing.lease());
         }
@@ -270,7 +273,7 @@ impl Around {
     }
 
     /// Whether any node may be serving replica reads at this instant, even one with an outdated dictionary.
-    pub fn reads_anywhere(&self, now: Instant) -> bool {
+    pub fn may_have_replica_reads(&self, now: Instant) -> bool {
         self.read_any.is_some() || now < self.read_until
     }
 
@@ -283,7 +286,7 @@ impl Around {
 /// What a range gets for one step: the time, the store's shared state, and the list of effects to append to.
 pub struct Context<'a> {
     pub now: Now,
-    pub around: &'a mut Around,
+    pub shared: &'a mut StoreContext,
     pub effects: &'a mut Vec<Effect>,
     /// How many commands of the current batch are unanswered, including this one. A capacity hint.
     pub expected: usize,

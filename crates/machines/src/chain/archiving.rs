@@ -26,13 +26,13 @@ use keyval_messages::writes::WriteRef;
 use keyval_types::{Epoch, Instant, RangeId, Sequence, Stamp, near};
 
 /// Flush early at this size, to bound the size of an archive record.
-const GATHERED: usize = 2 << 20;
+const MAX_BATCH_BYTES: usize = 2 << 20;
 
 /// A range is archived as a snapshot once its archived changes exceed this many times its size, and also one chunk.
-const TOLD_AGAIN: usize = 3;
+const SNAPSHOT_FACTOR: usize = 3;
 
 /// Only ranges up to this size are archived as snapshots. A larger one would stall its store.
-const SUMMED: usize = 256 << 10;
+const MAX_SNAPSHOT_BYTES: usize = 256 << 10;
 
 /// The approximate overhead of a change, on top of its key and value.
 const CHANGE_BYTES: usize = 32;
@@ -59,7 +59,7 @@ impl Archiving {
     pub fn window(self) -> Option<Duration> {
         match self {
             Self::Off => None,
-            Self::Behind(gathered) => Some(gathered / 2 * 3),
+            Self::Behind(unflushed_bytes) => Some(unflushed_bytes / 2 * 3),
             Self::Through => Some(Duration::ZERO),
         }
     }
@@ -67,19 +67,19 @@ impl Archiving {
 
 /// A store's changes that are not durable yet: those still being batched, and those handed to the archive.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Keeping {
+pub(crate) struct ArchiveQueue {
     /// The ranges that have changed since the last flush.
     changed: Vec<RangeId>,
     /// The ranges that were dropped since the last flush.
-    gone: Vec<RangeId>,
+    dropped: Vec<RangeId>,
     /// Bytes of changes since the last flush.
-    gathered: usize,
+    unflushed_bytes: usize,
     /// When the next flush is due.
     due: Option<Instant>,
     /// The batches that the archive has not confirmed, oldest first.
-    under_way: VecDeque<Told>,
+    in_flight: VecDeque<Batch>,
     /// The bytes of those batches.
-    waiting: usize,
+    in_flight_bytes: usize,
     /// The number of key changes so far, and how many of them are durable.
     changes: u64,
     archived_changes: u64,
@@ -91,41 +91,41 @@ pub(crate) struct Keeping {
 
 /// A batch of records that was handed to the archive.
 #[derive(Clone, Debug)]
-struct Told {
+struct Batch {
     number: u64,
     bytes: usize,
     /// The number of key changes up to and including these records.
     changes: u64,
-    copies: Vec<(RangeId, Place)>,
+    copies: Vec<(RangeId, Position)>,
 }
 
 /// Which copy a record belongs to, and the last write in it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     copy: u64,
     sequence: Sequence,
 }
 
 /// One replica's unflushed changes, and how much of it is durable.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tape {
+pub(super) struct ArchiveState {
     changes: Changes,
     /// The writes after this sequence number follow `changes`. They are read from the backlog at the flush, because also copying each one
     /// here would cost another cache miss per write.
-    untold_after: Option<Sequence>,
+    unflushed_after: Option<Sequence>,
     /// Bytes of all changes since the last snapshot or clear, including the unflushed ones.
-    told: usize,
+    history_bytes: usize,
     /// Whether the range is listed for the next flush.
-    is_noted: bool,
+    is_listed: bool,
     /// The id of the current copy. The archive's confirmations for an earlier copy do not apply to it.
     copy: u64,
     /// The writes up to here are durable.
-    stable: Sequence,
+    durable: Sequence,
     /// Whether the archive has ever been fully up to date with this copy.
-    was_level: bool,
+    was_up_to_date: bool,
 }
 
-impl Keeping {
+impl ArchiveQueue {
     /// Whether the archive is so far behind that writes have to wait for it.
     pub fn is_full(&self, limits: &Limits) -> bool {
         self.bytes() > limits.unarchived_bytes
@@ -133,7 +133,7 @@ impl Keeping {
 
     /// The bytes of changes that are not durable yet.
     pub fn bytes(&self) -> usize {
-        self.gathered + self.waiting
+        self.unflushed_bytes + self.in_flight_bytes
     }
 
     /// How many key changes the archive does not have yet.
@@ -147,8 +147,8 @@ impl Keeping {
     }
 
     /// How many bytes have not been handed over.
-    pub fn gathered(&self) -> usize {
-        self.gathered
+    pub fn unflushed_bytes(&self) -> usize {
+        self.unflushed_bytes
     }
 
     /// When the next flush is due.
@@ -158,11 +158,11 @@ impl Keeping {
 
     /// Schedules the deletion of a range from the archive.
     pub fn forget(&mut self, range: RangeId, now: Instant, limits: &Limits) {
-        self.gone.push(range);
-        self.wind(now, limits);
+        self.dropped.push(range);
+        self.schedule(now, limits);
     }
 
-    fn wind(&mut self, now: Instant, limits: &Limits) {
+    fn schedule(&mut self, now: Instant, limits: &Limits) {
         let Archiving::Behind(window) = limits.archiving else { return self.due = Some(now) };
         if planted::is(Bug::WindowSlides) {
             self.due = None;
@@ -171,37 +171,37 @@ impl Keeping {
     }
 
     /// Makes a pending flush due now.
-    pub fn hurry(&mut self, now: Instant) {
+    pub fn flush_now(&mut self, now: Instant) {
         self.due = self.due.map(|_| now);
     }
 
     /// If a flush is due, returns the dropped ranges and the changed ranges.
     pub fn take(&mut self, now: Instant) -> Option<(Vec<RangeId>, Vec<RangeId>)> {
-        if self.gathered < GATHERED && self.due.is_none_or(|due| now < due) {
+        if self.unflushed_bytes < MAX_BATCH_BYTES && self.due.is_none_or(|due| now < due) {
             return None;
         }
         self.due = None;
         // Sorted, so that the store and the archive visit the ranges in memory order.
         self.changed.sort_unstable();
-        Some((std::mem::take(&mut self.gone), std::mem::take(&mut self.changed)))
+        Some((std::mem::take(&mut self.dropped), std::mem::take(&mut self.changed)))
     }
 
     /// Records a flushed batch and returns its number. `snapshot_bytes` is the size of its snapshots, which were not counted as changes.
-    pub fn hand_over(&mut self, copies: Vec<(RangeId, Place)>, summed: usize) -> u64 {
+    pub fn record_batch(&mut self, copies: Vec<(RangeId, Position)>, snapshot_bytes: usize) -> u64 {
         self.last += 1;
-        let bytes = std::mem::take(&mut self.gathered) + summed;
-        self.waiting += bytes;
-        self.under_way.push_back(Told { number: self.last, bytes, changes: self.changes, copies });
+        let bytes = std::mem::take(&mut self.unflushed_bytes) + snapshot_bytes;
+        self.in_flight_bytes += bytes;
+        self.in_flight.push_back(Batch { number: self.last, bytes, changes: self.changes, copies });
         self.last
     }
 
     /// Marks the batches up to `number` as durable. Returns the positions that they cover.
-    pub fn settle(&mut self, number: u64) -> Vec<(RangeId, Place)> {
+    pub fn settle(&mut self, number: u64) -> Vec<(RangeId, Position)> {
         let mut copies = Vec::new();
-        while let Some(told) = self.under_way.pop_front_if(|told| told.number <= number) {
-            self.waiting -= told.bytes;
-            self.archived_changes = told.changes;
-            copies.extend(told.copies);
+        while let Some(batch) = self.in_flight.pop_front_if(|batch| batch.number <= number) {
+            self.in_flight_bytes -= batch.bytes;
+            self.archived_changes = batch.changes;
+            copies.extend(batch.copies);
         }
         copies
     }
@@ -209,210 +209,211 @@ impl Keeping {
 
 impl RangeReplica {
     /// A replica loaded from the archive at startup. It serves nothing until its chain lists it.
-    pub fn recalled(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
+    pub fn from_archive(range: RangeId, archived: Archived, keyspace: Keyspace) -> Self {
         let mut replica = Self::new(range);
         // One epoch less, so that the archived epoch is adopted again: this incarnation is not a member in it.
         let (epoch, generation) = (Epoch(archived.epoch.0.saturating_sub(1)), archived.generation);
         replica.replace_chain(Arc::new(Chain { epoch, generation, ..Chain::clone(&replica.chain) }));
-        replica.take_up(archived, keyspace);
-        replica.tape.stable = archived.applied.sequence;
+        replica.install(archived, keyspace);
+        replica.archive.durable = archived.applied.sequence;
         replica
     }
 
     /// Takes another node's archived copy of a range that has lost all serving replicas, unless the local copy is at least as new. It is
     /// then treated like a copy from this node's own archive.
-    pub fn salvage(&mut self, archived: Archived, keyspace: Keyspace, ctx: &mut Context) {
+    pub fn install_shared_copy(&mut self, archived: Archived, keyspace: Keyspace, ctx: &mut Context) {
         if self.serves() || self.whole && archived.applied <= self.applied {
             return;
         }
         self.drop_copy(ctx);
         // Parts from the failed source may still be in flight. They belong to the dropped copy, and must be ignored.
         self.predecessor = None;
-        self.take_up(archived, keyspace);
-        self.keep_in(self.epoch);
-        self.keep_anew(ctx);
+        self.install(archived, keyspace);
+        self.retain_in(self.epoch);
+        self.rearchive(ctx);
     }
 
     /// Installs a copy that was loaded from an archive.
-    fn take_up(&mut self, archived: Archived, keyspace: Keyspace) {
+    fn install(&mut self, archived: Archived, keyspace: Keyspace) {
         self.keyspace = keyspace;
         self.whole = true;
         self.applied = archived.applied;
         self.backlog.begin_after(archived.applied);
         self.dirty.note_all(archived.applied.sequence);
-        self.is_recalled = true;
+        self.is_from_archive = true;
     }
 
     /// Starts archiving a new replica. Clears any older copy that the archive may still have.
-    pub fn begin_tape(&mut self, ctx: &mut Context) {
+    pub fn start_archiving(&mut self, ctx: &mut Context) {
         self.begin_copy(ctx);
-        self.keep(ChangeRef::Clear, ctx);
+        self.archive_change(ChangeRef::Clear, ctx);
     }
 
     /// Applies a change to the keyspace and queues it for the archive.
     pub(super) fn apply(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
         self.keyspace.apply(change);
-        self.keep(change, ctx);
+        self.archive_change(change, ctx);
     }
 
-    pub(super) fn keep(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
-        if ctx.around.limits.archiving == Archiving::Off {
+    pub(super) fn archive_change(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
+        if ctx.shared.limits.archiving == Archiving::Off {
             return;
         }
         if let ChangeRef::Clear = change {
-            (self.tape.told, self.tape.untold_after) = (0, None);
+            (self.archive.history_bytes, self.archive.unflushed_after) = (0, None);
         }
-        self.copy_untold();
-        self.count_untold(change, ctx);
-        self.tape.changes.push(change);
-        self.note(ctx);
+        self.copy_unflushed();
+        self.count_unflushed(change, ctx);
+        self.archive.changes.push(change);
+        self.schedule_flush(ctx);
     }
 
     /// Queues the next write for the archive. The caller adds the same write to the backlog afterwards.
-    pub(super) fn keep_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
-        if ctx.around.limits.archiving == Archiving::Off {
+    pub(super) fn archive_write(&mut self, write: WriteRef<'_>, ctx: &mut Context) {
+        if ctx.shared.limits.archiving == Archiving::Off {
             return;
         }
         if write.is_apart() || write.changes().any(|change| matches!(change, ChangeRef::Clear)) {
             // Needed even for a write without changes: earlier writes cannot be read from the backlog past an out-of-line one.
-            self.copy_untold();
-            write.changes().for_each(|change| self.keep(change, ctx));
+            self.copy_unflushed();
+            write.changes().for_each(|change| self.archive_change(change, ctx));
         } else {
-            self.tape.untold_after.get_or_insert(self.applied.sequence);
-            write.changes().for_each(|change| self.count_untold(change, ctx));
+            self.archive.unflushed_after.get_or_insert(self.applied.sequence);
+            write.changes().for_each(|change| self.count_unflushed(change, ctx));
         }
-        self.note(ctx);
+        self.schedule_flush(ctx);
     }
 
-    fn count_untold(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
+    fn count_unflushed(&mut self, change: ChangeRef<'_>, ctx: &mut Context) {
         let bytes = CHANGE_BYTES + change.data_bytes();
-        self.tape.told += bytes;
-        ctx.around.keeping.gathered += bytes;
-        ctx.around.keeping.changes += 1;
+        self.archive.history_bytes += bytes;
+        ctx.shared.archive.unflushed_bytes += bytes;
+        ctx.shared.archive.changes += 1;
     }
 
     /// The writes after this sequence number must stay in the backlog until they are flushed.
-    pub(super) fn untold_after(&self) -> Option<Sequence> {
-        self.tape.untold_after
+    pub(super) fn unflushed_after(&self) -> Option<Sequence> {
+        self.archive.unflushed_after
     }
 
     /// Copies the unflushed writes out of the backlog, before another change is queued after them or the backlog drops them.
-    pub(super) fn copy_untold(&mut self) {
-        if let Some(after) = self.tape.untold_after.take() {
-            self.backlog.changes_after(after, |some| self.tape.changes.push_written(some));
+    pub(super) fn copy_unflushed(&mut self) {
+        if let Some(after) = self.archive.unflushed_after.take() {
+            self.backlog.changes_after(after, |some| self.archive.changes.push_written(some));
         }
     }
 
     /// Lists the range for the next flush, because its keys or its metadata have changed.
-    pub(super) fn note(&mut self, ctx: &mut Context) {
-        if ctx.around.limits.archiving == Archiving::Off {
+    pub(super) fn schedule_flush(&mut self, ctx: &mut Context) {
+        if ctx.shared.limits.archiving == Archiving::Off {
             return;
         }
-        if !std::mem::replace(&mut self.tape.is_noted, true) {
-            ctx.around.keeping.changed.push(self.range);
-            ctx.around.keeping.wind(ctx.now.instant, &ctx.around.limits);
+        if !std::mem::replace(&mut self.archive.is_listed, true) {
+            ctx.shared.archive.changed.push(self.range);
+            ctx.shared.archive.schedule(ctx.now.instant, &ctx.shared.limits);
         }
         // The source is waiting for this joiner's copy to become durable, so flush now. Later writes are flushed on the usual schedule.
-        if self.whole && self.predecessor.is_some() && !self.serves() && !self.tape.was_level {
-            ctx.around.keeping.hurry(ctx.now.instant);
+        if self.whole && self.predecessor.is_some() && !self.serves() && !self.archive.was_up_to_date {
+            ctx.shared.archive.flush_now(ctx.now.instant);
         }
     }
 
     /// Assigns a new copy id, because the previous copy was dropped.
     pub(super) fn begin_copy(&mut self, ctx: &mut Context) {
-        ctx.around.keeping.copies += 1;
-        self.tape.copy = ctx.around.keeping.copies;
-        (self.tape.stable, self.tape.was_level) = (Sequence(0), false);
+        ctx.shared.archive.copies += 1;
+        self.archive.copy = ctx.shared.archive.copies;
+        (self.archive.durable, self.archive.was_up_to_date) = (Sequence(0), false);
     }
 
     /// Archives the whole copy again, because the archive has lost it.
-    pub fn keep_anew(&mut self, ctx: &mut Context) {
+    pub fn rearchive(&mut self, ctx: &mut Context) {
         self.begin_copy(ctx);
         let mut all = Changes::default();
-        self.tell_all(&mut all);
-        all.iter().for_each(|change| self.keep((&change).into(), ctx));
+        self.write_snapshot(&mut all);
+        all.iter().for_each(|change| self.archive_change((&change).into(), ctx));
     }
 
     /// Deletes the range from the archive, because this node drops it.
     pub(super) fn forget_archived(&self, ctx: &mut Context) {
-        if ctx.around.limits.archiving != Archiving::Off {
-            ctx.around.keeping.forget(self.range, ctx.now.instant, &ctx.around.limits);
+        if ctx.shared.limits.archiving != Archiving::Off {
+            ctx.shared.archive.forget(self.range, ctx.now.instant, &ctx.shared.limits);
         }
     }
 
     /// Decides whether to archive a snapshot in place of the unflushed changes, and if so discards those and returns the snapshot's size.
     /// That pays for a small range with a long history, which the archive can then drop and need not replay.
-    fn sum_up(&mut self, limits: &Limits) -> Option<usize> {
-        let holds = self.keyspace.data_bytes() + self.keyspace.record_count() * CHANGE_BYTES;
-        let least = (holds * TOLD_AGAIN).max(limits.chunk_bytes);
+    fn start_snapshot(&mut self, limits: &Limits) -> Option<usize> {
+        let size = self.keyspace.data_bytes() + self.keyspace.record_count() * CHANGE_BYTES;
+        let least = (size * SNAPSHOT_FACTOR).max(limits.chunk_bytes);
         // The threshold varies by range, so that equally busy ranges are not all snapshotted at once.
         let most = least + least / 12 * usize::from(self.range.0 % 4);
-        if holds > SUMMED || self.tape.told <= most || self.is_lent() {
+        if size > MAX_SNAPSHOT_BYTES || self.archive.history_bytes <= most || self.is_lent() {
             return None;
         }
-        (self.tape.changes, self.tape.untold_after, self.tape.told) = (Changes::default(), None, holds);
-        Some(holds)
+        (self.archive.changes, self.archive.unflushed_after, self.archive.history_bytes) =
+            (Changes::default(), None, size);
+        Some(size)
     }
 
     /// Appends a snapshot: the changes that rebuild this copy from nothing.
-    fn tell_all(&self, changes: &mut Changes) {
+    fn write_snapshot(&self, changes: &mut Changes) {
         changes.push(ChangeRef::Clear);
         self.keyspace.for_each_record(|change| changes.push(change));
     }
 
     /// Prefetches the backlog's newest segment header, ahead of a flush.
-    pub fn approach_tape(&self) {
-        self.backlog.approach();
+    pub fn prefetch_backlog(&self) {
+        self.backlog.prefetch();
     }
 
     /// The second stage: prefetches the unflushed writes.
-    pub fn approach_untold(&self) {
-        self.tape.untold_after.into_iter().for_each(|after| self.backlog.approach_after(after));
+    pub fn prefetch_unflushed(&self) {
+        self.archive.unflushed_after.into_iter().for_each(|after| self.backlog.prefetch_after(after));
     }
 
     /// Builds this replica's archive record in `pool`, which the whole batch shares. Also returns its position and any snapshot's size.
-    pub fn tell_archive(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Place, usize) {
-        self.tape.is_noted = false;
+    pub fn take_archive_record(&mut self, limits: &Limits, pool: &mut Pool) -> (Record, Position, usize) {
+        self.archive.is_listed = false;
         let copy =
             Archived { epoch: self.epoch, generation: self.chain.generation, applied: self.applied, whole: self.whole };
-        let summed = self.sum_up(limits);
-        let changes = match self.tape.untold_after.take_if(|_| self.tape.changes.is_empty()) {
-            None if summed.is_some() => Changes::among(pool, |all| self.tell_all(all)),
+        let snapshot_bytes = self.start_snapshot(limits);
+        let changes = match self.archive.unflushed_after.take_if(|_| self.archive.changes.is_empty()) {
+            None if snapshot_bytes.is_some() => Changes::among(pool, |all| self.write_snapshot(all)),
             Some(after) => Changes::among(pool, |all| self.backlog.changes_after(after, |some| all.push_written(some))),
             None => {
-                self.copy_untold();
-                self.tape.changes.take(pool)
+                self.copy_unflushed();
+                self.archive.changes.take(pool)
             }
         };
         let record = Record { range: self.range, copy: Some(copy), changes };
-        (record, Place { copy: self.tape.copy, sequence: self.applied.sequence }, summed.unwrap_or(0))
+        (record, Position { copy: self.archive.copy, sequence: self.applied.sequence }, snapshot_bytes.unwrap_or(0))
     }
 
     /// Prefetches the fields that the archive's confirmation touches.
-    pub fn approach_archived(&self) {
-        near::all(&self.tape.stable);
+    pub fn prefetch_durable(&self) {
+        near::all(&self.archive.durable);
         near::all(&self.applied);
         near::all(&self.role);
     }
 
     /// Records that the copy is durable up to a position.
-    pub fn on_archived(&mut self, place: Place) {
-        if place.copy == self.tape.copy {
-            self.tape.stable = self.tape.stable.max(place.sequence);
-            self.tape.was_level |= self.whole && place.sequence == self.applied.sequence;
+    pub fn on_archived(&mut self, position: Position) {
+        if position.copy == self.archive.copy {
+            self.archive.durable = self.archive.durable.max(position.sequence);
+            self.archive.was_up_to_date |= self.whole && position.sequence == self.applied.sequence;
         }
     }
 
     /// The last write that the archive allows to be acknowledged. Only write-through sets a limit.
-    pub(super) fn stable(&self, limits: &Limits) -> Sequence {
+    pub(super) fn ack_limit(&self, limits: &Limits) -> Sequence {
         let waits = limits.archiving == Archiving::Through && !planted::is(Bug::ThroughUnsynced);
-        if waits { self.tape.stable } else { Sequence(u64::MAX) }
+        if waits { self.archive.durable } else { Sequence(u64::MAX) }
     }
 
     /// The last write that counts toward a joiner's promotion. With write-behind, that is the last durable one.
-    pub(super) fn kept(&self, limits: &Limits) -> Sequence {
+    pub(super) fn promotion_limit(&self, limits: &Limits) -> Sequence {
         let waits = matches!(limits.archiving, Archiving::Behind(_)) && !self.serves();
-        if waits { self.tape.stable } else { Sequence(u64::MAX) }
+        if waits { self.archive.durable } else { Sequence(u64::MAX) }
     }
 
     /// Whether a client or a joiner's source waits for this copy to become durable.
@@ -421,43 +422,43 @@ impl RangeReplica {
     }
 
     /// The last write of the copy, if the copy is complete and still valid. Retains the copy, since the commander may restart the range from it.
-    pub fn name(&mut self) -> Option<Stamp> {
+    pub fn offer_copy(&mut self) -> Option<Stamp> {
         let counts = self.whole && !self.chain.has_lost(self.applied);
         if counts {
-            self.keep_in(self.epoch);
+            self.retain_in(self.epoch);
         }
         counts.then_some(self.applied)
     }
 
     /// Retains the copy for as long as the range stays in this epoch.
-    pub fn keep_in(&mut self, epoch: Epoch) {
-        self.kept_in = Some(epoch);
+    pub fn retain_in(&mut self, epoch: Epoch) {
+        self.retained_in = Some(epoch);
     }
 
     /// Whether the copy has a write from after the range last restarted empty. A stamp identifies one write across all generations, so
     /// such a copy can be compared with any other.
-    pub(super) fn counts(&self) -> bool {
+    pub(super) fn has_valid_writes(&self) -> bool {
         self.whole && !self.chain.has_lost(self.applied) && self.applied != Stamp::default()
     }
 
     /// Whether this copy was loaded from the archive and is no longer needed.
-    pub fn is_useless(&self, ctx: &Context) -> bool {
-        self.is_recalled && !self.is_missed(ctx)
+    pub fn is_obsolete(&self, ctx: &Context) -> bool {
+        self.is_from_archive && !self.may_be_needed(ctx)
     }
 
     /// Whether a copy loaded from the archive may still be needed: the chain lists this node or is under-replicated, or this node has just
     /// restarted and will soon get its ranges back.
-    pub(super) fn is_missed(&self, ctx: &Context) -> bool {
-        let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.around.me);
+    pub(super) fn may_be_needed(&self, ctx: &Context) -> bool {
+        let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.shared.me);
         // A suspected replica does not count, because it may turn out to be dead.
         let serves = |holder: &&Holder| {
-            let member = ctx.around.dictionary.as_ref().and_then(|known| known.member(holder.node));
+            let member = ctx.shared.dictionary.as_ref().and_then(|known| known.member(holder.node));
             member.is_some_and(|it| {
                 it.node.incarnation == holder.incarnation && !it.is_over() && it.standing != Standing::Suspect
             })
         };
-        let lacking = self.chain.serving().filter(serves).count() < ctx.around.factor;
-        let is_kept = self.kept_in == Some(self.epoch);
-        self.is_recalled && self.whole && (listed || lacking || is_kept || ctx.around.recall_until.is_some())
+        let lacking = self.chain.serving().filter(serves).count() < ctx.shared.factor;
+        let is_kept = self.retained_in == Some(self.epoch);
+        self.is_from_archive && self.whole && (listed || lacking || is_kept || ctx.shared.retain_until.is_some())
     }
 }

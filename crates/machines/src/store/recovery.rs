@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Effect, Store, chain_of, held};
+use super::{Effect, Store, chain_of, replica_in};
 use crate::chain::{Context, RangeReplica};
 use crate::dictionary::Dictionary;
 use keyval_engine::keyspace::Keyspace;
@@ -12,7 +12,7 @@ use keyval_types::{Epoch, Instant, Now, RangeId, Stamp};
 
 /// Loaded copies are retained for this many times `replication.repair_after`, because ranges that were reassigned during the restart may
 /// soon come back.
-const RECALLED: u32 = 4;
+const RETENTION_FACTOR: u32 = 4;
 
 /// A request for a range's newest copy in a shared archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,27 +27,27 @@ pub struct Lookup {
 
 /// The state of a lookup in the shared archive, for a range that lost all its replicas in `epoch`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Salvage {
+pub(super) struct SharedLookup {
     epoch: Epoch,
-    is_over: bool,
+    is_done: bool,
 }
 
 /// The ranges that the archive had at startup, and that are not loaded yet.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unread {
+pub(super) struct PendingLoads {
     ranges: BTreeSet<RangeId>,
     /// Whether the load has been requested.
-    is_asked: bool,
+    is_requested: bool,
 }
 
-impl Unread {
+impl PendingLoads {
     pub fn contains(&self, range: RangeId) -> bool {
         self.ranges.contains(&range)
     }
 
     /// Due immediately while the load has not been requested.
     pub fn deadline(&self) -> Option<Instant> {
-        (!self.is_asked && !self.ranges.is_empty()).then_some(Instant(0))
+        (!self.is_requested && !self.ranges.is_empty()).then_some(Instant(0))
     }
 }
 
@@ -56,35 +56,35 @@ impl Store {
     /// of such a range only once it is loaded, and until then acts like a node with an outdated dictionary.
     pub fn expect(&mut self, ranges: impl Iterator<Item = RangeId>) {
         let ranges: Vec<RangeId> = ranges.filter(|range| self.owns(*range)).collect();
-        self.unread.ranges.extend(ranges);
+        self.pending_loads.ranges.extend(ranges);
     }
 
     /// Requests the load. All nodes load in range order, so the replicas of a range become ready at about the same time.
     pub(super) fn read_archive(&mut self, effects: &mut Vec<Effect>) {
-        if self.unread.deadline().is_some() {
-            self.unread.is_asked = true;
-            effects.push(Effect::Recall(self.unread.ranges.iter().copied().collect()));
+        if self.pending_loads.deadline().is_some() {
+            self.pending_loads.is_requested = true;
+            effects.push(Effect::Recall(self.pending_loads.ranges.iter().copied().collect()));
         }
     }
 
     /// Installs a range that was loaded from the archive, and adopts its current chain.
-    pub(super) fn on_recalled(
+    pub(super) fn on_loaded(
         &mut self,
         now: Now,
         range: RangeId,
         copy: Option<(Archived, Keyspace)>,
         effects: &mut Vec<Effect>,
     ) {
-        if !self.unread.ranges.remove(&range) {
+        if !self.pending_loads.ranges.remove(&range) {
             return;
         }
         match copy.filter(|(archived, _)| archived.whole) {
             Some((archived, keyspace)) => self.recall(range, archived, keyspace),
             // The copy is unusable. Delete it, so that the next restart does not find it either.
-            None => self.around.keeping.forget(range, now.instant, &self.limits),
+            None => self.shared.archive.forget(range, now.instant, &self.limits),
         }
         let Some(adoption) = self.adoption.clone() else { return };
-        self.expect_recall(now, &adoption.published.dictionary);
+        self.extend_retention(now, &adoption.published.dictionary);
         let Some(chain) = chain_of(&adoption, range) else { return };
         self.adopt_chain(now, range, chain, &adoption.promises, effects);
     }
@@ -98,25 +98,25 @@ impl Store {
         if self.replicas.len() <= place {
             self.replicas.resize_with(place + 1, || None);
         }
-        let replica = RangeReplica::recalled(range, archived, keyspace);
+        let replica = RangeReplica::from_archive(range, archived, keyspace);
         self.replicas[place] = Some(Box::new(replica));
     }
 
     /// Extends the time for which loaded copies are retained.
-    pub(super) fn expect_recall(&mut self, now: Now, dictionary: &Dictionary) {
-        let until = now.instant + dictionary.settings.repair_after * RECALLED;
-        self.around.recall_until = self.around.recall_until.max(Some(until));
+    pub(super) fn extend_retention(&mut self, now: Now, dictionary: &Dictionary) {
+        let until = now.instant + dictionary.settings.repair_after * RETENTION_FACTOR;
+        self.shared.retain_until = self.shared.retain_until.max(Some(until));
     }
 
     /// Drops the loaded copies that no chain needs, once their retention time has passed.
-    pub(super) fn forget_recalled(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        if self.around.recall_until.is_none_or(|until| now.instant < until) {
+    pub(super) fn drop_obsolete_copies(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        if self.shared.retain_until.is_none_or(|until| now.instant < until) {
             return;
         }
-        self.around.recall_until = None;
+        self.shared.retain_until = None;
         for range in self.ranges().collect::<Vec<_>>() {
-            let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-            if held(&mut self.replicas, range).is_some_and(|replica| replica.is_useless(&ctx)) {
+            let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+            if replica_in(&mut self.replicas, range).is_some_and(|replica| replica.is_obsolete(&ctx)) {
                 self.free(now, range, effects);
             }
         }
@@ -125,25 +125,25 @@ impl Store {
     /// Reports the last write of each copy to a commander that is looking for the newest one. A range is left out if its epoch differs
     /// here, because the chain may have discarded the copy. It is also left out until this node's archive is loaded, and until the shared
     /// archive has been searched, where another node may have stored a newer copy.
-    pub(super) fn on_recollect(&mut self, now: Now, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
+    pub(super) fn report_copies(&mut self, now: Now, id: u64, ranges: &[(RangeId, Epoch)], effects: &mut Vec<Effect>) {
         let Some(adoption) = self.adoption.clone() else {
             return effects.push(Effect::Recollected { id, copies: Vec::new() });
         };
-        if self.around.recall_until.is_some() {
-            self.expect_recall(now, &adoption.published.dictionary);
+        if self.shared.retain_until.is_some() {
+            self.extend_retention(now, &adoption.published.dictionary);
         }
         let (mut copies, mut lookups) = (Vec::new(), Vec::new());
         for (range, epoch) in ranges.iter().copied() {
             let is_known = chain_of(&adoption, range).is_some_and(|chain| chain.epoch == epoch);
-            if !is_known || !self.owns(range) || self.unread.contains(range) {
+            if !is_known || !self.owns(range) || self.pending_loads.contains(range) {
                 continue;
             }
-            let until = self.replica_mut(range).and_then(RangeReplica::name);
-            let known = self.salvages.get(&range).filter(|salvage| salvage.epoch == epoch);
-            if !self.limits.shared || known.is_some_and(|salvage| salvage.is_over) {
+            let until = self.replica_mut(range).and_then(RangeReplica::offer_copy);
+            let known = self.shared_lookups.get(&range).filter(|lookup| lookup.epoch == epoch);
+            if !self.limits.shared || known.is_some_and(|lookup| lookup.is_done) {
                 copies.push((range, until));
             } else if known.is_none() {
-                self.salvages.insert(range, Salvage { epoch, is_over: false });
+                self.shared_lookups.insert(range, SharedLookup { epoch, is_done: false });
                 lookups.push(Lookup { range, epoch, after: until });
             }
         }
@@ -154,7 +154,7 @@ impl Store {
     }
 
     /// Installs a copy found in the shared archive, as if it came from this node's own archive.
-    pub(super) fn on_salvaged(
+    pub(super) fn on_shared_copy(
         &mut self,
         now: Now,
         (range, epoch): (RangeId, Epoch),
@@ -162,9 +162,9 @@ impl Store {
         effects: &mut Vec<Effect>,
     ) {
         // A lookup from an earlier epoch may miss the writes since then.
-        let asked = self.salvages.get_mut(&range).filter(|salvage| salvage.epoch == epoch);
-        let Some(salvage) = asked else { return };
-        salvage.is_over = true;
+        let requested = self.shared_lookups.get_mut(&range).filter(|lookup| lookup.epoch == epoch);
+        let Some(lookup) = requested else { return };
+        lookup.is_done = true;
         let (Some((archived, keyspace)), Some(adoption)) = (copy, self.adoption.clone()) else { return };
         let dictionary = &adoption.published.dictionary;
         // Ignore the copy if the range has moved to a later epoch, even one not known here, because its replicas then have newer data.
@@ -173,16 +173,16 @@ impl Store {
         if chain.epoch != epoch || archived.epoch > epoch || chain.has_lost(archived.applied) {
             return;
         }
-        self.expect_recall(now, dictionary);
+        self.extend_retention(now, dictionary);
         if self.replica(range).is_some() {
             // This node was a joiner, and its source has failed.
-            return self.with(now, range, effects, |replica, ctx| replica.salvage(archived, keyspace, ctx));
+            return self.with(now, range, effects, |replica, ctx| replica.install_shared_copy(archived, keyspace, ctx));
         }
         self.recall(range, archived, keyspace);
         // Retain the copy, because the shared archive is searched only once per epoch.
-        self.replica_mut(range).into_iter().for_each(|replica| replica.keep_in(epoch));
+        self.replica_mut(range).into_iter().for_each(|replica| replica.retain_in(epoch));
         self.adopt_chain(now, range, dictionary.chain(range), &adoption.promises, effects);
         // The archive has the copy under another node's name, so store it as this node's too.
-        self.with(now, range, effects, RangeReplica::keep_anew);
+        self.with(now, range, effects, RangeReplica::rearchive);
     }
 }

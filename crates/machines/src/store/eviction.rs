@@ -11,40 +11,40 @@ use bytes::Bytes;
 use twox_hash::XxHash3_64;
 
 use super::Store;
-use crate::chain::{Around, Context, Turn};
+use crate::chain::{Context, EvictionRank, StoreContext};
 use crate::store::Effect;
 use keyval_types::{Instant, Now};
 
 /// The most keys evicted in one step.
-const A_STEP: usize = 512;
+const MAX_KEYS_PER_STEP: usize = 512;
 /// The pause before the next step, if one was not enough.
-const BETWEEN: Duration = Duration::from_millis(1);
+const STEP_PAUSE: Duration = Duration::from_millis(1);
 /// Each heartbeat evicts the excess over a memory limit divided by this. Other heads evict at the same time, and it takes a heartbeat or
 /// two until the reports reflect that.
-const PART: usize = 4;
+const EXCESS_DIVISOR: usize = 4;
 /// One key is evicted for this many sampled, which approximates the exact policy closely.
-const SAMPLE: usize = 16;
+const SAMPLE_SIZE: usize = 16;
 /// The most keys evicted from one range in one write.
-const AT_ONCE: usize = 8;
+const MAX_KEYS_PER_WRITE: usize = 8;
 /// The most ranges drawn to fill one sample.
-const DRAWS: usize = 2 * SAMPLE;
+const MAX_DRAWS: usize = 2 * SAMPLE_SIZE;
 /// The number of other ranges that are checked for a better victim.
 const RIVALS: usize = 2;
 /// The number of keys sampled from each of those ranges.
 const RIVAL_SAMPLE: usize = 4;
 
 /// The keys to evict from one range, in eviction order, and the index of that range.
-type Chosen = (Vec<(Turn, Bytes)>, usize);
+type Victims = (Vec<(EvictionRank, Bytes)>, usize);
 
 /// Draws the ranges to evict from, weighted by their evictable bytes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Relief {
+pub(super) struct Evictor {
     /// For each range that can evict: the cumulative evictable bytes up to and including it, and its index.
-    from: Vec<(usize, usize)>,
+    weights: Vec<(usize, usize)>,
     /// When the weights were first computed in the current heartbeat interval.
     surveyed: Option<Instant>,
     /// Keys were evicted since the weights were computed.
-    has_given: bool,
+    has_evicted: bool,
     /// A node was over its limit at that time, so eviction must continue even without new writes.
     excess: bool,
     /// When to evict again.
@@ -53,7 +53,7 @@ pub(super) struct Relief {
     draws: u64,
 }
 
-impl Relief {
+impl Evictor {
     /// When to evict again.
     pub fn deadline(&self) -> Option<Instant> {
         self.due
@@ -66,91 +66,91 @@ impl Relief {
 
     /// Draws the index of a range, weighted by its evictable bytes.
     fn draw_range(&mut self) -> Option<usize> {
-        let (all, _) = *self.from.last()?;
+        let (all, _) = *self.weights.last()?;
         let at = (self.draw() % all as u64) as usize;
         self.range_at(at)
     }
 
     /// Draws the index of any range but `than`, with the same weights.
     fn draw_other(&mut self, than: usize) -> Option<usize> {
-        let (all, _) = *self.from.last()?;
-        let own = self.from.partition_point(|(_, place)| *place < than);
-        let before = own.checked_sub(1).map_or(0, |before| self.from[before].0);
-        let weight = self.from[own].0 - before;
+        let (all, _) = *self.weights.last()?;
+        let own = self.weights.partition_point(|(_, index)| *index < than);
+        let before = own.checked_sub(1).map_or(0, |before| self.weights[before].0);
+        let weight = self.weights[own].0 - before;
         let at = self.draw().checked_rem((all - weight) as u64)? as usize;
         self.range_at(if at < before { at } else { at + weight })
     }
 
     fn range_at(&self, at: usize) -> Option<usize> {
-        self.from.get(self.from.partition_point(|(until, _)| *until <= at)).map(|(_, place)| *place)
+        self.weights.get(self.weights.partition_point(|(until, _)| *until <= at)).map(|(_, index)| *index)
     }
 }
 
 impl Store {
     /// Reports this store's memory use if it has changed. Also schedules eviction for held writes that ran late in this step.
-    pub(super) fn tell_filled(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let Around { memory, limits, .. } = &mut self.around;
-        effects.extend(memory.news(limits).map(Effect::Filled));
-        if memory.has_to_pay() && limits.eviction.evicts() && !memory.stuck {
-            self.relief.due.get_or_insert(now.instant + BETWEEN);
+    pub(super) fn report_memory_use(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let StoreContext { memory, limits, .. } = &mut self.shared;
+        effects.extend(memory.take_report(limits).map(Effect::Filled));
+        if memory.has_payable_debt() && limits.eviction.evicts() && !memory.stuck {
+            self.evictor.due.get_or_insert(now.instant + STEP_PAUSE);
         }
     }
 
     /// Evicts keys if this store or another replica is out of memory.
-    pub(super) fn relieve(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        self.relief.due = None;
-        if self.around.memory.has_room(&self.around.limits) {
-            let memory = &mut self.around.memory;
+    pub(super) fn evict_if_needed(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        self.evictor.due = None;
+        if self.shared.memory.has_room(&self.shared.limits) {
+            let memory = &mut self.shared.memory;
             (memory.debt, memory.unpayable, memory.stuck) = (0, 0, false);
             return;
         }
-        if !self.around.limits.eviction.evicts() {
+        if !self.shared.limits.eviction.evicts() {
             return;
         }
-        let beat = self.around.timing.beat();
+        let beat = self.shared.timing.beat();
         // The weights age, because a node that has become full since may hold other ranges.
-        let is_old = self.relief.surveyed.is_none_or(|at| now.instant >= at + beat);
-        let is_nothing = self.relief.from.is_empty() && self.around.memory.has_to_pay();
+        let is_old = self.evictor.surveyed.is_none_or(|at| now.instant >= at + beat);
+        let is_nothing = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();
         if is_old {
-            self.relief.surveyed = Some(now.instant);
+            self.evictor.surveyed = Some(now.instant);
         }
-        if is_old || is_nothing && !self.around.memory.stuck {
+        if is_old || is_nothing && !self.shared.memory.stuck {
             self.survey(is_old);
         }
-        let mut left = A_STEP;
-        while self.around.memory.has_to_pay() && !self.around.memory.has_room(&self.around.limits) && left > 0 {
+        let mut left = MAX_KEYS_PER_STEP;
+        while self.shared.memory.has_payable_debt() && !self.shared.memory.has_room(&self.shared.limits) && left > 0 {
             match self.evict_some(now, left, effects) {
                 // The known ranges are exhausted, but others may have been written to since.
-                0 if self.relief.has_given => self.survey(false),
+                0 if self.evictor.has_evicted => self.survey(false),
                 0 => break,
                 count => left -= count,
             }
         }
-        let next = now.instant + if left == 0 { BETWEEN } else { beat };
-        let goes_on = (self.around.memory.has_to_pay() || self.relief.excess) && !self.around.memory.stuck;
-        self.relief.due = goes_on.then_some(next);
+        let next = now.instant + if left == 0 { STEP_PAUSE } else { beat };
+        let goes_on = (self.shared.memory.has_payable_debt() || self.evictor.excess) && !self.shared.memory.stuck;
+        self.evictor.due = goes_on.then_some(next);
     }
 
     /// Computes each range's evictable bytes, and the excess over the limits. The excess becomes debt only once per heartbeat, because other
     /// nodes' reports do not reflect evictions until their next one.
     fn survey(&mut self, is_first: bool) {
-        self.relief.has_given = false;
-        self.relief.from.clear();
+        self.evictor.has_evicted = false;
+        self.evictor.weights.clear();
         let (mut all, mut excess) = (0, 0);
-        for (place, replica) in self.replicas.iter().enumerate() {
-            let Some((may, must)) = replica.as_ref().and_then(|replica| replica.may_give_way(&self.around)) else {
+        for (index, replica) in self.replicas.iter().enumerate() {
+            let Some((may, must)) = replica.as_ref().and_then(|replica| replica.evictable_bytes(&self.shared)) else {
                 continue;
             };
             all += may;
             excess += must;
-            self.relief.from.push((all, place));
+            self.evictor.weights.push((all, index));
         }
-        self.relief.excess = excess > 0;
-        let Around { memory, limits, .. } = &mut self.around;
+        self.evictor.excess = excess > 0;
+        let StoreContext { memory, limits, .. } = &mut self.shared;
         if is_first {
-            (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(PART)), 0);
+            (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(EXCESS_DIVISOR)), 0);
         }
-        if self.relief.from.is_empty() {
+        if self.evictor.weights.is_empty() {
             // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
             if !limits.eviction.spares_lasting() {
                 memory.debt = 0;
@@ -158,37 +158,37 @@ impl Store {
             memory.unpayable = memory.debt;
         }
         // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
-        memory.stuck = self.relief.from.is_empty() && memory.debt > 0 && !memory.owes_little();
+        memory.stuck = self.evictor.weights.is_empty() && memory.debt > 0 && !memory.has_small_debt();
     }
 
     /// Evicts up to `most` keys. Returns how many.
     fn evict_some(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> usize {
         let Some(chosen) = self.choose(now, most, effects) else { return 0 };
-        let (keys, place) = (0..RIVALS).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
-        let replica = self.replicas[place].as_deref_mut().expect("the range was just sampled");
+        let (keys, index) = (0..RIVALS).fold(chosen, |chosen, _| self.challenge(chosen, now, effects));
+        let replica = self.replicas[index].as_deref_mut().expect("the range was just sampled");
         let (count, keys) = (keys.len(), keys.into_iter().map(|(_, key)| key).collect());
-        replica.evict(keys, &mut Context { now, around: &mut self.around, effects, expected: 1 });
+        replica.evict(keys, &mut Context { now, shared: &mut self.shared, effects, expected: 1 });
         self.touched.push(replica.range());
-        self.relief.has_given = true;
+        self.evictor.has_evicted = true;
         count
     }
 
     /// Draws ranges until a full sample has been seen. Picks its best victim, or one victim per full sample if a range supplied several.
-    fn choose(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> Option<Chosen> {
-        let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-        let (mut best, mut seen): (Option<Chosen>, _) = (None, 0);
-        for _ in 0..DRAWS {
-            let place = self.relief.draw_range()?;
-            let Some(replica) = self.replicas[place].as_deref_mut() else { continue };
-            let wanted = replica.keys_owed(ctx.around).clamp(1, AT_ONCE.min(most));
-            let mut sample = replica.sample(self.relief.draw(), wanted * SAMPLE, &ctx);
-            sample.sort_by_key(|(turn, _)| *turn);
-            if sample.first().is_some_and(|(turn, _)| best.as_ref().is_none_or(|(keys, _)| *turn < keys[0].0)) {
-                let first = sample.iter().take((sample.len() / SAMPLE).max(1));
-                best = Some((first.map(|(turn, key)| (*turn, key.entry.to_key())).collect(), place));
+    fn choose(&mut self, now: Now, most: usize, effects: &mut Vec<Effect>) -> Option<Victims> {
+        let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        let (mut best, mut seen): (Option<Victims>, _) = (None, 0);
+        for _ in 0..MAX_DRAWS {
+            let index = self.evictor.draw_range()?;
+            let Some(replica) = self.replicas[index].as_deref_mut() else { continue };
+            let wanted = replica.keys_to_evict(ctx.shared).clamp(1, MAX_KEYS_PER_WRITE.min(most));
+            let mut sample = replica.sample(self.evictor.draw(), wanted * SAMPLE_SIZE, &ctx);
+            sample.sort_by_key(|(rank, _)| *rank);
+            if sample.first().is_some_and(|(rank, _)| best.as_ref().is_none_or(|(keys, _)| *rank < keys[0].0)) {
+                let first = sample.iter().take((sample.len() / SAMPLE_SIZE).max(1));
+                best = Some((first.map(|(rank, key)| (*rank, key.entry.to_key())).collect(), index));
             }
             seen += sample.len();
-            if seen >= SAMPLE {
+            if seen >= SAMPLE_SIZE {
                 break;
             }
         }
@@ -196,13 +196,13 @@ impl Store {
     }
 
     /// Samples a few keys of another range, and spares the victims that rank after the best of those. If all are spared, evicts that key.
-    fn challenge(&mut self, (mut keys, place): Chosen, now: Now, effects: &mut Vec<Effect>) -> Chosen {
-        let Some(other) = self.relief.draw_other(place) else { return (keys, place) };
-        let Some(replica) = self.replicas[other].as_deref_mut() else { return (keys, place) };
-        let ctx = Context { now, around: &mut self.around, effects, expected: 1 };
-        let sample = replica.sample(self.relief.draw(), RIVAL_SAMPLE, &ctx);
-        let Some((first, key)) = sample.iter().min_by_key(|(turn, _)| *turn) else { return (keys, place) };
-        keys.retain(|(turn, _)| turn <= first);
-        if keys.is_empty() { (vec![(*first, key.entry.to_key())], other) } else { (keys, place) }
+    fn challenge(&mut self, (mut keys, index): Victims, now: Now, effects: &mut Vec<Effect>) -> Victims {
+        let Some(other) = self.evictor.draw_other(index) else { return (keys, index) };
+        let Some(replica) = self.replicas[other].as_deref_mut() else { return (keys, index) };
+        let ctx = Context { now, shared: &mut self.shared, effects, expected: 1 };
+        let sample = replica.sample(self.evictor.draw(), RIVAL_SAMPLE, &ctx);
+        let Some((first, key)) = sample.iter().min_by_key(|(rank, _)| *rank) else { return (keys, index) };
+        keys.retain(|(rank, _)| rank <= first);
+        if keys.is_empty() { (vec![(*first, key.entry.to_key())], other) } else { (keys, index) }
     }
 }

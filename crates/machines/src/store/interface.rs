@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use super::recall::Lookup;
+use super::recovery::Lookup;
 use crate::chain::ScriptJob;
 use crate::heartbeat::{Adoption, Leases};
 use crate::large_transfers::LargeTransfers;

@@ -4,7 +4,7 @@
 //! processor overlaps misses that are issued close together. So each stage of the lookup runs for all keys before the next stage starts
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::chain::{Archiving, RangeReplica, Touch};
+use crate::chain::{AccessKind, Archiving, RangeReplica};
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::keyspace::{Approach, Hint};
@@ -20,12 +20,12 @@ pub const GROUP: usize = 16;
 pub struct Way {
     pub(super) range: RangeId,
     pub(super) hint: Hint,
-    touch: Touch,
+    touch: AccessKind,
 }
 
 impl Default for Way {
     fn default() -> Self {
-        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: Touch::Read }
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read }
     }
 }
 
@@ -45,11 +45,11 @@ impl Store {
     #[inline(always)]
     fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
         let touch = match writes {
-            false => Touch::Read,
-            true if self.around.factor > 1 || self.limits.archiving != Archiving::Off => Touch::SharedWrite,
-            true => Touch::Write,
+            false => AccessKind::Read,
+            true if self.shared.factor > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
+            true => AccessKind::Write,
         };
-        self.replica(range)?.approach(touch);
+        self.replica(range)?.prefetch(touch);
         Some(Way { range, hint: Hint::of(key), touch })
     }
 
@@ -60,17 +60,17 @@ impl Store {
             *key = self.replica(way.range).map(|replica| Approach::new(replica.keyspace(), way.hint));
         }
         let shared =
-            ways.iter().filter(|way| way.touch == Touch::SharedWrite).filter_map(|way| self.replica(way.range));
-        shared.clone().for_each(RangeReplica::approach_lists);
+            ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
+        shared.clone().for_each(RangeReplica::prefetch_lists);
         Approach::go(keys);
-        shared.for_each(RangeReplica::approach_end);
+        shared.for_each(RangeReplica::prefetch_end);
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }
     }
 
     /// Prefetches the first key of each of the next requests of a batch. A single request has nothing to overlap with.
-    pub(super) fn approach_requests(&self, requests: &[Request]) {
+    pub(super) fn prefetch_requests(&self, requests: &[Request]) {
         if requests.len() < 2 {
             return;
         }
@@ -85,13 +85,13 @@ impl Store {
     pub fn approach_frames(&self, frames: &[ChainFrame]) {
         let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
-            self.replica(*range).into_iter().for_each(|replica| replica.approach(Touch::SharedWrite));
+            self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
             if let Some(key) = first_key(message) {
-                *way = Way { range: *range, hint: Hint::of(key), touch: Touch::SharedWrite };
+                *way = Way { range: *range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
             }
         }
         let acks = frames.iter().take(GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::approach_unclean);
+        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::prefetch_dirty);
         self.approach(ways);
     }
 }
