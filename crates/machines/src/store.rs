@@ -26,10 +26,7 @@ use std::sync::Arc;
 use fixedbitset::FixedBitSet;
 
 use crate::Machine;
-use crate::chain::{
-    ArchiveQueue, Budget, Context, ExpiryScheduler, Garbage, Listeners, Memory, PendingRequest, RangeReplica,
-    ScriptState, StoreContext, TransactionCounters, Watches, Window, place_in,
-};
+use crate::chain::{Context, PendingRequest, RangeReplica, StoreContext, place_in};
 use crate::heartbeat::{Adoption, Leases};
 #[allow(deprecated)]
 pub use deprecated::{Group, Told, Written};
@@ -40,9 +37,9 @@ use keyval_messages::archive::Record;
 use keyval_messages::chain::Change;
 use keyval_messages::changes::Changes;
 use keyval_messages::client::Request;
-use keyval_messages::ownership::{Chain, ReplicationMode};
+use keyval_messages::ownership::Chain;
 use keyval_messages::pool::Pool;
-use keyval_types::{Epoch, Instant, KeyspaceEvents, NodeId, Now, RangeId, Timing, Version, near};
+use keyval_types::{Epoch, Instant, NodeId, Now, RangeId, Version, near};
 pub use prefetch::{GROUP, Way};
 pub use recovery::Lookup;
 use recovery::{PendingLoads, SharedLookup};
@@ -56,9 +53,6 @@ const BACKLOG_BYTES: usize = 256 << 20;
 
 /// The smallest buffer for archive records, in bytes.
 const ARCHIVE_BUFFER_BYTES: usize = 64 << 10;
-
-/// The smallest buffer for outgoing writes. It is small enough to still be in the CPU cache when it is reused.
-const SEND_BUFFER_BYTES: usize = 8 << 10;
 
 /// The ranges of one worker.
 #[derive(Clone, Debug)]
@@ -97,8 +91,7 @@ impl Machine for Store {
     type Effect = Effect;
 
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
-        (self.shared.read_bytes, self.shared.copied_bytes) = (0, 0);
-        self.shared.refused.clear();
+        self.shared.load.start_step();
         let input = if self.shared.scripts.lent.is_empty() { input } else { self.unless_deferred(input) };
         match input {
             Input::Timer => self.shared.watches.trim(now.instant),
@@ -121,7 +114,7 @@ impl Machine for Store {
                 }
             }),
             Input::Full(full) => self.shared.memory.on_full(full, self.config.me),
-            Input::PinnedBytes { worker, bytes } => self.shared.memory.pinned.set(worker, bytes),
+            Input::PinnedBytes { worker, bytes } => self.shared.memory.set_pinned_bytes(worker, bytes),
             Input::LargeTransfers(transfers) => self.shared.large_transfers = transfers,
             Input::Vouch { id, ranges } => self.confirm_serving(id, &ranges, effects),
             Input::Archived(number) => self.on_archived(number),
@@ -148,9 +141,7 @@ impl Machine for Store {
         self.flush_archive(now, effects);
         self.shared.garbage.free_some(now.instant, self.limits.freed_a_step);
         #[cfg(feature = "planted")]
-        {
-            self.shared.step_before = now.instant;
-        }
+        self.shared.leases.finish_step(now.instant);
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -177,55 +168,7 @@ impl Store {
             replicas: Vec::new(),
             adoption: None,
             ranges: None,
-            shared: StoreContext {
-                me: config.me,
-                incarnation: config.incarnation,
-                park: config.park,
-                limits,
-                timing: Timing::default(),
-                min_copies: 1,
-                factor: 1,
-                leavers: BTreeSet::new(),
-                mode: ReplicationMode::Value,
-                read_any: None,
-                read_any_until: None,
-                read_until: Instant(0),
-                paused: None,
-                version: Version(0),
-                leases: Arc::default(),
-                large_transfers: Arc::default(),
-                round: 0,
-                window: Window::default(),
-                budget: Budget::default(),
-                expiry: ExpiryScheduler::default(),
-                waiting: (0, 0),
-                read_bytes: 0,
-                copied_bytes: 0,
-                refused: BTreeSet::new(),
-                memory: Memory::of_worker(config.worker, config.workers),
-                sharded_ranges: usize::MAX,
-                pin_zero: false,
-                is_no_touch: false,
-                keyspace_events: KeyspaceEvents::NONE,
-                unused_ranges: 0..0,
-                pinned_backlog_bytes: limits.backlog_bytes,
-                dictionary: None,
-                transfers: Transfers::default(),
-                sent: Pool::new(SEND_BUFFER_BYTES),
-                garbage: Garbage::default(),
-                change_log: Some(Box::default()),
-                commands_by_range: Vec::new(),
-                watches: Watches::default(),
-                waiter_bytes: 0,
-                transactions: TransactionCounters::default(),
-                is_declined: false,
-                listeners: Listeners::default(),
-                scripts: ScriptState::default(),
-                archive: ArchiveQueue::default(),
-                retain_until: None,
-                #[cfg(feature = "planted")]
-                step_before: Instant(0),
-            },
+            shared: StoreContext::new(&config, limits),
             limits,
             evictor: Evictor::default(),
             touched: Vec::new(),
@@ -335,7 +278,7 @@ impl Store {
 
     /// The numbers of expired and evicted keys.
     pub fn gone(&self) -> Gone {
-        self.shared.memory.gone
+        self.shared.memory.gone()
     }
 
     /// The bytes that count toward the memory limit: all keys and values in this store.
@@ -363,12 +306,12 @@ impl Store {
 
     /// The dictionary version adopted.
     pub fn version(&self) -> Version {
-        self.shared.version
+        self.shared.mesh.version()
     }
 
     /// The number of waiting commands and replies.
     pub fn waiting(&self) -> usize {
-        self.shared.waiting.0
+        self.shared.load.waiting()
     }
 
     #[inline]
@@ -460,7 +403,7 @@ impl Store {
     fn on_adopt(&mut self, now: Now, adoption: Arc<Adoption>, effects: &mut Vec<Effect>) {
         let dictionary = Arc::clone(&adoption.published.dictionary);
         // Adoptions arrive in version order. The same version is repeated when only the commander has changed.
-        if dictionary.version < self.shared.version {
+        if dictionary.version < self.shared.mesh.version() {
             return;
         }
         let before = self.adoption.replace(Arc::clone(&adoption));
@@ -475,16 +418,7 @@ impl Store {
         let ranges = dictionary.chains.len();
         let owned = (self.config.worker..ranges).step_by(self.config.workers);
         self.replicas.resize_with(ranges.max(self.replicas.len()), || None);
-        self.shared.version = dictionary.version;
-        self.shared.dictionary = Some(dictionary.clone());
-        self.shared.timing = dictionary.settings.timing;
-        self.shared.min_copies = dictionary.settings.min_copies as usize;
-        self.shared.factor = dictionary.settings.factor as usize;
-        self.shared.leavers = dictionary.leavers().collect();
-        self.shared.mode = dictionary.settings.mode;
-        self.shared.adopt_replica_reads(now.instant, &dictionary.settings);
-        self.shared.paused = dictionary.paused;
-        self.shared.round += 1;
+        self.shared.adopt(now.instant, &dictionary);
         for range in owned.map(|range| RangeId(range as u16)) {
             let chain = dictionary.chain(range);
             let known = before.as_ref().and_then(|before| chain_of(before, range));
@@ -535,8 +469,7 @@ impl Store {
     }
 
     fn on_leases(&mut self, leases: Arc<Leases>) {
-        self.shared.leases = leases;
-        self.shared.round += 1;
+        self.shared.leases.replace(leases);
         self.touch_stalled();
     }
 

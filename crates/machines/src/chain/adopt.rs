@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::chain::lease::Right;
+use crate::chain::handover::Releases;
 use crate::chain::reconcile::{Predecessor, Successor};
-use crate::chain::{Context, Handover, RangeReplica};
+use crate::chain::{CatchUpGate, Context, Handover, RangeReplica};
 use crate::dictionary::is_leap;
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, HolderState};
-use keyval_types::{Epoch, Incarnation, Instant, NodeId, Sequence};
+use keyval_types::{Incarnation, Instant, NodeId, Sequence};
 
 /// A node's position in a chain. None if the chain does not list this incarnation of the node (G1).
 pub fn place_in(chain: &Chain, node: NodeId, incarnation: Incarnation) -> Option<usize> {
@@ -36,7 +36,7 @@ impl RangeReplica {
             chain: self.replace_chain(Arc::clone(chain)),
             role: self.role,
             was_head: self.is_head(),
-            released: self.head_released,
+            released: self.releases.is_received(),
         };
         let (me, incarnation) = (ctx.shared.me, ctx.shared.incarnation);
         self.role = place_in(chain, me, incarnation).map(|place| (place, chain.holders[place].state));
@@ -97,7 +97,7 @@ impl RangeReplica {
             && !planted::is(Bug::PromiseForgotten)
             && let Some(until) = promises.get(&before.chain.holders[0].node)
         {
-            self.quiet_until = self.quiet_until.max(*until);
+            self.leases.extend_wait(*until);
         }
         // G14: a replica that starts serving waits for a whole lease too. So does one that skipped epochs: it may have been out of the
         // chain in between, which comparing the first and last chain would not show.
@@ -107,39 +107,25 @@ impl RangeReplica {
             self.serves() && !(served && follows && same_generation) && self.chain.cause != Cause::Created;
         self.freeze_clean(&before.chain, has_unknown_grants, promises, ctx);
         if has_unknown_grants && !planted::is(Bug::PromotedFreely) {
-            let lease = ctx.shared.timing.lease();
-            self.quiet_until = self.quiet_until.max(ctx.instant() + ctx.shared.timing.giver(lease));
+            let lease = ctx.shared.mesh.timing().lease();
+            self.leases.extend_wait(ctx.instant() + ctx.shared.mesh.timing().giver(lease));
         }
         // G21: if the previous head has released the range, it never replies again, and it has already waited out its own grants.
-        self.awaited = None;
+        self.releases = Releases::default();
         if self.is_head() && served && follows && same_generation {
-            let head = before.chain.holders[0];
-            self.awaited = Some((before.chain.epoch, head.node, head.incarnation));
             if before.released {
-                self.end_lease_wait(ctx);
+                self.leases.end_wait(ctx.instant());
+            } else {
+                self.releases.expect_from(before.chain.epoch, &before.chain.holders[0]);
             }
-        }
-    }
-
-    /// Ends the lease wait early, because the previous head has released the range.
-    fn end_lease_wait(&mut self, ctx: &Context) {
-        self.quiet_until = ctx.instant();
-        self.awaited = None;
-    }
-
-    /// Handles the previous head's `Released` message after the epoch has changed. The dictionary travels separately and may be faster.
-    pub(super) fn on_late_release(&mut self, epoch: Epoch, node: NodeId, incarnation: Incarnation, ctx: &Context) {
-        if self.awaited == Some((epoch, node, incarnation)) {
-            self.end_lease_wait(ctx);
         }
     }
 
     /// Resets the state that is valid for one epoch only: the gate (G16), the handover (G20) and the cached lease expiry.
     fn reset_epoch_state(&mut self) {
-        self.gate = None;
-        self.handover = Handover::No;
-        self.head_released = false;
-        self.right = Right::default();
+        self.gate = CatchUpGate::default();
+        self.handover = Handover::default();
+        self.leases.invalidate_cache();
     }
 
     fn connect_neighbours(&mut self, ctx: &mut Context) {
@@ -161,8 +147,8 @@ impl RangeReplica {
         self.role = None;
         self.cancel_transfer(ctx);
         ctx.shared.watches.forget(self.range);
-        self.forget_locks();
-        self.dismiss_lock_waiters(ctx);
+        self.locks.release_all();
+        self.locks.dismiss_waiters(self.epoch, ctx);
         self.dismiss_waiters(ctx);
         self.drop_announcements(ctx);
         self.queue.dismiss_all(self.epoch, ctx);
@@ -180,12 +166,12 @@ impl RangeReplica {
             || before.chain.generation != self.chain.generation
         {
             ctx.shared.watches.forget(self.range);
-            self.forget_locks();
+            self.locks.release_all();
             self.dismiss_waiters(ctx);
             self.drop_announcements(ctx);
         }
         if !self.is_head() {
-            self.dismiss_lock_waiters(ctx);
+            self.locks.dismiss_waiters(self.epoch, ctx);
             self.queue.dismiss_all(self.epoch, ctx);
         } else if before.chain.generation != self.chain.generation {
             self.queue.dismiss_waiting(self.epoch, ctx);

@@ -452,12 +452,12 @@ impl RangeReplica {
         let listed = self.chain.holders.iter().any(|holder| holder.node == ctx.shared.me);
         // A suspected replica does not count, because it may turn out to be dead.
         let serves = |holder: &&Holder| {
-            let member = ctx.shared.dictionary.as_ref().and_then(|known| known.member(holder.node));
+            let member = ctx.shared.mesh.dictionary().and_then(|known| known.member(holder.node));
             member.is_some_and(|it| {
                 it.node.incarnation == holder.incarnation && !it.is_over() && it.standing != Standing::Suspect
             })
         };
-        let lacking = self.chain.serving().filter(serves).count() < ctx.shared.factor;
+        let lacking = self.chain.serving().filter(serves).count() < ctx.shared.mesh.factor();
         let is_kept = self.retained_in == Some(self.epoch);
         self.is_from_archive && self.whole && (listed || lacking || is_kept || ctx.shared.retain_until.is_some())
     }

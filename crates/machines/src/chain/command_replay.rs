@@ -28,7 +28,7 @@ impl RangeReplica {
     /// The command to replicate in place of its changes, if the mesh is set to do so, the successor can replay it, and it is shorter.
     #[inline]
     pub(super) fn recipe(&self, Call { command, args }: Call<'_>, log: &ChangeLog, ctx: &Context) -> Option<Recipe> {
-        let wanted = ctx.shared.mode == ReplicationMode::Command
+        let wanted = ctx.shared.mesh.mode() == ReplicationMode::Command
             && command.work.level == FeatureLevel::BASE
             && !log.changes().any(ChangeRef::needs_data_types)
             && self.successor.as_ref().is_some_and(|successor| successor.serves)

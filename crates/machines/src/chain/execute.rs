@@ -27,7 +27,7 @@ use keyval_types::{FeatureLevel, Instant};
 use crate::chain::cross_range::is_participant_request;
 use crate::chain::queue::{PendingRequest, ReplyKind};
 use crate::chain::script::nothing_to_kill;
-use crate::chain::{Context, RangeReplica};
+use crate::chain::{Context, RangeReplica, memory};
 
 /// Where a reply goes if it has to wait.
 #[derive(Clone, Copy, Debug)]
@@ -97,10 +97,10 @@ impl<'a> Invocation<'a> {
 impl RangeReplica {
     /// Executes a queued request, and answers it now or later. Returns the request if it is blocked.
     pub fn execute_request(&mut self, pending: PendingRequest, ctx: &mut Context) -> Result<(), PendingRequest> {
-        let blocked = if self.is_behind_lock_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
+        let blocked = if self.locks.is_behind_waiter(&pending) { Err(pending) } else { self.try_request(pending, ctx) };
         match blocked {
-            Err(pending) if self.has_met_lock() || self.is_behind_lock_waiter(&pending) => {
-                self.wait_for_lock(pending, ctx);
+            Err(pending) if self.locks.has_blocked_request() || self.locks.is_behind_waiter(&pending) => {
+                self.locks.wait(pending, ctx);
                 Ok(())
             }
             other => other,
@@ -228,7 +228,10 @@ impl RangeReplica {
         let may_reply = self.may_reply(ctx);
         if invocation.is_direct {
             // Held commands must not be overtaken, and eviction runs only in a step.
-            if !may_reply || self.queue.held() > 0 || invocation.writes && !self.may_write_directly(ctx) {
+            if !may_reply
+                || self.queue.held() > 0
+                || invocation.writes && !memory::allows_direct_write((self.range, &self.chain), ctx.shared)
+            {
                 return None;
             }
         } else if may_reply || self.may_execute_early(ctx) {
@@ -298,7 +301,7 @@ impl RangeReplica {
 
     /// The keys that belong to this range.
     pub(super) fn key_scope(&self, ctx: &Context) -> KeyScope {
-        match ctx.shared.dictionary.as_ref().map(|dictionary| dictionary.key_map_of(self.range)) {
+        match ctx.shared.mesh.dictionary().map(|dictionary| dictionary.key_map_of(self.range)) {
             Some(KeyMap::Sharded(ranges)) => KeyScope::Shard { range: self.range, ranges },
             _ => KeyScope::Database,
         }
@@ -308,14 +311,20 @@ impl RangeReplica {
     #[inline(always)]
     fn refusal(&self, call: Call<'_>, ctx: &Context) -> Option<Reply> {
         if call.command.work.level > FeatureLevel::BASE
-            && let Some(Err(refusal)) = ctx.shared.dictionary.as_ref().map(|it| it.check_command(call.command))
+            && let Some(Err(refusal)) = ctx.shared.mesh.dictionary().map(|it| it.check_command(call.command))
         {
             return Some(refusal);
         }
-        if ctx.shared.unused_ranges.contains(&self.range.0) && !matches!(call.command.work.route, Route::Every(_)) {
+        if ctx.shared.databases.is_unused(self.range) && !matches!(call.command.work.route, Route::Every(_)) {
             return Some(errors::database_moved());
         }
         if call.command.flags.has(Flags::DENYOOM) { self.refuse_growth(ctx) } else { None }
+    }
+
+    /// The error for a command that may need memory, if a replica of the range has none to spare.
+    #[inline]
+    pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
+        memory::refuse_growth((self.range, &self.chain), ctx.shared)
     }
 
     /// Finishes a command that changed nothing. Its reply waits for the dirty keys that it saw.
@@ -405,7 +414,7 @@ impl RangeReplica {
     #[inline(always)]
     fn commit(&mut self, invocation: &Invocation<'_>, admission: Admission, ctx: &mut Context) {
         let mut log: Box<ChangeLog> = ctx.shared.change_log.take().expect("one command runs at a time");
-        ctx.shared.memory.gone.expired += log.expired();
+        ctx.shared.memory.count_expired(log.expired());
         if log.expired() > 0 {
             // `NOLOOP` must not hide an expiry from the client that came across it.
             ctx.shared.listeners.requester = None;

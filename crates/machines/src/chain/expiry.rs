@@ -91,7 +91,7 @@ impl RangeReplica {
         expired.retain(|key| !self.is_locked(key));
         let count = expired.len();
         if count > 0 {
-            ctx.shared.memory.gone.expired += count as u64;
+            ctx.shared.memory.count_expired(count as u64);
             self.delete_keys(expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
         let fields = self.unlocked(self.keyspace.expire_fields(ctx.now.wall_ms, most - count));
@@ -137,7 +137,7 @@ impl RangeReplica {
         }
         // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
         if !self.may_reply_at(now, ctx.shared) || !self.handover.accepts_writes() {
-            return Some(now + ctx.shared.timing.beat());
+            return Some(now + ctx.shared.mesh.timing().beat());
         }
         // When memory is full, expired keys are deleted at the highest rate.
         let is_full = !ctx.shared.memory.has_room(&ctx.shared.limits);

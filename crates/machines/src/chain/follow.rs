@@ -30,7 +30,7 @@ impl RangeReplica {
     pub(super) fn follow_reply(&mut self, words: &[Bytes], ctx: &Context) -> Option<Reply> {
         let is = |index: usize, name: &[u8]| words.get(index).is_some_and(|word| word.eq_ignore_ascii_case(name));
         if is(0, b"mesh") && is(1, b"stamps") {
-            let paused = ctx.shared.paused.map(|pause| (pause.since_ms, pause.by.0));
+            let paused = ctx.shared.mesh.paused().map(|pause| (pause.since_ms, pause.by.0));
             return Some(Reply::bulk(codec::encode(&Headed { applied: self.applied, paused })));
         }
         let options = words.get(3..).filter(|_| is(0, b"mesh") && is(1, b"follow"))?;

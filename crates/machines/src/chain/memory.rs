@@ -12,29 +12,20 @@
 //! limit), copies and elements that are being freed, and connection buffers. `store::eviction` chooses the ranges to evict from, and
 //! `heartbeat` spreads the memory reports.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::chain::pinned_memory::PinnedMemory;
-use crate::chain::{Context, Limits, RangeReplica, StoreContext};
+use crate::chain::{Limits, StoreContext};
 use keyval_engine::commands::errors;
-use keyval_engine::keyspace::{PLACE_BITS, Sample};
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::Full;
-use keyval_types::{Eviction, KeyspaceEvents, NodeId};
+use keyval_messages::ownership::Chain;
+use keyval_types::{NodeId, RangeId};
 
 /// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL: u16 = 1_000;
 /// A full node has room again once its level has dropped to this.
 const ROOM_LEVEL: u16 = 980;
-/// An excess below this level is too small to correct.
-const MIN_EXCESS_LEVEL: u16 = FULL + FULL / 100;
-/// Under a `volatile-*` policy, another full node counts as at least this far over its limit. Heads with evictable keys then keep evicting
-/// until that node has room, which a head without such keys could neither free nor accept writes for.
-const MIN_VOLATILE_EXCESS: u16 = FULL / 100;
-
 /// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
 const MAX_DEBT_DIVISOR: usize = 4;
 /// A debt is tolerated up to this size, or that fraction of the limit if less. A nearly empty head would otherwise refuse after one write.
@@ -48,18 +39,19 @@ pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
     /// The part of the node's memory that pinned ranges take.
-    pub pinned: PinnedMemory,
+    pinned: PinnedMemory,
     /// Bytes that the heads of this store must evict.
-    pub debt: usize,
+    debt: usize,
     /// The part of the debt for which the last search found no evictable keys.
-    pub unpayable: usize,
+    unpayable: usize,
     /// The other nodes that are full, with their usage levels.
     full: Arc<Full>,
     /// The debt is significant and no key is evictable, so commands that need memory are refused.
-    pub stuck: bool,
+    stuck: bool,
     /// The usage level last reported to other nodes.
     reported: u16,
-    pub gone: Gone,
+    /// The numbers of expired and evicted keys.
+    gone: Gone,
 }
 
 /// Monotonic counters of keys removed by expiry and eviction, for tests and metrics.
@@ -112,7 +104,7 @@ impl Memory {
     }
 
     /// Whether the debt is too small to delay any command for.
-    pub fn has_small_debt(&self) -> bool {
+    fn has_small_debt(&self) -> bool {
         self.debt < SMALL_DEBT.min(self.held / 256)
     }
 
@@ -148,128 +140,128 @@ impl Memory {
             level
         })
     }
+
+    /// The bytes of this worker's pinned ranges, if they have changed enough to be reported to the other workers.
+    pub fn take_pinned_report(&mut self, limits: &Limits) -> Option<usize> {
+        self.pinned.take_report(limits.memory)
+    }
+
+    /// Records the bytes of another worker's pinned ranges.
+    pub fn set_pinned_bytes(&mut self, worker: usize, bytes: usize) {
+        self.pinned.set(worker, bytes);
+    }
+
+    pub fn gone(&self) -> Gone {
+        self.gone
+    }
+
+    #[inline]
+    pub(super) fn count_expired(&mut self, keys: u64) {
+        self.gone.expired += keys;
+    }
+
+    pub(super) fn count_evicted(&mut self, keys: u64) {
+        self.gone.evicted += keys;
+    }
+
+    /// The bytes that the heads of this store must evict.
+    pub(super) fn debt(&self) -> usize {
+        self.debt
+    }
+
+    /// Whether the debt is significant and no key is evictable.
+    pub fn is_stuck(&self) -> bool {
+        self.stuck
+    }
+
+    /// Cancels the debt, because no node is full any more.
+    pub fn clear_debt(&mut self) {
+        (self.debt, self.unpayable, self.stuck) = (0, 0, false);
+    }
+
+    /// Raises the debt to at least `bytes`, and allows another search for evictable keys for all of it.
+    pub fn raise_debt(&mut self, bytes: usize) {
+        (self.debt, self.unpayable) = (self.debt.max(bytes), 0);
+    }
+
+    /// Records whether a search of all ranges has found evictable keys.
+    pub fn finish_search(&mut self, has_evictable_keys: bool, limits: &Limits) {
+        if !has_evictable_keys {
+            // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
+            if !limits.eviction.spares_lasting() {
+                self.debt = 0;
+            }
+            self.unpayable = self.debt;
+        }
+        // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
+        self.stuck = !has_evictable_keys && self.debt > 0 && !self.has_small_debt();
+    }
 }
 
-impl RangeReplica {
-    /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
-    /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
-    pub fn update_memory_use(&mut self, shared: &mut StoreContext) {
-        if self.is_lent() {
+/// One replica's part in its store's memory use.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MemoryCharge {
+    /// The size of the replica, as last counted.
+    bytes: usize,
+}
+
+impl MemoryCharge {
+    /// Counts the replica with its current size. At a head, growth without room adds to the debt, and shrinking pays it off.
+    #[inline]
+    pub fn update(&mut self, bytes: usize, is_head: bool, (range, chain): RangeRef<'_>, shared: &mut StoreContext) {
+        let before = self.set(bytes, range, shared);
+        if !is_head {
             return;
         }
-        let now = if self.is_from_archive && self.role.is_none() { 0 } else { self.keyspace.bytes() };
-        let before = self.set_counted_bytes(now, shared);
-        if !self.is_head() {
-            return;
-        }
-        if now <= before {
-            shared.memory.debt = shared.memory.debt.saturating_sub(before - now);
-        } else if !shared.memory.has_room(&shared.limits) && self.fullest(shared).0 >= FULL {
-            shared.memory.debt += (now - before).min(shared.memory.max_new_debt(&shared.limits));
+        if bytes <= before {
+            shared.memory.debt = shared.memory.debt.saturating_sub(before - bytes);
+        } else if !shared.memory.has_room(&shared.limits) && fullest((range, chain), shared).0 >= FULL {
+            shared.memory.debt += (bytes - before).min(shared.memory.max_new_debt(&shared.limits));
         }
     }
 
-    /// Removes this replica from the store's memory use, before it is destroyed.
-    pub(super) fn release_memory_use(&mut self, shared: &mut StoreContext) {
-        self.set_counted_bytes(0, shared);
+    /// Removes the replica from the store's memory use, before it is destroyed.
+    pub fn release(&mut self, range: RangeId, shared: &mut StoreContext) {
+        self.set(0, range, shared);
     }
 
     /// Returns the previous size.
     #[inline]
-    fn set_counted_bytes(&mut self, counted_bytes: usize, shared: &mut StoreContext) -> usize {
-        let before = std::mem::replace(&mut self.counted_bytes, counted_bytes);
-        shared.memory.held = shared.memory.held + counted_bytes - before;
-        if shared.is_pinned(self.range) {
-            shared.memory.pinned.resize(before, counted_bytes);
+    fn set(&mut self, bytes: usize, range: RangeId, shared: &mut StoreContext) -> usize {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        shared.memory.held = shared.memory.held + bytes - before;
+        if shared.databases.is_pinned(range) {
+            shared.memory.pinned.resize(before, bytes);
         }
         before
     }
-
-    /// Whether a write may run outside a step of the store, where nothing is evicted.
-    #[inline]
-    pub(super) fn may_write_directly(&self, ctx: &Context) -> bool {
-        let StoreContext { memory, limits, .. } = &*ctx.shared;
-        memory.has_room(limits) || memory.can_defer_eviction(limits) || self.fullest(ctx.shared).0 < FULL
-    }
-
-    /// The highest usage level among the serving replicas, and the node that has it.
-    fn fullest(&self, shared: &StoreContext) -> (u16, NodeId) {
-        let others = self
-            .chain
-            .serving()
-            .filter_map(|holder| Some((shared.memory.full.get(&holder.node)?.of(self.range), holder.node)));
-        let own = (shared.memory.level(&shared.limits), shared.me);
-        others.fold(own, Ord::max)
-    }
-
-    /// The error for a command that may need memory, if a replica of the range has none to spare.
-    #[inline]
-    pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
-        let StoreContext { memory, limits, .. } = &*ctx.shared;
-        if memory.has_room(limits) || !memory.refuses(limits) {
-            return None;
-        }
-        let (level, node) = self.fullest(ctx.shared);
-        (level >= FULL).then(|| errors::out_of_memory(&ctx.shared.name_of(node)))
-    }
-
-    /// The bytes that this head could evict, and those that it must evict even without new writes. None if it need not or cannot evict.
-    pub fn evictable_bytes(&self, shared: &StoreContext) -> Option<(usize, usize)> {
-        if !self.is_head() || !self.handover.accepts_writes() || self.keyspace.is_empty() {
-            return None;
-        }
-        let (level, node) = self.fullest(shared);
-        let all = self.keyspace.bytes();
-        let (may, least) = match shared.limits.eviction.spares_lasting() {
-            true => (
-                all * self.keyspace.expiring() / self.keyspace.len(),
-                if node == shared.me { 0 } else { MIN_VOLATILE_EXCESS },
-            ),
-            false => (all, 0),
-        };
-        let excess = usize::from(if level >= MIN_EXCESS_LEVEL { level - FULL } else { least });
-        // The excess is capped at what is evictable here. Other heads must evict the rest.
-        (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
-    }
-
-    /// Samples up to `count` eviction candidates, starting at a position given by `random`. Empty if this head cannot write now.
-    pub fn sample(&mut self, random: u64, count: usize, ctx: &Context) -> Vec<(EvictionRank, Sample<'_>)> {
-        if !self.is_head() || self.keyspace.is_empty() || !self.accepts_writes(ctx) {
-            return Vec::new();
-        }
-        self.keyspace.tick(ctx.instant().seconds());
-        let (policy, place) = (ctx.shared.limits.eviction, random >> (u64::BITS - PLACE_BITS));
-        let sample = match policy.spares_lasting() {
-            true => self.keyspace.sample_ending(place, count),
-            false => self.keyspace.sample(place, count),
-        };
-        sample
-            .into_iter()
-            .filter(|key| !self.is_locked(key.entry.key()))
-            .map(|key| (eviction_rank(policy, &key), key))
-            .collect()
-    }
-
-    /// About how many keys of this range must be evicted to pay the debt.
-    pub fn keys_to_evict(&self, shared: &StoreContext) -> usize {
-        shared.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
-    }
-
-    /// Deletes keys that were just sampled, as a write of this head.
-    pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
-        ctx.shared.memory.gone.evicted += keys.len() as u64;
-        self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
-    }
 }
 
-/// The eviction order of a key. The lowest is evicted first.
-pub(crate) type EvictionRank = (u64, Reverse<u32>, u8);
+/// A range and its chain. The chain is dereferenced only if some node is full.
+type RangeRef<'a> = (RangeId, &'a Arc<Chain>);
 
-fn eviction_rank(policy: Eviction, key: &Sample<'_>) -> EvictionRank {
-    match policy {
-        Eviction::No | Eviction::Random | Eviction::EndingRandom => (0, Reverse(0), 0),
-        Eviction::Idlest | Eviction::EndingIdlest => (0, Reverse(key.idle), key.frequency),
-        Eviction::Rarest | Eviction::EndingRarest => (key.frequency.into(), Reverse(key.idle), 0),
-        Eviction::EndingFirst => (key.entry.expires_ms.unwrap_or(u64::MAX), Reverse(key.idle), 0),
+/// The highest usage level among the serving replicas of a range, and the node that has it.
+pub(super) fn fullest((range, chain): RangeRef<'_>, shared: &StoreContext) -> (u16, NodeId) {
+    let others =
+        chain.serving().filter_map(|holder| Some((shared.memory.full.get(&holder.node)?.of(range), holder.node)));
+    let own = (shared.memory.level(&shared.limits), shared.me);
+    others.fold(own, Ord::max)
+}
+
+/// Whether a write to a range may run outside a step of the store, where nothing is evicted.
+#[inline]
+pub(super) fn allows_direct_write(range: RangeRef<'_>, shared: &StoreContext) -> bool {
+    let StoreContext { memory, limits, .. } = shared;
+    memory.has_room(limits) || memory.can_defer_eviction(limits) || fullest(range, shared).0 < FULL
+}
+
+/// The error for a command that may need memory, if a replica of the range has none to spare.
+#[inline]
+pub(super) fn refuse_growth(range: RangeRef<'_>, shared: &StoreContext) -> Option<Reply> {
+    let StoreContext { memory, limits, .. } = shared;
+    if memory.has_room(limits) || !memory.refuses(limits) {
+        return None;
     }
+    let (level, node) = fullest(range, shared);
+    (level >= FULL).then(|| errors::out_of_memory(&shared.mesh.name_of(node)))
 }

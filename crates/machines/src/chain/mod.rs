@@ -14,9 +14,9 @@
 //! | topic | modules |
 //! |---|---|
 //! | commands | `execute` runs them, `write` commits and forwards, `queue` holds those that wait, `command_replay` replicates them verbatim |
-//! | authority | `adopt` changes epochs, `lease` decides who may reply, `replica_reads` allows reads at replicas other than the head |
-//! | catching up | `reconcile` resends from the `backlog`; `transfer` streams a full copy, paced by `budget` and `window`, `large` values in pieces |
-//! | deletion | `memory` evicts, `expiry` expires, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
+//! | authority | `adopt` changes epochs, `lease` decides who may reply, `handover` changes the head, `replica_reads` allows reads elsewhere |
+//! | catching up | `reconcile` resends missed writes from the `backlog`, `transfer` streams a full copy |
+//! | memory | `memory` accounts, `evict` and `expiry` delete keys, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
 //! | durability | `archiving` feeds the archive, `follow` serves backups, `verify` compares replicas |
 //! | features | `blocking` wakes blocked clients, `cross_range` locks keys for transactions, `watch`, `script`, `announce` |
 //!
@@ -27,16 +27,16 @@ mod announce;
 mod archiving;
 mod backlog;
 mod blocking;
-mod budget;
 mod command_replay;
 mod context;
 mod cross_range;
+mod evict;
 mod execute;
 mod expiry;
 mod follow;
 mod garbage;
+mod handover;
 mod key_count;
-mod large;
 mod lease;
 mod memory;
 mod pinned_memory;
@@ -49,7 +49,6 @@ mod sweep;
 mod transfer;
 mod verify;
 mod watch;
-mod window;
 mod write;
 
 #[cfg(test)]
@@ -68,71 +67,39 @@ use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId
 #[allow(deprecated)]
 pub use crate::store::deprecated::{Told, Written};
 pub use adopt::place_in;
-pub(super) use announce::Listeners;
 use announce::Unannounced;
-pub(super) use archiving::ArchiveQueue;
 use archiving::ArchiveState;
 pub use archiving::Archiving;
 use backlog::{Backlog, Dirty};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
-pub(super) use budget::Budget;
 pub(super) use context::{Context, StoreContext};
 pub use context::{Limits, Transfers};
+pub(super) use cross_range::DECISION_LIFETIME;
 use cross_range::Locks;
-pub(super) use cross_range::{DECISION_LIFETIME, TransactionCounters};
+pub(super) use evict::EvictionRank;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
-pub(super) use expiry::ExpiryScheduler;
-pub(super) use garbage::Garbage;
+use handover::{Handover, Releases};
 pub use key_count::key_count_request;
-use large::Piece;
-use lease::Right;
-pub(super) use memory::{EvictionRank, Memory};
+use lease::LeaseState;
+use memory::MemoryCharge;
 pub use memory::{FULL, Gone};
 pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use script::Loan;
-pub(super) use script::ScriptState;
 pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
-use transfer::CatchUpGate;
-pub(super) use watch::Watches;
-pub(super) use window::Window;
-
-/// How far a head has come in handing its range over (G20, G21). A *parked* head accepts no more writes in its epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Handover {
-    No,
-    /// A handover was requested. The head accepts writes until all serving replicas have acknowledged in this epoch, because a next
-    /// head that had skipped the epoch would have to wait for a whole lease (G21).
-    Asked,
-    /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
-    Parked {
-        reported_at: Option<Instant>,
-    },
-    /// The head also sends no more replies in this epoch.
-    Released {
-        reported_at: Instant,
-    },
-}
-
-impl Handover {
-    fn accepts_writes(self) -> bool {
-        matches!(self, Self::No | Self::Asked)
-    }
-}
+use transfer::{CatchUpGate, Piece};
 
 /// This node's replica of one range, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub(super) struct RangeReplica {
     // The fields that every command reads come first: with a thousand ranges, most of a replica's cache lines are cold.
-    /// The cached expiry of the leases.
-    right: Right,
-    /// The end of the wait for an earlier head's leases to expire. This replica sends no replies before then (G13, G14).
-    quiet_until: Instant,
+    /// The interval in which the leases allow this replica to reply.
+    leases: LeaseState,
     /// This incarnation's position and state in the chain. None if it is not a member (G1).
     role: Option<(usize, HolderState)>,
     /// The progress of a handover, at the head.
@@ -149,16 +116,16 @@ pub(super) struct RangeReplica {
     whole: bool,
     /// The range that this is a replica of.
     range: RangeId,
-    /// The bytes of the keyspace, as last counted toward the store's memory use.
-    counted_bytes: usize,
+    /// This replica's part in the store's memory use.
+    memory: MemoryCharge,
     /// `clean` does not advance before this instant, because a removed replica may still serve reads until then (G26).
     clean_frozen_until: Instant,
     /// Present while a long script has the keyspace.
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
     waiters: Option<Box<Waiters>>,
-    /// Present while this head takes part in cross-range transactions.
-    locks: Option<Box<Locks>>,
+    /// The locks of cross-range transactions, at the head.
+    locks: Locks,
     /// Present while published messages, notifications or invalidations wait for their writes to become clean.
     unannounced: Option<Box<Unannounced>>,
     /// The keys and values.
@@ -177,12 +144,10 @@ pub(super) struct RangeReplica {
     predecessor: Option<Predecessor>,
     /// The newest chain adopted.
     chain: Arc<Chain>,
-    /// Present once this replica waits for its joiner's acknowledgements (G15).
-    gate: Option<CatchUpGate>,
-    /// The head of this epoch has sent `Released`, and so never replies in this epoch again (G21).
-    head_released: bool,
-    /// The previous epoch and its head, whose `Released` message may still arrive and end this head's lease wait (G21).
-    awaited: Option<(Epoch, NodeId, Incarnation)>,
+    /// Closed once this replica waits for its joiner's acknowledgements (G15).
+    gate: CatchUpGate,
+    /// Whether the head of this epoch or the previous one has released the range (G21).
+    releases: Releases,
     /// What the archive has and lacks of this copy.
     archive: ArchiveState,
     /// The copy was loaded from an archive, and this incarnation has not been a member of the chain since.
@@ -277,24 +242,22 @@ impl RangeReplica {
             sole: false,
             loan: None,
             waiters: None,
-            locks: None,
+            locks: Locks::default(),
             unannounced: None,
             keyspace: Keyspace::new(),
-            counted_bytes: 0,
+            memory: MemoryCharge::default(),
             whole: false,
             applied: Stamp::default(),
             clean: Sequence(0),
             backlog: Backlog::default(),
             dirty: Dirty::default(),
-            quiet_until: Instant(0),
             clean_frozen_until: Instant(0),
             predecessor: None,
             successor: None,
-            gate: None,
-            handover: Handover::No,
-            head_released: false,
-            awaited: None,
-            right: Right::default(),
+            gate: CatchUpGate::default(),
+            handover: Handover::default(),
+            releases: Releases::default(),
+            leases: LeaseState::default(),
             queue: Queue::default(),
             archive: ArchiveState::default(),
             is_from_archive: false,
@@ -359,7 +322,7 @@ impl RangeReplica {
 
     /// Whether a command, a reply or an announcement waits here.
     pub fn has_waiting(&self) -> bool {
-        !self.queue.is_empty() || self.has_announcements() || self.has_lock_waiters()
+        !self.queue.is_empty() || self.has_announcements() || self.locks.has_waiters()
     }
 
     /// Whether new leases or the end of the lease wait could unblock anything: a client is waiting, or this head lacks only leases to
@@ -391,10 +354,10 @@ impl RangeReplica {
             digest: self.keyspace.digest(),
             whole: self.whole,
             answers: self.may_reply_at(now.instant, shared),
-            quiet_until: self.quiet_until,
+            quiet_until: self.leases.wait_until(),
             parked: !self.handover.accepts_writes(),
-            released: self.is_released(),
-            gate: self.gate.is_some(),
+            released: self.handover.is_released(),
+            gate: self.gate.is_closed(),
             held: self.queue.held(),
             waiting: self.queue.waiting(),
         }
@@ -413,7 +376,7 @@ impl RangeReplica {
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
-        self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_some()
+        self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_active()
     }
 
     /// Handles a replication message from another node.
@@ -424,8 +387,10 @@ impl RangeReplica {
             return self.on_stale_message(frame.message, ctx);
         }
         if frame.epoch != self.epoch {
-            if let ChainMessage::Released = frame.message {
-                self.on_late_release(frame.epoch, from, incarnation, ctx);
+            if let ChainMessage::Released = frame.message
+                && self.releases.receive_late(frame.epoch, from, incarnation)
+            {
+                self.leases.end_wait(ctx.instant());
             }
             return;
         }
@@ -434,8 +399,7 @@ impl RangeReplica {
             return;
         }
         if let ChainMessage::Released = frame.message {
-            let head = self.chain.holders[0];
-            self.head_released |= (head.node, head.incarnation) == (from, incarnation);
+            self.releases.receive(&self.chain.holders[0], from, incarnation);
             return;
         }
         // G4: only messages from a neighbour, in its listed incarnation, are accepted.
@@ -508,7 +472,7 @@ impl RangeReplica {
         self.sweep(ctx);
         let before = self.applied;
         self.run_held(ctx);
-        let transactions = (self.has_transactions() && (self.is_head() || self.locks.is_some()))
+        let transactions = (self.has_transactions() && (self.is_head() || self.locks.is_active()))
             .then(|| self.settle_transactions(ctx));
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
@@ -531,19 +495,13 @@ impl RangeReplica {
 
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
-        let beat = ctx.shared.timing.beat();
-        let quiet = (self.waits_for_leases() && now < self.quiet_until).then_some(self.quiet_until);
+        let beat = ctx.shared.mesh.timing().beat();
+        let quiet = (self.waits_for_leases() && self.leases.is_waiting(now)).then_some(self.leases.wait_until());
         let held_back = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
-        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(&ctx.shared.timing));
-        let caught_up = self.gate.as_ref().and_then(CatchUpGate::reported_at).map(|reported_at| reported_at + beat);
-        let parked = match self.handover {
-            Handover::Parked { reported_at: Some(reported_at) } | Handover::Released { reported_at } => {
-                Some(reported_at + beat)
-            }
-            Handover::No | Handover::Asked | Handover::Parked { reported_at: None } => None,
-        };
+        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(ctx.shared.mesh.timing()));
+        let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
         // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
-        let parked = parked.filter(|_| self.is_drained());
+        let parked = self.handover.next_report(beat).filter(|_| self.is_drained());
         let (turn, expiry, sweep) = (self.next_keepalive(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
             self.queue.next_deadline(ctx.shared).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
@@ -563,7 +521,8 @@ impl RangeReplica {
             self.describe()
         );
         assert!(
-            self.gate.is_none() || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
+            !self.gate.is_closed()
+                || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
             "{}: a catch-up gate without a joiner: {}",
             self.range,
             self.describe()
@@ -592,6 +551,17 @@ impl RangeReplica {
     /// The member at a position of the chain.
     fn neighbour(&self, place: Option<usize>) -> Option<&Holder> {
         self.chain.holders.get(place?)
+    }
+
+    /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
+    /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
+    fn update_memory_use(&mut self, shared: &mut StoreContext) {
+        if self.is_lent() {
+            return;
+        }
+        let bytes = if self.is_from_archive && self.role.is_none() { 0 } else { self.keyspace.bytes() };
+        let is_head = self.is_head();
+        self.memory.update(bytes, is_head, (self.range, &self.chain), shared);
     }
 
     /// Discards this replica's data.
@@ -631,7 +601,7 @@ impl RangeReplica {
             self.range,
             self.describe()
         );
-        self.release_memory_use(ctx.shared);
+        self.memory.release(self.range, ctx.shared);
         ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
         self.forget_archived(ctx);
     }

@@ -14,9 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use crate::chain::{Context, RangeReplica, ReplyTo, StoreContext};
-use crate::large_transfers::LARGE_TRANSFER_BYTES;
 use keyval_faults::planted::{self, Bug};
-use keyval_faults::sites::{self, Site};
 use keyval_messages::client::{NotApplied, Outcome, Reply, Request};
 use keyval_types::{Epoch, Instant, NodeId, Sequence, near};
 
@@ -81,24 +79,20 @@ impl PendingRequest {
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::NotHead(epoch)));
     }
 
-    /// Whether the command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the session.
-    /// A local read shares long values with the keyspace, so only the bytes that it copies count.
+    /// Whether the command must be refused as busy, because of what this step has read or refused before.
     pub fn is_over_step_limit(&self, shared: &StoreContext) -> bool {
-        let copies = self.from != shared.me || self.request.write;
-        copies && shared.read_bytes > shared.limits.read_a_step
-            || shared.copied_bytes > shared.limits.read_a_step
-            || shared.refused.contains(&(self.session(), self.request.range))
+        shared.load.is_over_step_limit(self, shared.me, &shared.limits)
     }
 
     /// Refuses the command as busy, so that its router sends it again.
     pub fn refuse_busy(self, ctx: &mut Context) {
-        ctx.shared.refused.insert((self.session(), self.request.range));
+        ctx.shared.load.note_refused(&self);
         ctx.answer(self.ticket, self.place, Outcome::NotApplied(NotApplied::Busy));
     }
 
     /// Sends the reply of an executed command.
     pub fn answer(self, reply: Reply, ctx: &mut Context) {
-        ctx.shared.count_reply(&reply);
+        ctx.shared.load.count_reply(&reply, &ctx.shared.limits);
         ctx.answer(self.ticket, self.place, Outcome::Replied(reply));
     }
 
@@ -129,31 +123,9 @@ impl WaitingReply {
 }
 
 impl StoreContext {
-    #[inline]
-    fn count_reply(&mut self, reply: &Reply) {
-        self.read_bytes += reply.weight();
-        self.copied_bytes += match reply {
-            Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
-                reply.footprint()
-            }
-            // A string that was assembled from blocks, or a DUMP payload.
-            Reply::Bulk(data) if data.len() > self.limits.packed_bytes && data.is_unique() => data.len(),
-            _ => 0,
-        };
-    }
-
-    /// Whether a request fits into a queue of this length.
-    pub(super) fn has_room_to_hold(&self, pending: &PendingRequest, length: usize) -> bool {
-        let (bytes, (count, total)) = (pending.bytes(), self.waiting);
-        let room = length < self.limits.waiting_a_range && count < self.limits.waiting;
-        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
-        let fits = total + bytes <= self.limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
-        room && fits && !sites::fires(Site::NoRoom)
-    }
-
     /// How long a client waits for an executed write to replicate: the hold timeout plus two failure timeouts.
     pub fn patience(&self) -> Duration {
-        self.park + 2 * self.timing.failure_timeout
+        self.park + 2 * self.mesh.timing().failure_timeout
     }
 }
 
@@ -172,7 +144,7 @@ impl Queue {
 
     /// Holds a command, or refuses it when the queues of the store are full.
     pub fn hold(&mut self, pending: PendingRequest, ctx: &mut Context) {
-        if !ctx.shared.has_room_to_hold(&pending, self.held.len()) {
+        if !ctx.shared.load.has_room_to_hold(&pending, self.held.len(), &ctx.shared.limits) {
             return pending.refuse_busy(ctx);
         }
         // A read that waits for a reason other than blocked writes must be retried even while writes stay blocked.
@@ -196,16 +168,14 @@ impl Queue {
 
     /// Adds a command to the counts of held commands.
     fn count(&mut self, pending: &PendingRequest, ctx: &mut Context) {
-        ctx.shared.waiting.0 += 1;
-        ctx.shared.waiting.1 += pending.bytes();
+        ctx.shared.load.add_command(pending);
         *self.sessions.entry(pending.session()).or_default() += 1;
         self.reads += usize::from(!pending.request.write);
     }
 
     /// Removes a command from the counts of held commands.
     fn uncount(&mut self, pending: &PendingRequest, ctx: &mut Context) {
-        ctx.shared.waiting.0 -= 1;
-        ctx.shared.waiting.1 -= pending.bytes();
+        ctx.shared.load.remove_command(pending);
         self.reads -= usize::from(!pending.request.write);
         let session = pending.session();
         let count = self.sessions.get_mut(&session).expect("every held command's session is counted");
@@ -228,16 +198,16 @@ impl Queue {
 
     /// Whether one more reply may wait.
     pub fn has_room(&self, ctx: &Context) -> bool {
-        self.replies.len() < ctx.shared.limits.waiting_a_range && ctx.shared.waiting.0 < ctx.shared.limits.waiting
+        self.replies.len() < ctx.shared.limits.waiting_a_range && ctx.shared.load.waiting() < ctx.shared.limits.waiting
     }
 
     /// Queues a reply until the writes up to `sequence` are clean. Sequence numbers must not decrease between calls.
     pub fn wait(&mut self, to: ReplyTo, reply: Reply, sequence: Sequence, kind: ReplyKind, ctx: &mut Context) {
-        ctx.shared.count_reply(&reply);
+        ctx.shared.load.count_reply(&reply, &ctx.shared.limits);
         let answer = WaitingReply { ticket: to.ticket, place: to.place, since: to.since, reply, sequence, kind };
         let until = answer.until(ctx.shared);
         self.reply_deadline = Some(self.reply_deadline.map_or(until, |known| known.min(until)));
-        ctx.shared.waiting.0 += 1;
+        ctx.shared.load.add_reply();
         self.replies.push_back(answer);
     }
 
@@ -251,7 +221,7 @@ impl Queue {
                 continue;
             }
             let answer = self.replies.remove(stay).expect("the index was just checked");
-            ctx.shared.waiting.0 -= 1;
+            ctx.shared.load.remove_reply();
             ctx.answer(answer.ticket, answer.place, Outcome::Replied(answer.reply));
         }
         if self.replies.is_empty() {
@@ -274,7 +244,7 @@ impl Queue {
             if now < answer.until(ctx.shared) {
                 self.replies.push_back(answer);
             } else {
-                ctx.shared.waiting.0 -= 1;
+                ctx.shared.load.remove_reply();
                 answer.refuse(NotApplied::Held, ctx);
             }
         }
@@ -293,7 +263,7 @@ impl Queue {
     pub fn dismiss_waiting(&mut self, epoch: Epoch, ctx: &mut Context) {
         self.reply_deadline = None;
         for answer in std::mem::take(&mut self.replies) {
-            ctx.shared.waiting.0 -= 1;
+            ctx.shared.load.remove_reply();
             answer.refuse(NotApplied::NotHead(epoch), ctx);
         }
     }

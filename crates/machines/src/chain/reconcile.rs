@@ -4,8 +4,7 @@
 //! after it. A joiner whose stamp is not found gets a full copy. In the other direction, a predecessor *probes* with an empty `Forward`
 //! whether its own last stamp is also the successor's. So it does not matter which of the two adopts the epoch first, or notices a broken link.
 
-use crate::chain::large::PartialValue;
-use crate::chain::transfer::{OutgoingTransfer, stall_timeout};
+use crate::chain::transfer::{CatchUpGate, TransferReceiver, TransferSender};
 use crate::chain::{Context, RangeReplica};
 use keyval_faults::planted::{self, Bug};
 use keyval_faults::sites::{self, Site};
@@ -29,18 +28,8 @@ pub(super) struct Predecessor {
     pub durable: Sequence,
     /// The predecessor expects an acknowledgement even if nothing has advanced.
     pub ack_requested: bool,
-    /// The number of the current or last full copy. Zero if there was none.
-    pub streaming: u32,
-    /// The next part expected of that copy. None if the copy was abandoned.
-    pub next_part: Option<u32>,
-    /// While a copy is incomplete: since when this replica has been waiting for the next part.
-    waiting_since: Option<Instant>,
-    /// This replica has abandoned a transfer and has not told the source yet, which would otherwise wait for ever.
-    is_abandoned: bool,
-    /// A large value that is arriving in pieces.
-    pub assembling: Option<Box<PartialValue>>,
-    /// The transfer and part number last received, until that is confirmed to the source.
-    pub unconfirmed: Option<(u32, u32)>,
+    /// The full copies received from the predecessor.
+    pub transfer: TransferReceiver,
 }
 
 /// The state of replication to the next replica in the chain, for one epoch.
@@ -70,12 +59,8 @@ pub(super) struct Successor {
     pub durable: Sequence,
     /// The source closes the catch-up gate once the joiner has acknowledged this write.
     pub gate_at: Sequence,
-    /// The full copy in progress.
-    pub transfer: Option<Box<OutgoingTransfer>>,
-    /// The number of full copies started in this epoch.
-    pub streamings: u32,
-    /// The newest of those whose first part the successor has certainly received. That part makes it drop its old copy.
-    pub newest_started: u32,
+    /// The full copies sent to the successor.
+    pub transfer: TransferSender,
 }
 
 impl Predecessor {
@@ -88,54 +73,24 @@ impl Predecessor {
             acknowledged: Sequence(0),
             durable: Sequence(0),
             ack_requested: false,
-            streaming: 0,
-            next_part: None,
-            waiting_since: None,
-            is_abandoned: false,
-            assembling: None,
-            unconfirmed: None,
+            transfer: TransferReceiver::default(),
         }
     }
 
     /// When Hello must be sent again.
     pub fn next_hello(&self, timing: &Timing) -> Option<Instant> {
-        match self.waiting_since {
-            // No timeout: it is this replica that is withholding its confirmation.
-            Some(_) if self.unconfirmed.is_some() => None,
-            Some(heard) => Some(heard + stall_timeout(timing)),
-            None => self.hello_sent_at.filter(|_| !self.is_synced).map(|reported_at| reported_at + timing.beat()),
+        match self.transfer.is_incomplete() {
+            true => self.transfer.stall_deadline(timing),
+            false => self.hello_sent_at.filter(|_| !self.is_synced).map(|sent_at| sent_at + timing.beat()),
         }
     }
 
-    pub fn start_transfer(&mut self, streaming: u32) {
-        self.streaming = streaming;
-        self.next_part = Some(0);
-        self.is_abandoned = false;
-        self.assembling = None;
-        self.is_synced = false;
-    }
-
-    /// Records the arrival of the expected part. Returns its transfer and part number.
-    pub fn take_part(&mut self, complete: bool, now: Instant) -> Option<(u32, u32)> {
-        let part = self.next_part?;
-        self.next_part = Some(part + 1);
-        let waiting_since = !complete && (part == 0 || self.waiting_since.is_some());
-        self.waiting_since = waiting_since.then_some(now);
+    /// Records the arrival of the expected part of a full copy.
+    pub fn finish_part(&mut self, complete: bool, now: Instant) {
         // With a complete copy, the replica waits for the first Forward, and repeats Hello if none comes.
-        self.hello_sent_at = complete.then_some(now).or(self.hello_sent_at);
-        Some((self.streaming, part))
-    }
-
-    /// Restarts the timeout for the next part, if one is expected.
-    pub fn restart_timeout(&mut self, now: Instant) {
-        self.waiting_since = self.waiting_since.map(|_| now);
-    }
-
-    /// Abandons the current transfer. Returns whether an incomplete copy must be dropped.
-    fn abandon_transfer(&mut self) -> bool {
-        self.is_abandoned |= self.next_part.take().is_some();
-        self.assembling = None;
-        self.waiting_since.take().is_some()
+        if self.transfer.finish_part(complete, now) && complete {
+            self.hello_sent_at = Some(now);
+        }
     }
 }
 
@@ -155,15 +110,8 @@ impl Successor {
             acked: Sequence(0),
             durable: Sequence(0),
             gate_at: Sequence(0),
-            transfer: None,
-            streamings: 0,
-            newest_started: 0,
+            transfer: TransferSender::default(),
         }
-    }
-
-    /// Whether the successor may still drop its copy, because the first part of a transfer may be in flight.
-    fn may_drop(&self) -> bool {
-        self.newest_started < self.streamings
     }
 }
 
@@ -173,18 +121,18 @@ impl RangeReplica {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
         predecessor.hello_sent_at = Some(ctx.instant());
-        predecessor.is_abandoned = false;
-        let (to, refused) = (predecessor.node, predecessor.streaming);
+        predecessor.transfer.note_hello_sent();
+        let (to, refused) = (predecessor.node, predecessor.transfer.number());
         self.send(to, ChainMessage::Hello { applied: self.applied, refused }, ctx);
     }
 
     /// Repeats an unanswered Hello when it is due.
     pub(super) fn repeat_hello(&mut self, ctx: &mut Context) {
         let Some(predecessor) = &mut self.predecessor else { return };
-        if predecessor.next_hello(&ctx.shared.timing).is_none_or(|next| ctx.instant() < next) {
+        if predecessor.next_hello(ctx.shared.mesh.timing()).is_none_or(|next| ctx.instant() < next) {
             return;
         }
-        if predecessor.abandon_transfer() {
+        if predecessor.transfer.abandon() {
             self.drop_partial_copy(ctx);
         }
         self.send_hello(ctx);
@@ -193,7 +141,7 @@ impl RangeReplica {
     /// Probes whether the successor's last write is the same as this replica's.
     pub(super) fn probe_successor(&mut self, ctx: &mut Context) {
         let Some(successor) = self.successor.as_mut().filter(|_| self.whole) else { return };
-        if successor.may_drop() {
+        if successor.transfer.may_drop_copy() {
             return self.restart_transfer(ctx);
         }
         successor.is_synced = false;
@@ -205,9 +153,9 @@ impl RangeReplica {
     /// Handles the successor's Hello, which names the last write that it has applied.
     pub(super) fn on_hello(&mut self, applied: Stamp, refused: u32, ctx: &mut Context) {
         let Some(successor) = &mut self.successor else { return };
-        successor.newest_started = successor.newest_started.max(refused.min(successor.streamings));
+        successor.transfer.note_seen(refused);
         // G7: the Hello describes a copy that the successor will drop when the first part of a newer transfer arrives.
-        if successor.may_drop() {
+        if successor.transfer.may_drop_copy() {
             return self.start_transfer(refused, ctx);
         }
         let Some(successor) = &self.successor else { return };
@@ -216,10 +164,10 @@ impl RangeReplica {
             return;
         }
         // Fault injection: before the gate closes, it is always safe to send a joiner a full copy.
-        let is_forced = !successor.serves && self.gate.is_none() && sites::fires(Site::StreamAnew);
+        let is_forced = !successor.serves && !self.gate.is_closed() && sites::fires(Site::StreamAnew);
         if self.backlog.knows(applied) && !is_forced && !self.prefers_full_copy(applied, ctx) {
             // Ignore a second Hello that crossed the response to the first. If that response was lost, Hello is repeated in a heartbeat.
-            let is_duplicate = |(from, then)| from == applied && ctx.instant() < then + ctx.shared.timing.beat();
+            let is_duplicate = |(from, then)| from == applied && ctx.instant() < then + ctx.shared.mesh.timing().beat();
             if !successor.is_synced || !successor.repaired.is_some_and(is_duplicate) {
                 self.repair(applied, ctx);
             }
@@ -235,7 +183,7 @@ impl RangeReplica {
             self.describe()
         );
         // This joiner was reported as caught up, so it lacks nothing and may be promoted at any moment. The Hello is stale.
-        if self.gate.as_ref().is_some_and(|gate| gate.reported_at().is_some()) {
+        if self.gate.reported_at().is_some() {
             return;
         }
         self.start_transfer(refused, ctx);
@@ -244,12 +192,12 @@ impl RangeReplica {
     /// Whether a joiner that lacks more than one batch of writes should get a full copy although the backlog would do. That is so if it has
     /// no data, or if the range is smaller than the writes that it missed.
     fn prefers_full_copy(&self, applied: Stamp, ctx: &Context) -> bool {
-        let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && self.gate.is_none()) else {
+        let Some(successor) = self.successor.as_ref().filter(|it| !it.serves && !self.gate.is_closed()) else {
             return false;
         };
         let missed = self.backlog.bytes_after(applied.sequence);
         let has_none = applied == Stamp::default();
-        let is_old = successor.streamings == 0 && missed > self.copy_bytes();
+        let is_old = !successor.transfer.has_started() && missed > self.copy_bytes();
         missed > ctx.shared.limits.chunk_bytes && (has_none || is_old)
     }
 
@@ -262,7 +210,7 @@ impl RangeReplica {
         successor.is_synced = true;
         successor.sent = from;
         successor.repaired = Some((from, ctx.instant()));
-        successor.throttled_bytes = (!successor.serves && self.gate.is_none()).then_some(0);
+        successor.throttled_bytes = (!successor.serves && !self.gate.is_closed()).then_some(0);
         successor.gate_at = gate_at;
         successor.values_until = gate_at;
         let to = successor.node;
@@ -283,11 +231,9 @@ impl RangeReplica {
             () if planted::is(Bug::StampBySequence) => previous.sequence == self.applied.sequence,
             () => previous == self.applied,
         };
-        let is_streamed = predecessor.waiting_since.is_some() || predecessor.is_abandoned;
-        let matches = !is_streamed && same;
-        if !matches {
+        if predecessor.transfer.blocks_forwards() || !same {
             // A probe is answered at once. A gap is reported only if no Hello is already in flight.
-            if predecessor.waiting_since.is_none() && (writes.is_empty() || predecessor.is_synced) {
+            if !predecessor.transfer.is_incomplete() && (writes.is_empty() || predecessor.is_synced) {
                 self.send_hello(ctx);
             }
             return;
@@ -330,7 +276,9 @@ impl RangeReplica {
     /// Handles a broken link to a node. The catch-up gate stays closed (G16).
     pub fn link_down(&mut self, node: NodeId, ctx: &mut Context) {
         if self.successor.as_ref().is_some_and(|successor| successor.node == node) {
-            self.gate = self.gate.take().filter(|_| !planted::is(Bug::GateBreaks));
+            if planted::is(Bug::GateBreaks) {
+                self.gate = CatchUpGate::default();
+            }
             self.cancel_transfer(ctx);
             self.successor.iter_mut().for_each(|successor| successor.is_synced = false);
         }
@@ -344,7 +292,7 @@ impl RangeReplica {
         let Some(predecessor) = &mut self.predecessor else { return };
         predecessor.is_synced = false;
         predecessor.hello_sent_at = Some(ctx.instant());
-        if predecessor.abandon_transfer() {
+        if predecessor.transfer.abandon() {
             self.drop_partial_copy(ctx);
         }
     }

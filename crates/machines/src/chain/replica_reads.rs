@@ -11,23 +11,56 @@ use std::collections::BTreeMap;
 
 use crate::chain::{Archiving, Context, RangeReplica, StoreContext};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::ownership::{Chain, Holder};
-use keyval_types::{Instant, NodeId};
+use keyval_messages::ownership::{Chain, Holder, MeshSettings};
+use keyval_types::{Instant, NodeId, Version};
+
+/// What a store knows about whether replicas other than heads serve reads.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaReads {
+    /// The dictionary version since which any serving replica may serve reads. None if only heads do.
+    enabled_since: Option<Version>,
+    /// The dictionary version that last switched replica reads off.
+    disabled_in: Option<Version>,
+    /// Until this instant, a node that does not know that replica reads are off may still serve them.
+    lingering_until: Instant,
+}
+
+impl ReplicaReads {
+    /// Adopts the mesh's setting. When replica reads are switched off, other nodes may go on serving them for one more lease.
+    pub fn adopt(&mut self, now: Instant, settings: &MeshSettings) {
+        if self.disabled_in != settings.read_any_until {
+            self.lingering_until = now + settings.timing.giver(settings.timing.lease());
+        }
+        (self.enabled_since, self.disabled_in) = (settings.read_any, settings.read_any_until);
+    }
+
+    pub fn enabled_since(&self) -> Option<Version> {
+        self.enabled_since
+    }
+
+    /// Whether any node may be serving replica reads at this instant, even one with an outdated dictionary.
+    fn may_be_served(&self, now: Instant) -> bool {
+        self.enabled_since.is_some() || now < self.lingering_until
+    }
+}
 
 impl RangeReplica {
     /// Whether this replica, which is not the head, may serve reads now.
     pub(super) fn serves_replica_reads(&mut self, ctx: &Context) -> bool {
-        self.allows_replica_reads(ctx.shared) && self.has_valid_leases(ctx)
+        self.allows_replica_reads(ctx.shared) && self.leases.is_valid(&self.chain, false, ctx)
     }
 
     /// The same check without the lease cache.
     pub fn serves_replica_reads_at(&self, now: Instant, shared: &StoreContext) -> bool {
-        self.allows_replica_reads(shared) && self.has_valid_leases_at(now, shared)
+        self.allows_replica_reads(shared) && self.leases.is_valid_at(now, &self.chain, false, shared)
     }
 
     /// With a synchronous archive there are no replica reads: a replica knows that a write is durable after it in the chain, but not before.
     fn allows_replica_reads(&self, shared: &StoreContext) -> bool {
-        shared.read_any.is_some() && shared.limits.archiving != Archiving::Through && self.serves() && !self.is_head()
+        shared.replica_reads.enabled_since().is_some()
+            && shared.limits.archiving != Archiving::Through
+            && self.serves()
+            && !self.is_head()
     }
 
     /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. `has_unknown_grants` means that
@@ -40,19 +73,19 @@ impl RangeReplica {
         ctx: &Context,
     ) {
         // Other nodes' grants depend on their own clocks and dictionaries. So a replica that cannot know them waits if replica reads were ever on.
-        let may_be_read = ctx.shared.may_have_replica_reads(ctx.instant())
-            || has_unknown_grants && ctx.shared.read_any_until.is_some();
+        let may_be_read = ctx.shared.replica_reads.may_be_served(ctx.instant())
+            || has_unknown_grants && ctx.shared.replica_reads.disabled_in.is_some();
         if !may_be_read || planted::is(Bug::ReaderForgotten) {
             return;
         }
         let serves =
             |node, incarnation| self.chain.holder(node, incarnation).is_some_and(|holder| holder.state.serves());
         // G21: a head that has released the range sends no more replies in that epoch.
-        let released = before.head().filter(|_| self.head_released).map(|head| head.node);
+        let released = before.head().filter(|_| self.releases.is_received()).map(|head| head.node);
         let is_gone = |holder: &&Holder| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
         let promised = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
-        let timing = &ctx.shared.timing;
+        let timing = ctx.shared.mesh.timing();
         let owed = has_unknown_grants.then(|| ctx.instant() + timing.giver(timing.lease()));
         self.clean_frozen_until = promised.into_iter().chain(owed).fold(self.clean_frozen_until, Instant::max);
     }

@@ -134,11 +134,11 @@ fn busy() -> Reply {
 
 impl StoreContext {
     fn stored_scripts(&self) -> Arc<Scripts> {
-        self.dictionary.as_ref().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
+        self.mesh.dictionary().map(|dictionary| dictionary.scripts.clone()).unwrap_or_default()
     }
 
     fn users(&self) -> Option<Arc<Users>> {
-        self.dictionary.as_ref().map(|dictionary| dictionary.users.clone())
+        self.mesh.dictionary().map(|dictionary| dictionary.users.clone())
     }
 
     /// What the scripts of a command on this worker run with.

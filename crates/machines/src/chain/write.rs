@@ -26,12 +26,12 @@ impl RangeReplica {
     /// Whether all client writes have to wait. Expiry continues while writes are paused.
     #[inline]
     pub(super) fn writes_wait(&mut self, ctx: &Context) -> bool {
-        ctx.shared.paused.is_some() || !self.has_min_replicas(ctx) || !self.accepts_writes(ctx)
+        ctx.shared.mesh.paused().is_some() || !self.has_min_replicas(ctx) || !self.accepts_writes(ctx)
     }
 
     /// Whether enough replicas are serving for a write to be accepted.
     pub(super) fn has_min_replicas(&self, ctx: &Context) -> bool {
-        self.serving >= ctx.shared.min_copies
+        self.serving >= ctx.shared.mesh.min_copies()
     }
 
     /// Whether this head may assign a sequence number to a new write now.
@@ -141,7 +141,7 @@ impl RangeReplica {
             if successor.sent >= self.applied {
                 return;
             }
-            let throttled_bytes = successor.throttled_bytes.filter(|_| self.gate.is_none());
+            let throttled_bytes = successor.throttled_bytes.filter(|_| !self.gate.is_closed());
             let behind = throttled_bytes.map_or(0, |_| self.backlog.bytes_after(successor.sent.sequence));
             let throttled_bytes = throttled_bytes.filter(|_| behind > ctx.shared.limits.chunk_bytes);
             if let Some(sent_bytes) = throttled_bytes {
@@ -199,7 +199,7 @@ impl RangeReplica {
 
     /// Whether the commit point depends on the successor: that replica is serving, or is a joiner behind the catch-up gate (G15).
     pub(super) fn waits_for_successor(&self) -> bool {
-        let bound = self.gate.is_some() && !planted::is(Bug::GateUnbound);
+        let bound = self.gate.is_closed() && !planted::is(Bug::GateUnbound);
         self.successor.as_ref().is_some_and(|successor| successor.serves || bound) && !planted::is(Bug::EarlyAck)
     }
 
@@ -251,7 +251,7 @@ impl RangeReplica {
             return;
         }
         // During a full copy, an acknowledgement refers to the old copy, which the joiner drops when the first part arrives.
-        if successor.transfer.is_some() && !planted::is(Bug::DroppedCopyCounts) {
+        if successor.transfer.is_active() && !planted::is(Bug::DroppedCopyCounts) {
             return;
         }
         if !successor.is_synced {
@@ -315,7 +315,7 @@ impl RangeReplica {
             return usize::MAX;
         }
         // A range with one replica can move on without this node only if another node can read its archive.
-        let is_never_needed = self.sole && ctx.shared.factor == 1 && !ctx.shared.limits.shared;
+        let is_never_needed = self.sole && ctx.shared.mesh.factor() == 1 && !ctx.shared.limits.shared;
         // A replica that has missed more than the size of the range is faster to catch up with a full copy.
         if is_never_needed { UNUSED_BACKLOG_BYTES } else { self.copy_bytes().max(MIN_BACKLOG_BYTES) }
     }

@@ -13,6 +13,5 @@ impl Store {
             Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX).div_ceil(self.config.workers),
         };
         self.shared.limits.eviction = config.eviction.unwrap_or(self.limits.eviction);
-        self.shared.keyspace_events = config.keyspace_events;
     }
 }

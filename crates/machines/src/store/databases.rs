@@ -11,14 +11,11 @@ impl Store {
     /// How the keys of a database map to ranges. None before the first dictionary.
     #[inline(always)]
     pub fn key_map(&self, database: Database) -> Option<KeyMap> {
-        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.shared.pin_zero))
+        self.ranges.map(|sharded| KeyMap::of_database(database, sharded, self.shared.databases.is_zero_pinned()))
     }
 
     pub(super) fn adopt_databases(&mut self, dictionary: &Dictionary) {
         self.ranges = Some(dictionary.sharded_ranges());
-        self.shared.sharded_ranges = dictionary.sharded_ranges();
-        self.shared.pin_zero = dictionary.settings.pin_zero;
-        self.shared.unused_ranges = dictionary.unused_by_zero().ids();
         self.share_backlog(dictionary);
     }
 
@@ -47,7 +44,7 @@ impl Store {
     /// Reports the memory of this worker's pinned ranges to the other workers, if it has changed noticeably.
     pub(super) fn report_pinned_bytes(&mut self, effects: &mut Vec<Effect>) {
         if self.config.workers > 1 {
-            effects.extend(self.shared.memory.pinned.take_report(self.shared.limits.memory).map(Effect::PinnedBytes));
+            effects.extend(self.shared.memory.take_pinned_report(&self.shared.limits).map(Effect::PinnedBytes));
         }
     }
 }

@@ -186,14 +186,14 @@ impl Store {
     #[doc(hidden)]
     #[inline]
     pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
-        self.shared.dictionary.as_ref()
+        self.shared.mesh.dictionary()
     }
 
     /// A counter that grows with each direct call by the size of its reply, if that has to wait. A step resets it.
     #[doc(hidden)]
     #[inline]
     pub fn waiting_reply_bytes(&self) -> usize {
-        self.shared.read_bytes + self.shared.copied_bytes
+        self.shared.load.reply_bytes()
     }
 
     /// The longest time from the commit of a write to its outcome.

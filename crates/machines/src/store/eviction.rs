@@ -1,7 +1,7 @@
 //! Eviction: which ranges of a store evict keys, when, and how many in one step.
 //!
 //! A range is drawn with a probability proportional to its size, and keys are sampled at random within it, so every key of the store is
-//! equally likely to be sampled. The policy picks the victim from the sample (`chain::memory`). If ranges have few keys, a sample spans
+//! equally likely to be sampled. The policy picks the victim from the sample (`chain::evict`). If ranges have few keys, a sample spans
 //! several. Victims are also compared with a few keys of other ranges, because the keys of one `{tag}` may all be recent. The ranges' weights
 //! are recomputed once per heartbeat or when they are exhausted, and only while there is something to evict.
 
@@ -91,7 +91,7 @@ impl Store {
     pub(super) fn report_memory_use(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let StoreContext { memory, limits, .. } = &mut self.shared;
         effects.extend(memory.take_report(limits).map(Effect::Filled));
-        if memory.has_payable_debt() && limits.eviction.evicts() && !memory.stuck {
+        if memory.has_payable_debt() && limits.eviction.evicts() && !memory.is_stuck() {
             self.evictor.due.get_or_insert(now.instant + STEP_PAUSE);
         }
     }
@@ -100,21 +100,20 @@ impl Store {
     pub(super) fn evict_if_needed(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.evictor.due = None;
         if self.shared.memory.has_room(&self.shared.limits) {
-            let memory = &mut self.shared.memory;
-            (memory.debt, memory.unpayable, memory.stuck) = (0, 0, false);
+            self.shared.memory.clear_debt();
             return;
         }
         if !self.shared.limits.eviction.evicts() {
             return;
         }
-        let beat = self.shared.timing.beat();
+        let beat = self.shared.mesh.timing().beat();
         // The weights age, because a node that has become full since may hold other ranges.
         let is_old = self.evictor.surveyed.is_none_or(|at| now.instant >= at + beat);
         let is_nothing = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();
         if is_old {
             self.evictor.surveyed = Some(now.instant);
         }
-        if is_old || is_nothing && !self.shared.memory.stuck {
+        if is_old || is_nothing && !self.shared.memory.is_stuck() {
             self.survey(is_old);
         }
         let mut left = MAX_KEYS_PER_STEP;
@@ -127,7 +126,7 @@ impl Store {
             }
         }
         let next = now.instant + if left == 0 { STEP_PAUSE } else { beat };
-        let goes_on = (self.shared.memory.has_payable_debt() || self.evictor.excess) && !self.shared.memory.stuck;
+        let goes_on = (self.shared.memory.has_payable_debt() || self.evictor.excess) && !self.shared.memory.is_stuck();
         self.evictor.due = goes_on.then_some(next);
     }
 
@@ -148,17 +147,9 @@ impl Store {
         self.evictor.excess = excess > 0;
         let StoreContext { memory, limits, .. } = &mut self.shared;
         if is_first {
-            (memory.debt, memory.unpayable) = (memory.debt.max(excess.div_ceil(EXCESS_DIVISOR)), 0);
+            memory.raise_debt(excess.div_ceil(EXCESS_DIVISOR));
         }
-        if self.evictor.weights.is_empty() {
-            // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
-            if !limits.eviction.spares_lasting() {
-                memory.debt = 0;
-            }
-            memory.unpayable = memory.debt;
-        }
-        // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
-        memory.stuck = self.evictor.weights.is_empty() && memory.debt > 0 && !memory.has_small_debt();
+        memory.finish_search(!self.evictor.weights.is_empty(), limits);
     }
 
     /// Evicts up to `most` keys. Returns how many.

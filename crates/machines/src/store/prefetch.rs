@@ -46,7 +46,7 @@ impl Store {
     fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
         let touch = match writes {
             false => AccessKind::Read,
-            true if self.shared.factor > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
+            true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
             true => AccessKind::Write,
         };
         self.replica(range)?.prefetch(touch);

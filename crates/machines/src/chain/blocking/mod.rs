@@ -199,7 +199,7 @@ impl RangeReplica {
         let Some(mut waiters) = self.waiters.take() else { return };
         let idle = waiters.expire(ctx);
         // Database 0 has moved to other ranges, which an attempt reports.
-        let is_unused = ctx.shared.unused_ranges.contains(&self.range.0);
+        let is_unused = ctx.shared.databases.is_unused(self.range);
         self.answer_listeners(idle, if is_unused { BlockingReply::Woken } else { BlockingReply::Idle }, ctx);
         if !self.is_lent() {
             self.answer_listeners(waiters.wake(&self.keyspace, ctx.now), BlockingReply::Woken, ctx);

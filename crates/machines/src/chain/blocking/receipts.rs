@@ -114,7 +114,7 @@ impl RangeReplica {
         let now = ctx.instant();
         if let Some(purge) = self.purge.take_if(|purge| purge.at <= now) {
             let is_done = !self.is_lent() && self.accepts_writes(ctx) && self.delete_receipts(purge.through, ctx);
-            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.timing.beat(), ..purge });
+            self.purge = (!is_done).then(|| Purge { at: now + ctx.shared.mesh.timing().beat(), ..purge });
         }
         if self.keyspace.receipt_count() > 0 && self.purge.is_none() && self.is_head() {
             self.purge = Some(Purge { at: now + RECEIPT_LIFETIME, through: self.applied.sequence });

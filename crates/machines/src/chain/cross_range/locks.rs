@@ -8,23 +8,23 @@
 //! - A read waits only for intents, because a transaction without one in this range has not committed.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use keyval_engine::commands::blocking::BlockingRequest;
 use keyval_engine::commands::cross_range::Draft;
 use keyval_engine::commands::transaction::WatchRequest;
 use keyval_engine::commands::{Args, Call, arg_list};
-use keyval_engine::keyspace::Ledger;
+use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::ChangeRef;
 use keyval_messages::client::Request;
 use keyval_messages::cross_range::{AttemptId, LockSet, LockToken};
-use keyval_types::{Instant, NodeId};
+use keyval_types::{Epoch, Instant, NodeId, RangeId};
 
 use super::overdue::Audit;
-use super::waiting::Waiters;
-use crate::chain::{Context, Invocation, Operation, RangeReplica};
+use super::waiting::{Waiter, Waiters};
+use crate::chain::{Context, Invocation, Operation, PendingRequest, RangeReplica};
 
 /// Uncontended locks are dropped this many failure timeouts after the end of their lease.
 const KEPT_TIMEOUTS: u32 = 3;
@@ -40,21 +40,24 @@ pub(crate) struct TransactionCounters {
     pub waits: u64,
 }
 
-/// The state of a head whose range takes part in transactions.
+/// The locks of one range and the requests that wait for them. It allocates only while the range takes part in transactions.
 #[derive(Clone, Debug, Default)]
-pub(in crate::chain) struct Locks {
+pub(in crate::chain) struct Locks(Option<Box<LockTable>>);
+
+#[derive(Clone, Debug, Default)]
+struct LockTable {
     /// The attempts that hold locks.
-    pub(super) holders: BTreeMap<AttemptId, LockHolder>,
+    holders: BTreeMap<AttemptId, LockHolder>,
     /// The requests that wait for locks or intents.
-    pub(super) waiters: Waiters,
+    waiters: Waiters,
     /// The keys that each waiting request needs, oldest request first.
-    pub(super) claims: BTreeMap<Rank, Claim>,
+    claims: BTreeMap<Rank, Claim>,
     /// The rank and claim of the running request, if a lock has blocked it.
-    pub(super) refused: Option<(Rank, Claim)>,
+    refused: Option<(Rank, Claim)>,
     /// The rank of the request that is running, if it has waited.
-    pub(super) retrying: Option<Rank>,
+    retrying: Option<Rank>,
     /// The search for abandoned intents and decisions.
-    pub(super) audit: Audit,
+    audit: Audit,
 }
 
 /// An attempt with locks in the range.
@@ -114,12 +117,12 @@ impl LockHolder {
     /// T11: the end of the lease for a request that arrived at `since`. One that has waited long gets only the time for a renewal, so
     /// that the queued requests of a dead coordinator do not hold a key for a whole lease each.
     pub fn lease(since: Instant, ctx: &Context) -> Instant {
-        let timing = &ctx.shared.timing;
+        let timing = ctx.shared.mesh.timing();
         (since + timing.failure_timeout).max(ctx.instant() + 3 * timing.beat())
     }
 
     fn dropped_at(&self, ctx: &Context) -> Instant {
-        self.lease_until + KEPT_TIMEOUTS * ctx.shared.timing.failure_timeout
+        self.lease_until + KEPT_TIMEOUTS * ctx.shared.mesh.timing().failure_timeout
     }
 }
 
@@ -143,7 +146,7 @@ impl Claim {
                 Some(Self { keys: key_set(keys.iter().copied()), access: Access::Read })
             }
             // T13: the stamps of a paused mesh are the cut of a backup, which must not divide a transaction.
-            _ if ctx.shared.paused.is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
+            _ if ctx.shared.mesh.paused().is_some() && args.is(0, "mesh") && args.is(1, "stamps") => {
                 Some(Self { keys: LockSet::All, access: Access::Read })
             }
             _ => None,
@@ -176,13 +179,224 @@ pub(super) fn lock_names(locks: &LockSet) -> impl Iterator<Item = Vec<u8>> {
     keys.into_iter().flatten().map(|key| lock_name(key)).chain(keys.is_none().then(|| ALL_KEYS.to_vec()))
 }
 
+fn has_intent_on(keyspace: &Keyspace, key: &[u8]) -> bool {
+    let has = |name| keyspace.ledger_get(Ledger::Locks, name).is_some();
+    has(ALL_KEYS) || has(&lock_name(key))
+}
+
+impl TransactionCounters {
+    pub(super) fn next_token(&mut self, epoch: Epoch) -> LockToken {
+        self.serial += 1;
+        LockToken { epoch, serial: self.serial }
+    }
+}
+
 impl Locks {
-    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
-        self.holders.get(&id).filter(|holder| holder.token == token)
+    /// Whether the range has locks, waiters or records to audit, and so must be settled.
+    #[inline(always)]
+    pub fn is_active(&self) -> bool {
+        self.0.is_some()
     }
 
-    pub(super) fn is_retrying(&self) -> bool {
-        self.retrying.is_some()
+    /// How many attempts hold locks.
+    pub fn holder_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |table| table.holders.len())
+    }
+
+    /// T3: drops all locks, because this node's tenure as the head has ended.
+    pub fn release_all(&mut self) {
+        if let Some(table) = &mut self.0 {
+            table.holders.clear();
+        }
+    }
+
+    fn table(&mut self) -> &mut LockTable {
+        self.0.get_or_insert_default()
+    }
+
+    fn holds_key(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_some_and(|table| table.holders.values().any(|holder| holder.draft.has_locked(key)))
+    }
+
+    /// The attempt's locks, if it has held them without interruption since it got `token`.
+    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
+        self.0.as_ref()?.holders.get(&id).filter(|holder| holder.token == token)
+    }
+
+    /// Whether the attempt holds locks whose lease has not expired.
+    pub(super) fn is_leased(&self, id: AttemptId, now: Instant) -> bool {
+        self.0.as_ref().and_then(|table| table.holders.get(&id)).is_some_and(|holder| now < holder.lease_until)
+    }
+
+    /// Removes an attempt's locks while its steps run. [`Locks::insert_holder`] puts them back.
+    pub(super) fn take_holder(&mut self, id: AttemptId) -> Option<LockHolder> {
+        self.table().holders.remove(&id)
+    }
+
+    pub(super) fn insert_holder(&mut self, id: AttemptId, holder: LockHolder) {
+        self.table().holders.insert(id, holder);
+    }
+
+    pub(super) fn release(&mut self, id: AttemptId) {
+        if let Some(table) = &mut self.0 {
+            table.holders.remove(&id);
+        }
+    }
+
+    /// Extends the lease of an attempt's locks. Returns false if the attempt has no locks here.
+    pub(super) fn renew(&mut self, id: AttemptId, since: Instant, ctx: &Context) -> bool {
+        let Some(holder) = self.0.as_mut().and_then(|table| table.holders.get_mut(&id)) else { return false };
+        holder.lease_until = holder.lease_until.max(LockHolder::lease(since, ctx));
+        true
+    }
+
+    /// T1, T2: takes the claimed keys from younger attempts, and returns them. None if the request has to wait.
+    pub(super) fn acquire(&mut self, claim: Claim, rank: Rank, keyspace: &Keyspace, now: Instant) -> Option<LockSet> {
+        let Some(victims) = self.victims(&claim, rank, keyspace, now) else {
+            self.table().refused = Some((rank, claim));
+            return None;
+        };
+        victims.into_iter().for_each(|id| self.release(id));
+        Some(claim.keys)
+    }
+
+    /// The attempts that must lose their locks for a claim. None if the claim has to wait.
+    fn victims(&self, claim: &Claim, rank: Rank, keyspace: &Keyspace, now: Instant) -> Option<Vec<AttemptId>> {
+        let meets_intent = keyspace.has_ledger(Ledger::Intents)
+            && match &claim.keys {
+                LockSet::Keys(keys) => keys.iter().any(|key| has_intent_on(keyspace, key)),
+                LockSet::All => true,
+            };
+        if meets_intent && !(claim.access == Access::Read && planted::is(Bug::IntentIgnored)) {
+            return None;
+        }
+        let passes = claim.access == Access::Read || claim.access == Access::Write && planted::is(Bug::LockIgnored);
+        let Some(table) = self.0.as_ref().filter(|_| !passes) else { return Some(Vec::new()) };
+        let mut victims = Vec::new();
+        for (id, holder) in &table.holders {
+            if claim.access == Access::Lock(*id) || !holder.draft.overlaps(&claim.keys) {
+                continue;
+            }
+            if holder.rank < rank && now < holder.lease_until {
+                return None;
+            }
+            victims.push(*id);
+        }
+        let is_reserved = || table.claims.range(..rank).any(|(_, older)| older.overlaps(&claim.keys));
+        (claim.access == Access::Write || !is_reserved()).then_some(victims)
+    }
+
+    pub fn has_waiters(&self) -> bool {
+        self.0.as_ref().is_some_and(|table| !table.waiters.is_empty())
+    }
+
+    pub(super) fn waiter_count(&self) -> usize {
+        self.0.as_ref().map_or(0, |table| table.waiters.len())
+    }
+
+    /// Whether an earlier request of the same session waits here.
+    #[inline]
+    pub fn is_behind_waiter(&self, pending: &PendingRequest) -> bool {
+        self.0.as_ref().is_some_and(|table| table.waiters.has_session(pending.session()))
+    }
+
+    /// Whether it was a lock or an intent that has just blocked the running request.
+    #[inline]
+    pub fn has_blocked_request(&self) -> bool {
+        self.0.as_ref().is_some_and(|table| table.refused.is_some())
+    }
+
+    /// Queues a request that has met a lock or is behind one that has, or refuses it if the store's queues are full.
+    pub fn wait(&mut self, pending: PendingRequest, ctx: &mut Context) {
+        let table = self.table();
+        let refused = table.refused.take();
+        if !table.waiters.has_room(&pending, ctx) {
+            return pending.refuse_busy(ctx);
+        }
+        let is_command = |(_, claim): &(Rank, Claim)| !matches!(claim.access, Access::Lock(_));
+        ctx.shared.transactions.waits += u64::from(refused.as_ref().is_some_and(is_command));
+        table.waiters.push(pending, refused.as_ref().map(|(rank, _)| *rank), ctx);
+        table.claims.extend(refused);
+    }
+
+    /// Refuses all waiting requests, because this node is no longer the head.
+    pub fn dismiss_waiters(&mut self, epoch: Epoch, ctx: &mut Context) {
+        self.drain_waiters(ctx).into_iter().for_each(|pending| pending.refuse_not_head(epoch, ctx));
+    }
+
+    /// Removes all waiting requests, and their claims.
+    pub(super) fn drain_waiters(&mut self, ctx: &mut Context) -> Vec<PendingRequest> {
+        let Some(table) = &mut self.0 else { return Vec::new() };
+        table.claims.clear();
+        table.waiters.take(ctx).into_iter().map(|(pending, _)| pending).collect()
+    }
+
+    /// Removes the waiting requests for a retry. Their claims stay in force.
+    pub(super) fn take_waiters(&mut self, ctx: &mut Context) -> VecDeque<Waiter> {
+        self.table().waiters.take(ctx)
+    }
+
+    /// Puts back a request from [`Locks::take_waiters`] that must go on waiting.
+    pub(super) fn requeue(&mut self, (pending, rank): Waiter, ctx: &mut Context) {
+        self.table().waiters.push(pending, rank, ctx);
+    }
+
+    /// Whether the claim of a waiting request still conflicts, so that a retry would be in vain.
+    pub(super) fn is_still_blocked(&self, rank: Option<Rank>, keyspace: &Keyspace, now: Instant) -> bool {
+        let claim = rank.and_then(|rank| self.0.as_ref()?.claims.get_key_value(&rank));
+        claim.is_some_and(|(rank, claim)| self.victims(claim, *rank, keyspace, now).is_none())
+    }
+
+    pub(super) fn withdraw_claim(&mut self, rank: Option<Rank>) {
+        if let Some((table, rank)) = self.0.as_mut().zip(rank) {
+            table.claims.remove(&rank);
+        }
+    }
+
+    /// The rank of the running request, if it is a retry of one that has waited for a lock.
+    pub(super) fn retrying(&self) -> Option<Rank> {
+        self.0.as_ref()?.retrying
+    }
+
+    /// Lets a waiting request run again with its original rank.
+    pub(super) fn begin_retry(&mut self, rank: Option<Rank>) {
+        self.withdraw_claim(rank);
+        self.table().retrying = rank;
+    }
+
+    /// If a lock has blocked the retried request again, records its claim and returns its rank.
+    pub(super) fn finish_retry(&mut self) -> Option<Rank> {
+        let table = self.table();
+        table.retrying = None;
+        let (rank, claim) = table.refused.take()?;
+        table.claims.insert(rank, claim);
+        Some(rank)
+    }
+
+    /// Drops the locks whose lease expired long ago.
+    fn drop_abandoned(&mut self, ctx: &Context) {
+        self.table().holders.retain(|_, holder| ctx.instant() < holder.dropped_at(ctx));
+    }
+
+    /// Reports overdue records, and frees the table if nothing is left in it. Returns the next deadline.
+    fn finish_step(
+        &mut self,
+        range: RangeId,
+        keyspace: &Keyspace,
+        is_head: bool,
+        ctx: &mut Context,
+    ) -> Option<Instant> {
+        let now = ctx.instant();
+        let audit = self.table().audit.run(range, keyspace, is_head, ctx);
+        let table = self.0.take().filter(|it| !it.holders.is_empty() || !it.waiters.is_empty() || audit.is_some())?;
+        let is_contended = !table.waiters.is_empty();
+        let end = |holder: &LockHolder| match is_contended && now < holder.lease_until {
+            true => holder.lease_until,
+            false => holder.dropped_at(ctx),
+        };
+        let next = table.holders.values().map(end).chain(audit).chain(table.waiters.deadline(ctx)).min();
+        self.0 = Some(table);
+        next
     }
 }
 
@@ -190,53 +404,23 @@ impl RangeReplica {
     /// Whether a command may meet a lock or an intent.
     #[inline(always)]
     pub(in crate::chain) fn has_transactions(&self) -> bool {
-        self.locks.is_some() || self.keyspace.ledger_count() > 0
+        self.locks.is_active() || self.keyspace.ledger_count() > 0
     }
 
     /// How many attempts hold locks here.
     pub fn lock_holders(&self) -> usize {
-        self.locks.as_ref().map_or(0, |locks| locks.holders.len())
+        self.locks.holder_count()
     }
 
     /// T12: whether expiry and eviction must leave a key alone.
     pub(in crate::chain) fn is_locked(&self, key: &[u8]) -> bool {
-        let is_held = |locks: &Locks| locks.holders.values().any(|holder| holder.draft.has_locked(key));
-        self.has_transactions() && (self.has_intent_on(key) || self.locks.as_deref().is_some_and(is_held))
-    }
-
-    fn has_intent_on(&self, key: &[u8]) -> bool {
-        let has = |name| self.keyspace.ledger_get(Ledger::Locks, name).is_some();
-        has(ALL_KEYS) || has(&lock_name(key))
-    }
-
-    pub(super) fn holder(&self, id: AttemptId, token: LockToken) -> Option<&LockHolder> {
-        self.locks.as_ref()?.holder(id, token)
-    }
-
-    pub(super) fn release_locks(&mut self, id: AttemptId) {
-        if let Some(locks) = &mut self.locks {
-            locks.holders.remove(&id);
-        }
-    }
-
-    /// Returns false if the attempt has no locks here.
-    pub(super) fn renew_locks(&mut self, id: AttemptId, since: Instant, ctx: &Context) -> bool {
-        let Some(holder) = self.locks.as_mut().and_then(|locks| locks.holders.get_mut(&id)) else { return false };
-        holder.lease_until = holder.lease_until.max(LockHolder::lease(since, ctx));
-        true
-    }
-
-    pub(super) fn next_lock_token(&self, ctx: &mut Context) -> LockToken {
-        ctx.shared.transactions.serial += 1;
-        LockToken { epoch: self.epoch, serial: ctx.shared.transactions.serial }
+        self.has_transactions() && (has_intent_on(&self.keyspace, key) || self.locks.holds_key(key))
     }
 
     /// T5: whether a command that is no part of a cross-range transaction may run now.
     #[inline(never)]
     pub(in crate::chain) fn passes_locks(&mut self, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
-        if self.locks.as_ref().is_none_or(|locks| locks.holders.is_empty())
-            && !self.keyspace.has_ledger(Ledger::Intents)
-        {
+        if self.locks.holder_count() == 0 && !self.keyspace.has_ledger(Ledger::Intents) {
             return true;
         }
         let claim = match invocation.operation {
@@ -259,73 +443,19 @@ impl RangeReplica {
     }
 
     fn admits(&mut self, claim: Claim, invocation: &Invocation<'_>, ctx: &mut Context) -> bool {
-        let retrying = self.locks.as_ref().and_then(|locks| locks.retrying);
-        let rank = retrying.unwrap_or_else(|| Rank::of_command(&mut ctx.shared.transactions));
+        let rank = self.locks.retrying().unwrap_or_else(|| Rank::of_command(&mut ctx.shared.transactions));
         if invocation.is_direct || !self.is_head() {
-            return self.victims(&claim, rank, ctx.instant()).is_some_and(|victims| victims.is_empty());
+            let victims = self.locks.victims(&claim, rank, &self.keyspace, ctx.instant());
+            return victims.is_some_and(|victims| victims.is_empty());
         }
-        self.acquire(claim, rank, ctx).is_some()
+        self.locks.acquire(claim, rank, &self.keyspace, ctx.instant()).is_some()
     }
 
-    /// T1, T2: takes the claimed keys from younger attempts, and returns them. None if the request has to wait.
-    pub(super) fn acquire(&mut self, claim: Claim, rank: Rank, ctx: &Context) -> Option<LockSet> {
-        let Some(victims) = self.victims(&claim, rank, ctx.instant()) else {
-            self.locks.get_or_insert_default().refused = Some((rank, claim));
-            return None;
-        };
-        victims.into_iter().for_each(|id| self.release_locks(id));
-        Some(claim.keys)
-    }
-
-    /// The attempts that must lose their locks for a claim. None if the claim has to wait.
-    pub(super) fn victims(&self, claim: &Claim, rank: Rank, now: Instant) -> Option<Vec<AttemptId>> {
-        let meets_intent = self.keyspace.has_ledger(Ledger::Intents)
-            && match &claim.keys {
-                LockSet::Keys(keys) => keys.iter().any(|key| self.has_intent_on(key)),
-                LockSet::All => true,
-            };
-        if meets_intent && !(claim.access == Access::Read && planted::is(Bug::IntentIgnored)) {
-            return None;
-        }
-        let passes = claim.access == Access::Read || claim.access == Access::Write && planted::is(Bug::LockIgnored);
-        let Some(locks) = self.locks.as_ref().filter(|_| !passes) else { return Some(Vec::new()) };
-        let mut victims = Vec::new();
-        for (id, holder) in &locks.holders {
-            if claim.access == Access::Lock(*id) || !holder.draft.overlaps(&claim.keys) {
-                continue;
-            }
-            if holder.rank < rank && now < holder.lease_until {
-                return None;
-            }
-            victims.push(*id);
-        }
-        let is_reserved = || locks.claims.range(..rank).any(|(_, older)| older.overlaps(&claim.keys));
-        (claim.access == Access::Write || !is_reserved()).then_some(victims)
-    }
-
-    /// T3: drops all locks, because this node's tenure as the head has ended.
-    pub(in crate::chain) fn forget_locks(&mut self) {
-        if let Some(locks) = &mut self.locks {
-            locks.holders.clear();
-        }
-    }
-
-    /// Does what has become possible or due for transactions. Returns when to do so again.
+    /// Does the transaction work that is due or has become possible. Returns the next deadline for that.
     pub(in crate::chain) fn settle_transactions(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let now = ctx.instant();
-        let locks = self.locks.get_or_insert_default();
-        locks.holders.retain(|_, holder| now < holder.dropped_at(ctx));
+        self.locks.drop_abandoned(ctx);
         self.retry_waiters(ctx);
-        let audit = self.audit(ctx);
-        let locks =
-            self.locks.take().filter(|it| !it.holders.is_empty() || !it.waiters.is_empty() || audit.is_some())?;
-        let is_wanted = !locks.waiters.is_empty();
-        let end = |holder: &LockHolder| match is_wanted && now < holder.lease_until {
-            true => holder.lease_until,
-            false => holder.dropped_at(ctx),
-        };
-        let next = locks.holders.values().map(end).chain(audit).chain(locks.waiters.deadline(ctx)).min();
-        self.locks = Some(locks);
-        next
+        let is_head = self.is_head();
+        self.locks.finish_step(self.range, &self.keyspace, is_head, ctx)
     }
 }

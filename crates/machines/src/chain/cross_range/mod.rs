@@ -48,7 +48,7 @@ impl RangeReplica {
         let is_deciding =
             matches!(request, Some(ParticipantRequest::Prepare { .. } | ParticipantRequest::Commit { .. }));
         // T13: a pause refuses new intents and decisions at once, and lets the existing ones finish.
-        let is_paused = is_deciding && ctx.shared.paused.is_some();
+        let is_paused = is_deciding && ctx.shared.mesh.paused().is_some();
         let invocation =
             Invocation { operation: Operation::Participant, writes: is_deciding && !is_paused, ..*invocation };
         let mut answer = None;
@@ -76,7 +76,7 @@ impl RangeReplica {
             ) if status != Status::Blocked => Some(id),
             _ => None,
         };
-        released.into_iter().for_each(|id| self.release_locks(id));
+        released.into_iter().for_each(|id| self.locks.release(id));
         status
     }
 
@@ -92,7 +92,7 @@ impl RangeReplica {
             ParticipantRequest::Run { id, priority, token, steps } => {
                 return self.run_steps((*id, *priority, *token), steps, invocation, ctx);
             }
-            ParticipantRequest::Renew(id) => done_if(self.renew_locks(*id, invocation.reply_to.since, ctx)),
+            ParticipantRequest::Renew(id) => done_if(self.locks.renew(*id, invocation.reply_to.since, ctx)),
             ParticipantRequest::Validate(id, token) => done_if(self.apply_draft(*id, *token, ctx)),
             ParticipantRequest::Prepare { id, token, primary } => done_if(self.prepare(*id, *token, *primary, ctx)),
             ParticipantRequest::Commit { id, token, others } => done_if(self.decide(*id, *token, others, ctx)),
@@ -118,23 +118,24 @@ impl RangeReplica {
         if let Some(refusal) = self.refuse_keys(&wanted, ctx) {
             return Some(ParticipantReply::Refused(refusal));
         }
-        let missing = match token.map(|token| self.holder(id, token)) {
+        let missing = match token.map(|token| self.locks.holder(id, token)) {
             Some(None) if planted::is(Bug::LocksRegained) => wanted,
             // T3: an attempt never regains locks that it has lost.
             Some(None) => return Some(ParticipantReply::Lost),
             Some(Some(holder)) => holder.draft.missing(wanted),
             None => {
                 // The router has sent the request again.
-                self.release_locks(id);
+                self.locks.release(id);
                 wanted
             }
         };
         let rank = Rank::of_attempt(id, priority);
-        let missing = self.acquire(Claim { keys: missing, access: Access::Lock(id) }, rank, ctx)?;
-        let (token, lease_until) = (self.next_lock_token(ctx), LockHolder::lease(invocation.reply_to.since, ctx));
-        let locks = self.locks.get_or_insert_default();
-        let waited = locks.is_retrying().then(|| ctx.instant().since(invocation.reply_to.since));
-        let mut holder = locks.holders.remove(&id).unwrap_or_else(|| LockHolder::new(rank, token, ctx.now.wall_ms));
+        let claim = Claim { keys: missing, access: Access::Lock(id) };
+        let missing = self.locks.acquire(claim, rank, &self.keyspace, ctx.instant())?;
+        let token = ctx.shared.transactions.next_token(self.epoch);
+        let lease_until = LockHolder::lease(invocation.reply_to.since, ctx);
+        let waited = self.locks.retrying().map(|_| ctx.instant().since(invocation.reply_to.since));
+        let mut holder = self.locks.take_holder(id).unwrap_or_else(|| LockHolder::new(rank, token, ctx.now.wall_ms));
         (holder.token, holder.lease_until) = (token, holder.lease_until.max(lease_until));
         holder.draft.lock(missing, &self.keyspace);
         if holder.draft.key_count() > MAX_KEYS {
@@ -145,7 +146,7 @@ impl RangeReplica {
             Err(refusal) => return Some(ParticipantReply::Refused(refusal)),
         };
         let writes = holder.draft.writes();
-        self.locks.get_or_insert_default().holders.insert(id, holder);
+        self.locks.insert_holder(id, holder);
         Some(ParticipantReply::Ran { token, results, writes, clock: ctx.shared.transactions.clock, waited })
     }
 
@@ -154,7 +155,7 @@ impl RangeReplica {
         let LockSet::Keys(keys) = keys else { return None };
         let scope = self.key_scope(ctx);
         match () {
-            () if ctx.shared.unused_ranges.contains(&self.range.0) => Some(errors::database_moved()),
+            () if ctx.shared.databases.is_unused(self.range) => Some(errors::database_moved()),
             () if !keys.iter().all(|key| scope.contains(key)) => Some(errors::cross_slot()),
             () => None,
         }
@@ -185,7 +186,7 @@ impl RangeReplica {
 
     /// T6: stages the intent. Returns false if the locks were lost.
     fn prepare(&self, id: AttemptId, token: LockToken, primary: RangeId, ctx: &mut Context) -> bool {
-        let Some(LockHolder { draft, .. }) = self.holder(id, token) else { return false };
+        let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
         let intent =
             Intent { primary, locks: draft.locks(), changes: draft.changes.clone(), messages: draft.messages.clone() };
         let log = ctx.shared.change_log();
@@ -207,8 +208,7 @@ impl RangeReplica {
     /// Stages the attempt's changes. Those of a transaction that only reads are the expiries that it saw (G9). Returns false if the
     /// locks were lost.
     fn apply_draft(&mut self, id: AttemptId, token: LockToken, ctx: &mut Context) -> bool {
-        let holder = self.locks.as_ref().and_then(|locks| locks.holder(id, token));
-        let Some(LockHolder { draft, .. }) = holder else { return false };
+        let Some(LockHolder { draft, .. }) = self.locks.holder(id, token) else { return false };
         cross_range::apply(&draft.changes, &draft.messages, &mut self.keyspace, ctx.shared.change_log());
         true
     }
@@ -223,12 +223,11 @@ impl RangeReplica {
             // The coordinator acknowledges the transaction on this reply.
             return (!is_final || self.has_min_replicas(ctx)).then_some(ParticipantReply::Done);
         }
-        let holder = self.locks.as_ref().and_then(|locks| locks.holders.get(&id));
-        if !is_final && holder.is_some_and(|holder| ctx.instant() < holder.lease_until) {
+        if !is_final && self.locks.is_leased(id, ctx.instant()) {
             return Some(ParticipantReply::Pending);
         }
         if !planted::is(Bug::CommitUnfenced) {
-            self.release_locks(id);
+            self.locks.release(id);
         }
         // This write changes nothing, but its stamp outranks a commit that an earlier head applied and never replicated.
         ctx.shared.change_log().delete_ledger(Ledger::Decisions, &id.to_name());
@@ -237,7 +236,7 @@ impl RangeReplica {
 
     /// T10: stages the removal of an intent, with its changes if the attempt has committed.
     fn resolve(&mut self, id: AttemptId, has_committed: bool, ctx: &mut Context) -> ParticipantReply {
-        self.release_locks(id);
+        self.locks.release(id);
         let name = id.to_name();
         let Some(stored) = self.keyspace.ledger_get(Ledger::Intents, &name) else { return ParticipantReply::Done };
         let intent: Intent = match codec::decode(stored) {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use keyval_engine::keyspace::{Keyspace, Ledger};
 use keyval_messages::cross_range::{AttemptId, Decision, Intent, Overdue};
-use keyval_types::Instant;
+use keyval_types::{Instant, RangeId};
 use keyval_wire::codec;
 
-use crate::chain::{Context, RangeReplica};
+use crate::chain::Context;
 use crate::store::Effect;
 
 /// A decision is kept for at least this long unless its own coordinator deletes it, because that one may be in doubt.
@@ -54,23 +54,22 @@ impl Check {
     }
 }
 
-impl RangeReplica {
+impl Audit {
     /// Reports the overdue records. Returns when to check again, unless there are no records.
-    pub(super) fn audit(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let (is_head, range, now) = (self.is_head(), self.range, ctx.instant());
-        let audit = &mut self.locks.get_or_insert_default().audit;
+    pub fn run(&mut self, range: RangeId, keyspace: &Keyspace, is_head: bool, ctx: &mut Context) -> Option<Instant> {
+        let now = ctx.instant();
         if !is_head {
-            *audit = Audit::default();
+            *self = Self::default();
             return None;
         }
-        let intents = audit.intents.run((&self.keyspace, Ledger::Intents), now, 2 * ctx.shared.timing.beat());
-        let decisions = audit.decisions.run((&self.keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
+        let intents = self.intents.run((keyspace, Ledger::Intents), now, 2 * ctx.shared.mesh.timing().beat());
+        let decisions = self.decisions.run((keyspace, Ledger::Decisions), now, DECISION_LIFETIME);
         let intent =
             |(id, value)| Some(Overdue::Intent { id, range, primary: codec::decode::<Intent>(value).ok()?.primary });
         let decision =
             |(id, value)| Some(Overdue::Decision { id, range, others: codec::decode::<Decision>(value).ok()?.others });
         let overdue = intents.into_iter().filter_map(intent).chain(decisions.into_iter().filter_map(decision));
         ctx.effects.extend(overdue.map(Effect::Overdue));
-        audit.intents.next.into_iter().chain(audit.decisions.next).min()
+        self.intents.next.into_iter().chain(self.decisions.next).min()
     }
 }

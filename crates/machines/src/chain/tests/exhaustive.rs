@@ -361,19 +361,22 @@ impl State {
     fn hash_replica(&self, node: &Node, print: &mut Fingerprint) {
         let (shared, replica) = node.store.internals(R);
         let Some(replica) = replica else { return };
-        assert!(replica.lease_cache_is_fresh(shared), "the cached lease expiry is stale");
+        assert!(
+            replica.leases.is_cache_fresh(&replica.chain, replica.is_head(), shared),
+            "the cached lease expiry is stale"
+        );
         #[rustfmt::skip]
         let RangeReplica {
-            quiet_until, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
-            head_released, awaited, is_from_archive, retained_in, followed_until, alarm,
+            leases, clean_frozen_until, role, handover, applied, clean, whole, keyspace, queue, dirty, backlog, successor, predecessor, chain, gate,
+            releases, is_from_archive, retained_in, followed_until, alarm,
             // These are derived, are counters, or serve the archive. In this model no key expires, no script runs and no client blocks.
-            right: _, serving: _, sole: _, range: _, epoch: _, counted_bytes: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
+            serving: _, sole: _, range: _, epoch: _, memory: _, archive: _, expiry_turn: _, ttl_key_count: _, sweep: _, loan: _,
             waiters: _, purge: _, unannounced: _, locks: _,
         } = replica;
-        let (quiet, held_back) = (self.ahead(*quiet_until), self.ahead(*clean_frozen_until));
+        let (quiet, held_back) = (self.ahead(leases.wait_until()), self.ahead(*clean_frozen_until));
         let _ = write!(print, "{quiet:?}{held_back:?}{role:?}{handover:?}{applied:?}{clean:?}{whole}");
         let _ = write!(print, "{keyspace:?}{queue:?}{dirty:?}{backlog:?}{successor:?}{predecessor:?}{:?}", chain.epoch);
-        let _ = write!(print, "{gate:?}{head_released}{awaited:?}{is_from_archive}{retained_in:?}{followed_until:?}");
+        let _ = write!(print, "{gate:?}{releases:?}{is_from_archive}{retained_in:?}{followed_until:?}");
         let _ = write!(print, "{:?}{:?}", shared.window, shared.retain_until.map(|it| self.ahead(it)));
         let _ = write!(print, "{:?}", alarm.filter(|_| self.budget.passes > 0));
     }

@@ -6,12 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::chain::{Context, RangeReplica};
 use keyval_engine::keyspace::{Keyspace, RecordKey};
-use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind};
-
-/// The most memory reserved up front for a value. No client can write a larger one.
-const MAX_RESERVED_BYTES: u64 = 512 << 20;
+use keyval_messages::chain::{ChainMessage, Change};
 
 /// A long string or element on its way to a joiner.
 #[derive(Clone, Debug)]
@@ -23,7 +19,7 @@ pub(super) struct LargeValue {
 
 /// A piece of a large value.
 #[derive(Clone, Debug)]
-pub(super) struct Piece {
+pub(in crate::chain) struct Piece {
     /// Empty except in the first piece, because a key may be long too.
     pub key: Bytes,
     /// The offset of `data` in the value.
@@ -34,13 +30,6 @@ pub(super) struct Piece {
     /// The length of the whole value, or 0 if the sender did not give it.
     pub size: u64,
     pub is_element: bool,
-}
-
-/// A large value that a joiner is reassembling from its pieces.
-#[derive(Clone, Debug)]
-pub(super) struct PartialValue {
-    key: Bytes,
-    data: Vec<u8>,
 }
 
 impl LargeValue {
@@ -86,41 +75,6 @@ impl Piece {
         match is_element {
             true => ChainMessage::ElementPiece { streaming, part, key, offset, data, last, expires_ms, size },
             false => ChainMessage::Piece { streaming, part, key, offset, data, last, expires_ms, size },
-        }
-    }
-}
-
-impl RangeReplica {
-    /// Handles a piece of a large value from the source.
-    pub(super) fn on_piece(&mut self, streaming: u32, part: u32, piece: Piece, ctx: &mut Context) {
-        if self.serves() || !self.is_next_part(streaming, part, ctx) {
-            return;
-        }
-        let Some(predecessor) = &mut self.predecessor else { return };
-        if piece.offset == 0 {
-            // Reserve all the memory at once. A growing buffer would be copied repeatedly while clients wait.
-            let data = Vec::with_capacity(piece.size.min(MAX_RESERVED_BYTES) as usize);
-            predecessor.assembling = Some(Box::new(PartialValue { key: piece.key.clone(), data }));
-        }
-        let fits = |it: &&mut PartialValue| it.data.len() as u64 == piece.offset;
-        // A piece out of order is ignored and not confirmed, so the source eventually restarts the transfer.
-        let Some(assembling) = predecessor.assembling.as_deref_mut().filter(fits) else { return };
-        assembling.data.extend_from_slice(&piece.data);
-        if let Some(expires_ms) = piece.end {
-            let (key, mut data) = (assembling.key.clone(), std::mem::take(&mut assembling.data));
-            data.shrink_to_fit();
-            predecessor.assembling = None;
-            self.keyspace.tick(ctx.instant().seconds());
-            let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
-            self.apply(ChangeRef::put(kind, &key, DataRef::Alone(&data.into()), expires_ms), ctx);
-        }
-        self.finish_part(false, ctx);
-    }
-
-    /// Discards a partly received value, because the source has moved on to other keys.
-    pub(super) fn forget_pieces(&mut self) {
-        if let Some(predecessor) = &mut self.predecessor {
-            predecessor.assembling = None;
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Limits;
+use crate::chain::Limits;
 use keyval_types::{NodeId, RangeId};
 
 /// The window that a transfer's parts count toward. It is fixed when the transfer starts.

@@ -1,0 +1,56 @@
+//! Which ranges are sharded, which hold a pinned database, and which are unused.
+
+use std::ops::Range;
+
+use crate::dictionary::Dictionary;
+use keyval_types::{Database, RangeId};
+
+/// How the adopted dictionary maps databases to ranges. It is cached here because every command needs it.
+#[derive(Clone, Debug)]
+pub(crate) struct DatabaseLayout {
+    /// The ranges from this number on are pinned.
+    sharded_ranges: usize,
+    /// Whether database 0 is pinned.
+    pin_zero: bool,
+    /// The ranges that database 0 would use otherwise.
+    unused_ranges: Range<u16>,
+}
+
+impl Default for DatabaseLayout {
+    fn default() -> Self {
+        Self { sharded_ranges: usize::MAX, pin_zero: false, unused_ranges: 0..0 }
+    }
+}
+
+impl DatabaseLayout {
+    pub fn new(dictionary: &Dictionary) -> Self {
+        Self {
+            sharded_ranges: dictionary.sharded_ranges(),
+            pin_zero: dictionary.settings.pin_zero,
+            unused_ranges: dictionary.unused_by_zero().ids(),
+        }
+    }
+
+    #[inline]
+    pub fn is_zero_pinned(&self) -> bool {
+        self.pin_zero
+    }
+
+    /// Whether a range holds a pinned database.
+    #[inline]
+    pub fn is_pinned(&self, range: RangeId) -> bool {
+        usize::from(range.0) >= self.sharded_ranges
+    }
+
+    /// The database of a pinned range.
+    #[inline]
+    pub fn pinned_database(&self, range: RangeId) -> Option<Database> {
+        range.pinned_database(self.sharded_ranges)
+    }
+
+    /// Whether database 0 has moved away from a range, which then refuses commands on keys.
+    #[inline]
+    pub fn is_unused(&self, range: RangeId) -> bool {
+        self.unused_ranges.contains(&range.0)
+    }
+}

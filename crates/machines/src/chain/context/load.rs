@@ -1,0 +1,103 @@
+//! Admission control: bounds what waits in the queues of a store, and how much one step reads.
+
+use std::collections::BTreeSet;
+
+use crate::chain::queue::Session;
+use crate::chain::{Limits, PendingRequest};
+use crate::large_transfers::LARGE_TRANSFER_BYTES;
+use keyval_faults::sites::{self, Site};
+use keyval_messages::client::Reply;
+use keyval_types::{NodeId, RangeId};
+
+/// The commands and replies that wait in all ranges of a store, and the bytes read in the current step.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Load {
+    /// The number of waiting commands and replies.
+    waiting: usize,
+    /// The bytes of the waiting commands.
+    waiting_bytes: usize,
+    /// Bytes of values read for replies in this step, whether those were sent or are waiting.
+    read_bytes: usize,
+    /// Bytes of memory that those replies do not share with the keyspace.
+    copied_bytes: usize,
+    /// The sessions that had a command refused as busy in this step, each with the range. Their later commands must not overtake it.
+    refused: BTreeSet<(Session, RangeId)>,
+}
+
+impl Load {
+    /// Resets the limits of one step.
+    #[inline]
+    pub fn start_step(&mut self) {
+        (self.read_bytes, self.copied_bytes) = (0, 0);
+        self.refused.clear();
+    }
+
+    /// The number of waiting commands and replies.
+    #[inline]
+    pub fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// The bytes read plus the bytes copied for replies in this step.
+    #[inline]
+    pub fn reply_bytes(&self) -> usize {
+        self.read_bytes + self.copied_bytes
+    }
+
+    /// Whether a command must be refused as busy: this step has read too many bytes, or has refused an earlier command of the session.
+    /// A local read shares long values with the keyspace, so only the bytes that it copies count.
+    #[inline]
+    pub fn is_over_step_limit(&self, pending: &PendingRequest, me: NodeId, limits: &Limits) -> bool {
+        let copies = pending.from != me || pending.request.write;
+        copies && self.read_bytes > limits.read_a_step
+            || self.copied_bytes > limits.read_a_step
+            || self.refused.contains(&(pending.session(), pending.request.range))
+    }
+
+    pub fn note_refused(&mut self, pending: &PendingRequest) {
+        self.refused.insert((pending.session(), pending.request.range));
+    }
+
+    /// Counts a reply toward the bytes read in this step.
+    #[inline]
+    pub fn count_reply(&mut self, reply: &Reply, limits: &Limits) {
+        self.read_bytes += reply.weight();
+        self.copied_bytes += match reply {
+            Reply::Array(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) | Reply::NestedMap(_) => {
+                reply.footprint()
+            }
+            // A string that was assembled from blocks, or a DUMP payload.
+            Reply::Bulk(data) if data.len() > limits.packed_bytes && data.is_unique() => data.len(),
+            _ => 0,
+        };
+    }
+
+    /// Whether a request fits into a range's queue of this length.
+    pub fn has_room_to_hold(&self, pending: &PendingRequest, length: usize, limits: &Limits) -> bool {
+        let (bytes, total) = (pending.bytes(), self.waiting_bytes);
+        let room = length < limits.waiting_a_range && self.waiting < limits.waiting;
+        // A large command that is alone may exceed the limit. Refusing it would make its router send it again.
+        let fits = total + bytes <= limits.waiting_bytes || total == 0 && bytes >= LARGE_TRANSFER_BYTES;
+        room && fits && !sites::fires(Site::NoRoom)
+    }
+
+    pub fn add_command(&mut self, pending: &PendingRequest) {
+        self.waiting += 1;
+        self.waiting_bytes += pending.bytes();
+    }
+
+    pub fn remove_command(&mut self, pending: &PendingRequest) {
+        self.waiting -= 1;
+        self.waiting_bytes -= pending.bytes();
+    }
+
+    #[inline]
+    pub fn add_reply(&mut self) {
+        self.waiting += 1;
+    }
+
+    #[inline]
+    pub fn remove_reply(&mut self) {
+        self.waiting -= 1;
+    }
+}

@@ -1,0 +1,107 @@
+//! The adopted dictionary, with copies of the settings that commands read often.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::dictionary::Dictionary;
+use keyval_messages::ownership::{Chain, Pause, ReplicationMode};
+use keyval_types::{NodeId, Timing, Version};
+
+/// What a store knows about the mesh. All of it comes from one dictionary, and has defaults until the first is adopted.
+#[derive(Clone, Debug)]
+pub(crate) struct MeshView {
+    dictionary: Option<Arc<Dictionary>>,
+    version: Version,
+    timing: Timing,
+    min_copies: usize,
+    factor: usize,
+    /// The nodes that are leaving the mesh.
+    leavers: BTreeSet<NodeId>,
+    mode: ReplicationMode,
+    paused: Option<Pause>,
+}
+
+impl Default for MeshView {
+    fn default() -> Self {
+        Self {
+            dictionary: None,
+            version: Version(0),
+            timing: Timing::default(),
+            min_copies: 1,
+            factor: 1,
+            leavers: BTreeSet::new(),
+            mode: ReplicationMode::Value,
+            paused: None,
+        }
+    }
+}
+
+impl MeshView {
+    pub fn new(dictionary: &Arc<Dictionary>) -> Self {
+        Self {
+            dictionary: Some(Arc::clone(dictionary)),
+            version: dictionary.version,
+            timing: dictionary.settings.timing,
+            min_copies: dictionary.settings.min_copies as usize,
+            factor: dictionary.settings.factor as usize,
+            leavers: dictionary.leavers().collect(),
+            mode: dictionary.settings.mode,
+            paused: dictionary.paused,
+        }
+    }
+
+    #[inline]
+    pub fn dictionary(&self) -> Option<&Arc<Dictionary>> {
+        self.dictionary.as_ref()
+    }
+
+    /// The version of the adopted dictionary.
+    #[inline]
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    /// The mesh's heartbeat, lease and failure timing.
+    #[inline]
+    pub fn timing(&self) -> &Timing {
+        &self.timing
+    }
+
+    /// How many replicas must be serving for a write to be accepted.
+    #[inline]
+    pub fn min_copies(&self) -> usize {
+        self.min_copies
+    }
+
+    /// The replication factor.
+    #[inline]
+    pub fn factor(&self) -> usize {
+        self.factor
+    }
+
+    /// Whether writes are replicated as values or as commands.
+    #[inline]
+    pub fn mode(&self) -> ReplicationMode {
+        self.mode
+    }
+
+    /// Present while clients' writes are paused in the whole mesh.
+    #[inline]
+    pub fn paused(&self) -> Option<Pause> {
+        self.paused
+    }
+
+    pub fn is_under_replicated(&self, chain: &Chain) -> bool {
+        chain.serving().count() < self.factor
+    }
+
+    /// Whether a serving replica of a chain is on a node that is leaving the mesh.
+    pub fn has_leaving_replica(&self, chain: &Chain) -> bool {
+        chain.serving().any(|holder| self.leavers.contains(&holder.node))
+    }
+
+    /// A node's name, for error messages.
+    pub fn name_of(&self, node: NodeId) -> String {
+        self.dictionary.as_ref().map_or_else(|| node.to_string(), |dictionary| dictionary.name_of(node))
+    }
+}

@@ -1,0 +1,225 @@
+//! The state and limits that all ranges of a store share, and the context that a range gets for one step.
+
+mod databases;
+mod limits;
+mod load;
+mod mesh;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::announce::Listeners;
+use super::archiving::ArchiveQueue;
+use super::cross_range::TransactionCounters;
+use super::expiry::ExpiryScheduler;
+use super::garbage::Garbage;
+use super::lease::HeldLeases;
+use super::memory::Memory;
+use super::replica_reads::ReplicaReads;
+use super::script::ScriptState;
+use super::transfer::{Budget, Window};
+use super::watch::Watches;
+use crate::dictionary::Dictionary;
+use crate::large_transfers::LargeTransfers;
+use crate::store::{Config, Effect, Outcomes};
+use keyval_engine::commands::{ChangeLog, Options};
+use keyval_messages::client::Outcome;
+use keyval_messages::pool::Pool;
+use keyval_types::{FeatureLevel, Incarnation, Instant, NodeId, Now, RangeId};
+
+use databases::DatabaseLayout;
+pub use limits::Limits;
+use load::Load;
+use mesh::MeshView;
+
+/// The smallest buffer for outgoing writes. It is small enough to still be in the CPU cache when it is reused.
+const SEND_BUFFER_BYTES: usize = 8 << 10;
+
+/// A pinned range keeps this many times more recent writes than a sharded one, because it may take all writes of the mesh.
+const PINNED_BACKLOG_FACTOR: usize = 16;
+
+/// Monotonic counters of what was sent to other replicas, for tests and metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Transfers {
+    /// Keys sent in full copies.
+    pub entries_streamed: u64,
+    /// Bytes of keys and values sent in full copies.
+    pub bytes_streamed: u64,
+    /// Writes sent from the backlog to replicas that had missed them.
+    pub writes_repaired: u64,
+    /// Full copies started.
+    pub streamings: u64,
+    /// Writes replicated as commands instead of their resulting values.
+    pub recipes_sent: u64,
+    /// Replicated commands that gave a different result here, so that their values were requested instead.
+    pub recipes_refused: u64,
+}
+
+/// The state that all ranges of a store share.
+#[derive(Clone, Debug)]
+pub struct StoreContext {
+    /// This node.
+    pub me: NodeId,
+    /// This node's incarnation.
+    pub incarnation: Incarnation,
+    /// How long a command is held before it is refused as not applied.
+    pub park: Duration,
+    /// The limits in force, including overrides by `CONFIG SET`.
+    pub limits: Limits,
+    /// The adopted dictionary and its settings.
+    pub mesh: MeshView,
+    /// How databases map to ranges.
+    pub databases: DatabaseLayout,
+    /// Whether replicas other than heads serve reads.
+    pub replica_reads: ReplicaReads,
+    /// The leases that this node holds.
+    pub leases: HeldLeases,
+    /// The nodes that are busy with a large value.
+    pub large_transfers: Arc<LargeTransfers>,
+    /// Limits the unacknowledged parts of full copies.
+    pub window: Window,
+    /// Limits the bandwidth of full copies.
+    pub budget: Budget,
+    /// Spreads the deletion of expired keys over time.
+    pub expiry: ExpiryScheduler,
+    /// What waits in the queues, and how much this step has read.
+    pub load: Load,
+    /// The store's memory use, and which other nodes are full.
+    pub memory: Memory,
+    /// Whether the reads of the running command leave idle times and access frequencies alone.
+    pub is_no_touch: bool,
+    /// Replaces [`Limits::backlog_bytes`] for a pinned range.
+    pub pinned_backlog_bytes: usize,
+    /// Replication counters.
+    pub transfers: Transfers,
+    /// Buffers for outgoing writes, which are reusable once the step's effects have been performed.
+    pub sent: Pool,
+    /// Copies to be freed.
+    pub garbage: Garbage,
+    /// The changes of the command that is running. Empty between commands, and taken out during a commit.
+    pub change_log: Option<Box<ChangeLog>>,
+    /// How many data commands each range has run, by the range's number.
+    pub commands_by_range: Vec<u64>,
+    /// The keys under `WATCH`.
+    pub watches: Watches,
+    /// The memory taken by blocked clients in all ranges.
+    pub waiter_bytes: usize,
+    /// The logical clock and counters of cross-range transactions.
+    pub(crate) transactions: TransactionCounters,
+    /// Set by a running coordinator request that finds it must wait.
+    pub is_declined: bool,
+    /// The subscribers and tracking clients that writes are announced to.
+    pub(crate) listeners: Listeners,
+    /// The state of running scripts.
+    pub scripts: ScriptState,
+    /// The changes that are not yet durable in the archive.
+    pub archive: ArchiveQueue,
+    /// Until this instant, copies loaded from the archive are retained even if other nodes now hold their ranges.
+    pub retain_until: Option<Instant>,
+}
+
+impl StoreContext {
+    /// The state of a store that has adopted no dictionary yet.
+    pub fn new(config: &Config, limits: Limits) -> Self {
+        Self {
+            me: config.me,
+            incarnation: config.incarnation,
+            park: config.park,
+            limits,
+            mesh: MeshView::default(),
+            databases: DatabaseLayout::default(),
+            replica_reads: ReplicaReads::default(),
+            leases: HeldLeases::default(),
+            large_transfers: Arc::default(),
+            window: Window::default(),
+            budget: Budget::default(),
+            expiry: ExpiryScheduler::default(),
+            load: Load::default(),
+            memory: Memory::of_worker(config.worker, config.workers),
+            is_no_touch: false,
+            pinned_backlog_bytes: limits.backlog_bytes,
+            transfers: Transfers::default(),
+            sent: Pool::new(SEND_BUFFER_BYTES),
+            garbage: Garbage::default(),
+            change_log: Some(Box::default()),
+            commands_by_range: Vec::new(),
+            watches: Watches::default(),
+            waiter_bytes: 0,
+            transactions: TransactionCounters::default(),
+            is_declined: false,
+            listeners: Listeners::default(),
+            scripts: ScriptState::default(),
+            archive: ArchiveQueue::default(),
+            retain_until: None,
+        }
+    }
+
+    /// Takes over the settings of a new dictionary, before the ranges adopt their chains.
+    pub fn adopt(&mut self, now: Instant, dictionary: &Arc<Dictionary>) {
+        self.mesh = MeshView::new(dictionary);
+        self.databases = DatabaseLayout::new(dictionary);
+        self.replica_reads.adopt(now, &dictionary.settings);
+        self.leases.invalidate_caches();
+    }
+
+    #[inline]
+    pub fn change_log(&mut self) -> &mut ChangeLog {
+        self.change_log.as_mut().expect("no commit is under way")
+    }
+
+    #[inline(always)]
+    pub fn count_command(&mut self, range: RangeId) {
+        let index = usize::from(range.0);
+        if index >= self.commands_by_range.len() {
+            self.commands_by_range.resize(index + 1, 0);
+        }
+        self.commands_by_range[index] += 1;
+    }
+
+    /// How many bytes and how many writes the backlog of a range may keep.
+    #[inline]
+    pub fn backlog_limits(&self, range: RangeId) -> (usize, usize) {
+        match self.databases.is_pinned(range) {
+            true => (self.pinned_backlog_bytes, self.limits.backlog_writes.saturating_mul(PINNED_BACKLOG_FACTOR)),
+            false => (self.limits.backlog_bytes, self.limits.backlog_writes),
+        }
+    }
+
+    /// The options of a command's transaction in a range.
+    #[inline]
+    pub fn options(&self, range: RangeId) -> Options {
+        let level = self.mesh.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
+        let events = self.mesh.dictionary().map(|dictionary| dictionary.config.keyspace_events);
+        let events = events.filter(|events| events.is_enabled()).unwrap_or_default();
+        Options { level, events, packed_bytes: self.limits.packed_bytes, pinned: self.databases.pinned_database(range) }
+    }
+}
+
+/// What a range gets for one step: the time, the store's shared state, and the list of effects to append to.
+pub struct Context<'a> {
+    pub now: Now,
+    pub shared: &'a mut StoreContext,
+    pub effects: &'a mut Vec<Effect>,
+    /// How many commands of the current batch are unanswered, including this one. A capacity hint.
+    pub expected: usize,
+}
+
+impl Context<'_> {
+    /// Emits a command's outcome. Consecutive outcomes of one batch share an effect.
+    pub fn answer(&mut self, ticket: u64, place: u32, outcome: Outcome) {
+        if let Some(Effect::Outcomes { ticket: last, from, outcomes }) = self.effects.last_mut()
+            && *last == ticket
+            && *from as usize + outcomes.len() == place as usize
+        {
+            outcomes.push(outcome);
+            return;
+        }
+        let mut outcomes = Outcomes::with_capacity(self.expected);
+        outcomes.push(outcome);
+        self.effects.push(Effect::Outcomes { ticket, from: place, outcomes });
+    }
+
+    pub fn instant(&self) -> Instant {
+        self.now.instant
+    }
+}

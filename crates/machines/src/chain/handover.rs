@@ -1,0 +1,143 @@
+//! Hands a range over to another replica without a gap in service (G20, G21).
+//!
+//! At the commander's request the head *parks*: it stops accepting writes for the rest of its epoch, and reports that once all its writes
+//! are clean. If it can, it also *releases* the range: it stops replying, and sends `Released` to the other replicas. The head of the next
+//! epoch may then reply at once, without waiting for the leases of this one to expire.
+
+use std::time::Duration;
+
+use crate::chain::{Context, RangeReplica};
+use crate::store::Effect;
+use keyval_faults::planted::{self, Bug};
+use keyval_messages::chain::ChainMessage;
+use keyval_messages::ownership::Holder;
+use keyval_types::{Epoch, Incarnation, Instant, NodeId};
+
+/// How far a head has come in handing its range over. Within an epoch it only moves forward.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Handover(Stage);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    NotRequested,
+    /// The head accepts writes until all serving replicas have acknowledged in this epoch, because a next head that had skipped the
+    /// epoch would have to wait for a whole lease (G21).
+    Requested,
+    /// The head accepts no more writes in this epoch. `reported_at` is when it last reported that to the commander.
+    Parked { reported_at: Option<Instant> },
+    /// The head also sends no more replies in this epoch.
+    Released { reported_at: Instant },
+}
+
+impl Handover {
+    pub fn accepts_writes(self) -> bool {
+        matches!(self.0, Stage::NotRequested | Stage::Requested)
+    }
+
+    pub fn is_released(self) -> bool {
+        matches!(self.0, Stage::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
+    }
+
+    /// When the report to the commander must be repeated. None before the first report.
+    pub fn next_report(self, period: Duration) -> Option<Instant> {
+        match self.0 {
+            Stage::Parked { reported_at: Some(at) } | Stage::Released { reported_at: at } => Some(at + period),
+            Stage::NotRequested | Stage::Requested | Stage::Parked { reported_at: None } => None,
+        }
+    }
+
+    fn request(&mut self) {
+        // G20: only a later epoch ends a handover, so repeated requests are harmless.
+        if self.0 == Stage::NotRequested {
+            self.0 = Stage::Requested;
+        }
+    }
+
+    fn is_requested(self) -> bool {
+        self.0 == Stage::Requested
+    }
+
+    fn park(&mut self) {
+        self.0 = Stage::Parked { reported_at: None };
+    }
+
+    fn is_report_due(self, ctx: &Context) -> bool {
+        !self.accepts_writes() && self.next_report(ctx.shared.mesh.timing().beat()).is_none_or(|at| ctx.instant() >= at)
+    }
+
+    fn note_report(&mut self, now: Instant, releases: bool) {
+        self.0 = if releases { Stage::Released { reported_at: now } } else { Stage::Parked { reported_at: Some(now) } };
+    }
+}
+
+/// The `Released` messages that a replica has received or still expects (G21).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Releases {
+    /// The head of this epoch has sent `Released`, and so never replies in this epoch again.
+    is_received: bool,
+    /// The previous epoch and its head, whose `Released` may still arrive and end this head's lease wait.
+    expected: Option<(Epoch, NodeId, Incarnation)>,
+}
+
+impl Releases {
+    /// Whether the head of the current epoch has released the range.
+    pub fn is_received(&self) -> bool {
+        self.is_received
+    }
+
+    /// Records a `Released` message of the current epoch, if it comes from that epoch's head.
+    pub fn receive(&mut self, head: &Holder, from: NodeId, incarnation: Incarnation) {
+        self.is_received |= (head.node, head.incarnation) == (from, incarnation);
+    }
+
+    /// Expects a `Released` message from the head of the previous epoch.
+    pub fn expect_from(&mut self, epoch: Epoch, head: &Holder) {
+        self.expected = Some((epoch, head.node, head.incarnation));
+    }
+
+    /// Whether a `Released` message of another epoch is the expected one. The dictionary travels separately, and may arrive first.
+    pub fn receive_late(&mut self, epoch: Epoch, from: NodeId, incarnation: Incarnation) -> bool {
+        self.expected.take_if(|expected| *expected == (epoch, from, incarnation)).is_some()
+    }
+}
+
+impl RangeReplica {
+    /// Starts a handover of this range, at the commander's request.
+    pub fn park(&mut self) {
+        if self.is_head() {
+            self.handover.request();
+        }
+    }
+
+    /// Whether all serving replicas after this one have acknowledged the clean writes in this epoch.
+    fn successors_have_acked(&self) -> bool {
+        let successor = self.successor.as_ref().filter(|successor| successor.serves);
+        successor.is_none_or(|successor| successor.has_acked && successor.acked >= self.clean)
+    }
+
+    /// Whether all writes are clean and no reply is waiting, so that a head may report that it is parked.
+    pub(super) fn is_drained(&self) -> bool {
+        self.clean == self.applied.sequence && self.queue.waiting() == 0
+    }
+
+    /// G20: reports that the head has stopped accepting writes and that all are clean. Repeats every heartbeat until the epoch changes.
+    /// Waiting replies are sent first.
+    pub(super) fn report_parked(&mut self, ctx: &mut Context) {
+        let now = ctx.instant();
+        if self.handover.is_requested() && self.successors_have_acked() {
+            self.handover.park();
+        }
+        if !self.handover.is_report_due(ctx) || !self.is_drained() {
+            return;
+        }
+        // G21: after this head's lease wait no earlier head can reply. So if this one stops replying too, the next need not wait.
+        let releases = self.handover.is_released() || !self.leases.is_waiting(now) && self.chain.serving().count() > 1;
+        self.handover.note_report(now, releases);
+        if releases {
+            let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.shared.me).collect();
+            others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
+        }
+        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.epoch });
+    }
+}

@@ -1,0 +1,368 @@
+//! Full copies for joiners. The source streams its keyspace in chunks while clients keep writing. It then closes the *catch-up gate*: from
+//! there on it acknowledges only writes that the joiner has.
+//!
+//! Chunks and concurrent writes (both called *parts*) travel on the bulk lane, in the order in which the source read and applied them (G8).
+//! After the last chunk, the source waits until the joiner has received every part. Writes from that interval stay in the backlog and follow
+//! as ordinary `Forward` messages on the data lane. So the two lanes never overtake each other.
+//!
+//! Flow control limits the unacknowledged parts of each range, and of many ranges together (`window`). If clients write faster than the
+//! joiner receives, their writes are delayed at times: a head does not execute them, and another source does not acknowledge them.
+//!
+//! `sender` and `receiver` hold the state of the two ends, `gate` that of the gate, `budget` limits the bandwidth, and `large` splits values.
+
+mod budget;
+mod gate;
+mod large;
+mod receiver;
+mod sender;
+mod window;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::chain::{Context, Limits, RangeReplica, StoreContext};
+use crate::store::Effect;
+use keyval_faults::planted::{self, Bug};
+use keyval_faults::sites::{self, Site};
+use keyval_messages::chain::{ChainMessage, Change, ChangeRef, DataRef, RecordKind, Value};
+use keyval_messages::ownership::Chain;
+use keyval_messages::writes::Writes;
+use keyval_types::{Instant, Sequence, Stamp, Timing};
+
+pub(crate) use budget::Budget;
+pub(super) use gate::CatchUpGate;
+pub(super) use large::Piece;
+pub(super) use receiver::TransferReceiver;
+use sender::NextStep;
+pub(super) use sender::TransferSender;
+use window::Share;
+pub(crate) use window::Window;
+
+/// The per-entry overhead charged to a transfer, on top of the key and value.
+const ENTRY_BYTES: usize = 128;
+
+/// How many times faster an under-replicated range is copied than one that only moves.
+const REPAIR_SPEEDUP: u64 = 2;
+
+/// The bandwidth budget is split into about this many parts per second. Clients wait for at most one part, and timers are no finer.
+const PARTS_PER_SECOND: u64 = 512;
+
+/// A transfer that is silent for this long counts as lost. This is a fallback for link failures that go unnoticed, so it is longer than
+/// one large value takes on a slow link.
+fn stall_timeout(timing: &Timing) -> Duration {
+    timing.seat_timeout() * 6
+}
+
+/// A range's bandwidth in bytes per second. It is higher if the range is under-replicated, or has a replica on a leaving node.
+fn bandwidth(chain: &Chain, shared: &StoreContext) -> Option<u64> {
+    let moving = shared.limits.moving?;
+    let is_urgent = shared.mesh.is_under_replicated(chain) || shared.mesh.has_leaving_replica(chain);
+    Some(if is_urgent { moving.saturating_mul(REPAIR_SPEEDUP) } else { moving })
+}
+
+impl RangeReplica {
+    /// Starts a full copy, unless one is in progress that has neither stalled nor been refused by the joiner.
+    pub(super) fn start_transfer(&mut self, refused: u32, ctx: &mut Context) {
+        if self.sender().is_some_and(|sender| !sender.is_healthy(refused, ctx)) {
+            self.restart_transfer(ctx);
+        }
+    }
+
+    #[inline]
+    fn sender(&self) -> Option<&TransferSender> {
+        self.successor.as_ref().map(|successor| &successor.transfer)
+    }
+
+    pub(super) fn restart_transfer(&mut self, ctx: &mut Context) {
+        self.cancel_transfer(ctx);
+        let share = if ctx.shared.mesh.is_under_replicated(&self.chain) { Share::Repairs } else { Share::Moves };
+        let Some(successor) = &mut self.successor else { return };
+        successor.is_synced = false;
+        // The joiner's acknowledgements were for the copy that it is about to drop.
+        if !planted::is(Bug::DroppedCopyCounts) {
+            (successor.probed, successor.has_acked) = (None, false);
+            (successor.acked, successor.durable) = (Sequence(0), Sequence(0));
+        }
+        successor.transfer.start(share(successor.node), self.applied, ctx);
+    }
+
+    pub(super) fn cancel_transfer(&mut self, ctx: &mut Context) {
+        if let Some(successor) = &mut self.successor {
+            successor.transfer.cancel(ctx);
+        }
+    }
+
+    /// The approximate cost of a full copy, in bytes.
+    pub(super) fn copy_bytes(&self) -> usize {
+        self.keyspace.data_bytes() + self.keyspace.record_count() * ENTRY_BYTES
+    }
+
+    /// The writes after this sequence number must stay in the backlog for the transfer in progress.
+    pub(super) fn transfer_floor(&self) -> Option<Sequence> {
+        self.sender()?.backlog_floor()
+    }
+
+    /// Whether new writes must wait, because clients write faster than the joiner receives.
+    pub(super) fn is_transfer_behind(&self, limits: &Limits) -> bool {
+        self.sender().is_some_and(|sender| sender.is_behind(limits))
+    }
+
+    /// Sends as many parts as flow control and the bandwidth budget allow.
+    pub(super) fn send_parts(&mut self, ctx: &mut Context) {
+        if self.is_lent() {
+            return;
+        }
+        let limits = ctx.shared.limits;
+        while let Some(step) = self.sender().and_then(|sender| sender.next_step(&self.backlog, &limits)) {
+            match step {
+                NextStep::Restart => self.restart_transfer(ctx),
+                NextStep::Finish => return self.finish_transfer(ctx),
+                NextStep::Send { writes, share } => {
+                    // Once the gate is closed, clients wait for the transfer, so the per-joiner window does not apply.
+                    let share = share.filter(|_| !self.gate.is_closed());
+                    if !ctx.shared.window.may_send(share, self.range, &limits) || !writes && !self.budget_allows(ctx) {
+                        return;
+                    }
+                    self.send_part(writes, ctx);
+                }
+            }
+        }
+    }
+
+    /// Whether the bandwidth budget allows a part now. The budget is bypassed if clients wait for the transfer, or if the joiner would
+    /// otherwise time out.
+    pub(super) fn budget_allows(&self, ctx: &mut Context) -> bool {
+        !self.is_throttled(ctx)
+            || self.sender().and_then(|sender| sender.keepalive_at(ctx)).is_some_and(|at| at <= ctx.instant())
+            || ctx.shared.budget.may_send(ctx.instant(), self.range, ctx.shared.mesh.is_under_replicated(&self.chain))
+    }
+
+    /// Whether this transfer is throttled: a bandwidth limit is set, and no client waits for the copy.
+    fn is_throttled(&self, ctx: &Context) -> bool {
+        let limits = &ctx.shared.limits;
+        limits.moving.is_some()
+            && !self.is_transfer_behind(limits)
+            && self.has_min_replicas(ctx)
+            && !self.gate.is_closed()
+    }
+
+    /// Bytes of keys and values for the next part. A throttled transfer uses smaller parts, down to a quarter of a chunk.
+    fn part_bytes(&self, ctx: &Context) -> usize {
+        let most = ctx.shared.limits.chunk_bytes;
+        let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared).filter(|_| self.is_throttled(ctx)) else {
+            return most;
+        };
+        usize::try_from(bytes_per_second / PARTS_PER_SECOND).unwrap_or(most).clamp(most.div_ceil(4), most)
+    }
+
+    /// The deadline of a transfer that is waiting for the bandwidth budget.
+    pub(super) fn next_keepalive(&self, ctx: &Context) -> Option<Instant> {
+        self.sender()?.keepalive_at(ctx).filter(|at| *at > ctx.instant())
+    }
+
+    /// Charges sent bytes to the bandwidth budget, which delays the next part.
+    pub(super) fn charge_budget(&self, bytes: usize, ctx: &mut Context) {
+        if let Some(bytes_per_second) = bandwidth(&self.chain, ctx.shared) {
+            ctx.shared.budget.spend(ctx.now.instant, bytes, bytes_per_second);
+        }
+    }
+
+    fn send_part(&mut self, writes: bool, ctx: &mut Context) {
+        let limit = if writes { ctx.shared.limits.chunk_bytes } else { self.part_bytes(ctx) };
+        let Some(successor) = &mut self.successor else { return };
+        let part = match writes {
+            true => successor.transfer.next_writes(&self.backlog, limit, ctx).map(|message| (message, 0)),
+            false => successor.transfer.next_chunk(&self.keyspace, self.applied, limit, ctx),
+        };
+        let Some((message, spent)) = part else { return };
+        let to = successor.node;
+        self.send(to, message, ctx);
+        if spent > 0 {
+            self.charge_budget(spent, ctx);
+        }
+    }
+
+    /// Switches to forwarding on the data lane, once the joiner has received everything sent on the bulk lane (G8).
+    fn finish_transfer(&mut self, ctx: &mut Context) {
+        let gate_at = self.applied.sequence;
+        let Some(successor) = &mut self.successor else { return };
+        let Some(sent) = successor.transfer.finish() else { return };
+        successor.is_synced = true;
+        successor.throttled_bytes = None;
+        successor.sent = sent;
+        successor.gate_at = gate_at;
+        if sent == self.applied {
+            let to = successor.node;
+            self.send(to, ChainMessage::Forward { previous: sent, writes: Writes::default() }, ctx);
+        }
+    }
+
+    /// Handles the joiner's confirmation of all parts up to `part`.
+    pub(super) fn on_received(&mut self, streaming: u32, part: u32, ctx: &mut Context) {
+        if let Some(successor) = &mut self.successor {
+            successor.transfer.on_received(streaming, part, ctx);
+        }
+    }
+
+    /// Handles a chunk of plain strings from the source.
+    pub(super) fn on_chunk(
+        &mut self,
+        streaming: u32,
+        part: u32,
+        entries: Vec<(Bytes, Value)>,
+        complete: Option<Stamp>,
+        ctx: &mut Context,
+    ) {
+        if !self.accept_records(streaming, part, ctx) {
+            return;
+        }
+        for (key, value) in &entries {
+            self.archive_change(ChangeRef::Put(key, DataRef::of(&value.data), value.expires_ms), ctx);
+        }
+        self.keyspace.put_all(entries);
+        self.finish_records(complete, ctx);
+    }
+
+    /// Handles a chunk of records of any type from the source.
+    pub(super) fn on_records(
+        &mut self,
+        streaming: u32,
+        part: u32,
+        records: &[Change],
+        complete: Option<Stamp>,
+        ctx: &mut Context,
+    ) {
+        if self.accept_records(streaming, part, ctx) {
+            records.iter().for_each(|record| self.apply(record.into(), ctx));
+            self.finish_records(complete, ctx);
+        }
+    }
+
+    /// Prepares for a part with records. Returns false if the part is to be ignored.
+    fn accept_records(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+        // A serving replica never discards a write, so it never accepts a full copy (G5).
+        if self.serves() || !self.is_next_part(streaming, part, ctx) {
+            return false;
+        }
+        if let Some(predecessor) = &mut self.predecessor {
+            predecessor.transfer.discard_pieces();
+        }
+        self.keyspace.tick(ctx.instant().seconds());
+        true
+    }
+
+    fn finish_records(&mut self, complete: Option<Stamp>, ctx: &mut Context) {
+        if let Some(stamp) = complete {
+            self.applied = stamp;
+            self.copy_unflushed();
+            self.backlog.begin_after(stamp);
+            // All keys count as dirty until the next acknowledgement shows which writes are clean.
+            self.dirty.note_all(stamp.sequence);
+            self.whole = true;
+            self.schedule_flush(ctx);
+        }
+        self.finish_part(complete.is_some(), ctx);
+    }
+
+    /// Handles a piece of a large value from the source.
+    pub(super) fn on_piece(&mut self, streaming: u32, part: u32, piece: Piece, ctx: &mut Context) {
+        if self.serves() || !self.is_next_part(streaming, part, ctx) {
+            return;
+        }
+        let Some(predecessor) = &mut self.predecessor else { return };
+        // A piece out of order is ignored and not confirmed, so the source eventually restarts the transfer.
+        if !predecessor.transfer.add_piece(&piece) {
+            return;
+        }
+        if let Some(expires_ms) = piece.end
+            && let Some((key, data)) = predecessor.transfer.take_value()
+        {
+            self.keyspace.tick(ctx.instant().seconds());
+            let kind = if piece.is_element { RecordKind::Element } else { RecordKind::String };
+            self.apply(ChangeRef::put(kind, &key, DataRef::Alone(&data), expires_ms), ctx);
+        }
+        self.finish_part(false, ctx);
+    }
+
+    /// Handles writes that the source applied during the transfer.
+    pub(super) fn on_streamed(
+        &mut self,
+        streaming: u32,
+        part: u32,
+        (previous, writes): (Stamp, Writes),
+        ctx: &mut Context,
+    ) {
+        if self.serves() || part == 0 || !self.is_next_part(streaming, part, ctx) {
+            return;
+        }
+        if !self.whole {
+            for (_, write) in writes.behind(previous) {
+                self.apply_to_keyspace(write, ctx);
+                write.changes().for_each(|change| self.archive_change(change, ctx));
+            }
+        } else if previous == self.applied {
+            writes.behind(previous).for_each(|(stamp, write)| self.record(stamp, write, ctx));
+        }
+        self.finish_part(false, ctx);
+    }
+
+    /// Whether a part is the expected one. Part 0 of a newer transfer starts that transfer and drops the existing copy (G6).
+    fn is_next_part(&mut self, streaming: u32, part: u32, ctx: &mut Context) -> bool {
+        let Some(predecessor) = &mut self.predecessor else { return false };
+        if streaming > predecessor.transfer.number() && part == 0 {
+            predecessor.transfer.start(streaming);
+            predecessor.is_synced = false;
+            self.drop_partial_copy(ctx);
+            return true;
+        }
+        let is_next = predecessor.transfer.expects(streaming, part);
+        // This fault is injected at only one part of a transfer, so that large copies still finish eventually.
+        if is_next && part == 1 && sites::fires(Site::CopyRefused) {
+            self.abandon_partial_copy(ctx);
+            return false;
+        }
+        is_next
+    }
+
+    fn finish_part(&mut self, complete: bool, ctx: &mut Context) {
+        let now = ctx.instant();
+        let Some(predecessor) = &mut self.predecessor else { return };
+        predecessor.finish_part(complete, now);
+        self.confirm_part(ctx);
+    }
+
+    /// Confirms the last part, so that the source sends more. The confirmation is withheld while the archive is too far behind.
+    pub(super) fn confirm_part(&mut self, ctx: &mut Context) {
+        if ctx.shared.archive.is_full(&ctx.shared.limits) {
+            return;
+        }
+        let now = ctx.instant();
+        let Some(predecessor) = &mut self.predecessor else { return };
+        let Some((streaming, part)) = predecessor.transfer.take_confirmation(now) else { return };
+        let to = predecessor.node;
+        self.send(to, ChainMessage::Received { streaming, part }, ctx);
+    }
+
+    /// Closes the gate once the joiner is nearly caught up (G15). Once it has caught up, reports that every heartbeat (G17).
+    pub(super) fn close_gate(&mut self, ctx: &mut Context) {
+        let Some(joiner) = self.successor.as_ref().filter(|successor| !successor.serves && self.serves()) else {
+            return;
+        };
+        let acked = joiner.acked.min(joiner.durable);
+        if joiner.is_synced && joiner.has_acked && acked >= joiner.gate_at {
+            // The gate closes before the report. Everything acknowledged without the joiner is at or before the last write applied.
+            self.gate.close(self.applied.sequence);
+        }
+        if self.gate.take_report(acked, ctx.instant(), ctx.shared.mesh.timing().beat()) {
+            let holder = self.chain.holders.last().expect("the joiner is listed");
+            ctx.effects.push(Effect::CaughtUp {
+                range: self.range,
+                epoch: self.epoch,
+                joiner: holder.node,
+                incarnation: holder.incarnation,
+                bytes: self.keyspace.bytes() as u64,
+            });
+        }
+    }
+}
