@@ -458,7 +458,7 @@ impl RangeReplica {
             })
         };
         let lacking = self.chain.serving().filter(serves).count() < ctx.shared.mesh.factor();
-        let is_kept = self.retained_in == Some(self.epoch);
-        self.is_from_archive && self.whole && (listed || lacking || is_kept || ctx.shared.retain_until.is_some())
+        let is_retained = self.retained_in == Some(self.epoch);
+        self.is_from_archive && self.whole && (listed || lacking || is_retained || ctx.shared.retain_until.is_some())
     }
 }

@@ -223,7 +223,7 @@ pub struct Progress {
 impl RangeReplica {
     /// An empty replica that has adopted no chain yet.
     pub fn new(range: RangeId) -> Self {
-        let nobody = Chain {
+        let empty_chain = Chain {
             epoch: Epoch(0),
             generation: Generation(0),
             changed: Version(0),
@@ -235,8 +235,8 @@ impl RangeReplica {
         };
         Self {
             range,
-            epoch: nobody.epoch,
-            chain: Arc::new(nobody),
+            epoch: empty_chain.epoch,
+            chain: Arc::new(empty_chain),
             role: None,
             serving: 0,
             sole: false,
@@ -371,8 +371,8 @@ impl RangeReplica {
         }
         let before = self.applied;
         // Held writes may be waiting for the transaction that this request finishes.
-        let is_held_back = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
-        let blocked = if is_held_back { Err(pending) } else { self.execute_request(pending, ctx) };
+        let is_behind_held = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
+        let blocked = if is_behind_held { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
@@ -496,8 +496,8 @@ impl RangeReplica {
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
         let beat = ctx.shared.mesh.timing().beat();
-        let quiet = (self.waits_for_leases() && self.leases.is_waiting(now)).then_some(self.leases.wait_until());
-        let held_back = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
+        let lease_wait = (self.waits_for_leases() && self.leases.is_waiting(now)).then_some(self.leases.wait_until());
+        let unfreeze = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
         let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(ctx.shared.mesh.timing()));
         let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
         // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
@@ -506,7 +506,10 @@ impl RangeReplica {
         let timeout =
             self.queue.next_deadline(ctx.shared).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
         let blocking = self.next_blocking_deadline();
-        [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep, blocking].into_iter().flatten().min()
+        [timeout, lease_wait, unfreeze, hello, caught_up, parked, turn, expiry, sweep, blocking]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Asserts the invariants after each step. A violation ends the process before it can damage data.

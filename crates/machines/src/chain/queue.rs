@@ -6,9 +6,9 @@
 //! one key overtake its own write of another.
 //!
 //! A command that is held for `client.park` is refused as certainly not applied. So is a waiting reply to a command that wrote nothing. An
-//! executed write waits for its chain as long as the epoch lasts, but after [`StoreContext::patience`] its client is told that the outcome is
-//! uncertain. By then a failed replica has been detected and removed and its lease has expired, or that will not happen soon. These
-//! deadlines are suspended while the range waits for a large value that is making progress.
+//! executed write waits for its chain as long as the epoch lasts, but after [`StoreContext::write_timeout`] its client is told that the
+//! outcome is uncertain. By then a failed replica has been detected and removed and its lease has expired, or that will not happen soon.
+//! These deadlines are suspended while the range waits for a large value that is making progress.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -109,7 +109,7 @@ impl WaitingReply {
     fn until(&self, shared: &StoreContext) -> Instant {
         match self.kind {
             ReplyKind::Read => self.since + shared.park,
-            ReplyKind::Write => self.since + shared.patience(),
+            ReplyKind::Write => self.since + shared.write_timeout(),
         }
     }
 
@@ -124,7 +124,7 @@ impl WaitingReply {
 
 impl StoreContext {
     /// How long a client waits for an executed write to replicate: the hold timeout plus two failure timeouts.
-    pub fn patience(&self) -> Duration {
+    pub fn write_timeout(&self) -> Duration {
         self.park + 2 * self.mesh.timing().failure_timeout
     }
 }

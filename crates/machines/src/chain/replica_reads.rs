@@ -63,8 +63,8 @@ impl RangeReplica {
             && !self.is_head()
     }
 
-    /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. `has_unknown_grants` means that
-    /// this replica did not serve in every epoch, so others may have granted leases that it does not know of.
+    /// G26: freezes the commit point while a replica that has stopped serving may still serve reads under its lease. With
+    /// `has_unknown_grants`, this replica did not serve in every epoch, so others may have granted leases that it does not know of.
     pub(super) fn freeze_clean(
         &mut self,
         before: &Chain,
@@ -72,7 +72,8 @@ impl RangeReplica {
         promises: &BTreeMap<NodeId, Instant>,
         ctx: &Context,
     ) {
-        // Other nodes' grants depend on their own clocks and dictionaries. So a replica that cannot know them waits if replica reads were ever on.
+        // Other nodes' grants depend on their own clocks and dictionaries. So a replica that cannot know those grants waits
+        // if replica reads were ever on.
         let may_be_read = ctx.shared.replica_reads.may_be_served(ctx.instant())
             || has_unknown_grants && ctx.shared.replica_reads.disabled_in.is_some();
         if !may_be_read || planted::is(Bug::ReaderForgotten) {
@@ -84,10 +85,11 @@ impl RangeReplica {
         let released = before.head().filter(|_| self.releases.is_received()).map(|head| head.node);
         let is_gone = |holder: &&Holder| !serves(holder.node, holder.incarnation) && released != Some(holder.node);
         let gone = before.serving().filter(is_gone);
-        let promised = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
+        let granted_until = gone.filter_map(|holder| promises.get(&holder.node)).max().copied();
         let timing = ctx.shared.mesh.timing();
-        let owed = has_unknown_grants.then(|| ctx.instant() + timing.giver(timing.lease()));
-        self.clean_frozen_until = promised.into_iter().chain(owed).fold(self.clean_frozen_until, Instant::max);
+        let unknown_until = has_unknown_grants.then(|| ctx.instant() + timing.giver(timing.lease()));
+        self.clean_frozen_until =
+            granted_until.into_iter().chain(unknown_until).fold(self.clean_frozen_until, Instant::max);
     }
 
     /// Whether the commit point is frozen (G26).

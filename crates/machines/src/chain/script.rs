@@ -49,7 +49,7 @@ pub struct ScriptState {
     /// The jobs that the store's actor has not taken yet.
     pub(crate) jobs: Vec<ScriptJob>,
     /// The store waits for the lent keyspaces, so no more are lent.
-    pub(crate) is_recalling: bool,
+    pub(crate) is_reclaiming: bool,
     /// Set by the command that is running, if it has to be blocked.
     pub(super) retry: Option<Retry>,
     /// A script of the running request has accessed a key outside its range.
@@ -64,7 +64,7 @@ impl ScriptState {
     /// A direct command that needs a thread gets one when it comes back as a request.
     #[cold]
     pub(super) fn note_blocked(&mut self, is_direct: bool) {
-        self.needs_thread = self.retry.take() == Some(Retry::OnOwnThread) && !is_direct && !self.is_recalling;
+        self.needs_thread = self.retry.take() == Some(Retry::OnOwnThread) && !is_direct && !self.is_reclaiming;
     }
 }
 

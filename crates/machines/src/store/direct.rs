@@ -1,8 +1,8 @@
 //! Direct execution: a session runs commands on a store between two steps, straight from its input buffer.
 //!
-//! Any data command whose keys share a slot or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but nothing is copied
-//! or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the same range,
-//! and must step the store afterwards if [`Store::is_unsettled`].
+//! Any data command whose keys share a slot or a pinned database qualifies. It takes the same path as a request (`chain::execute`), but
+//! nothing is copied or queued, and the reply is encoded in place. The caller must not overtake an earlier request of its client for the
+//! same range, and must step the store afterwards if [`Store::is_unsettled`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -198,7 +198,7 @@ impl Store {
 
     /// The longest time from the commit of a write to its outcome.
     pub fn patience(&self) -> Duration {
-        self.shared.patience()
+        self.shared.write_timeout()
     }
 
     /// Whether direct calls left work for a step. The store must then get an input, at least [`Input::Timer`](super::Input::Timer).

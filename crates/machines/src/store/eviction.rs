@@ -109,11 +109,11 @@ impl Store {
         let beat = self.shared.mesh.timing().beat();
         // The weights age, because a node that has become full since may hold other ranges.
         let is_old = self.evictor.surveyed.is_none_or(|at| now.instant >= at + beat);
-        let is_nothing = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();
+        let is_exhausted = self.evictor.weights.is_empty() && self.shared.memory.has_payable_debt();
         if is_old {
             self.evictor.surveyed = Some(now.instant);
         }
-        if is_old || is_nothing && !self.shared.memory.is_stuck() {
+        if is_old || is_exhausted && !self.shared.memory.is_stuck() {
             self.survey(is_old);
         }
         let mut left = MAX_KEYS_PER_STEP;
@@ -126,8 +126,8 @@ impl Store {
             }
         }
         let next = now.instant + if left == 0 { STEP_PAUSE } else { beat };
-        let goes_on = (self.shared.memory.has_payable_debt() || self.evictor.excess) && !self.shared.memory.is_stuck();
-        self.evictor.due = goes_on.then_some(next);
+        let has_more = (self.shared.memory.has_payable_debt() || self.evictor.excess) && !self.shared.memory.is_stuck();
+        self.evictor.due = has_more.then_some(next);
     }
 
     /// Computes each range's evictable bytes, and the excess over the limits. The excess becomes debt only once per heartbeat, because other

@@ -39,11 +39,11 @@ impl Store {
     /// Like [`Store::way`], in any database.
     #[inline(always)]
     pub fn way_by(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<Way> {
-        self.way_in(map.range_of(key), key, writes)
+        self.locate_in(map.range_of(key), key, writes)
     }
 
     #[inline(always)]
-    fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
+    fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
         let touch = match writes {
             false => AccessKind::Read,
             true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
@@ -76,7 +76,7 @@ impl Store {
         }
         let ways = &mut [Way::default(); GROUP][..requests.len().min(GROUP)];
         for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
-            *way = words.get(1).and_then(|key| self.way_in(*range, key, *write)).unwrap_or_default();
+            *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
         }
         self.approach(ways);
     }

@@ -41,7 +41,7 @@ impl Store {
             .iter()
             .filter_map(|range| self.replica(*range))
             .for_each(RangeReplica::interrupt_script);
-        self.shared.scripts.is_recalling = true;
+        self.shared.scripts.is_reclaiming = true;
         self.deferred.push(input);
         Input::Timer
     }
@@ -58,7 +58,7 @@ impl Store {
         let range = job.range;
         self.with(now, range, effects, |replica, ctx| replica.finish_script(job, ctx));
         if self.shared.scripts.lent.is_empty() {
-            self.shared.scripts.is_recalling = false;
+            self.shared.scripts.is_reclaiming = false;
             std::mem::take(&mut self.deferred).into_iter().for_each(|input| self.step(now, input, effects));
         }
     }

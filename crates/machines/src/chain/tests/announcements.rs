@@ -19,7 +19,7 @@ impl Audience for Nobody {
 }
 
 /// A chain of two, with notifications and tracking on.
-fn listening_world() -> TestMesh {
+fn listening_mesh() -> TestMesh {
     let mut mesh = TestMesh::chain_of(&[A, B], 2, 2);
     let dictionary = Arc::make_mut(&mut mesh.dictionary);
     dictionary.config = dictionary.config.with(&[ConfigChange::KeyspaceEvents(KeyspaceEvents::parse(b"KA").unwrap())]);
@@ -42,7 +42,7 @@ fn take_announced(mesh: &mut TestMesh) -> Vec<String> {
 
 #[test]
 fn only_the_head_announces_and_only_once_the_write_is_on_all_replicas() {
-    let mut mesh = listening_world();
+    let mut mesh = listening_mesh();
     mesh.submit(A, "SET k v PX 10");
     let publish = mesh.submit(A, "EVAL return(redis.call('PUBLISH','c','behind')) 0");
     assert!(take_announced(&mut mesh).is_empty() && mesh.outcome(publish).is_none());
@@ -55,7 +55,7 @@ fn only_the_head_announces_and_only_once_the_write_is_on_all_replicas() {
 
 #[test]
 fn a_head_that_is_dropped_announces_only_that_caches_may_be_stale() {
-    let mut mesh = listening_world();
+    let mut mesh = listening_mesh();
     mesh.break_link(A, B);
     mesh.submit(A, "SET k lost");
     mesh.serving(&[B]);

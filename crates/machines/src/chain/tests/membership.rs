@@ -29,12 +29,12 @@ fn g15_a_joiner_is_reported_once_it_has_all_writes_from_before_the_gate() {
     mesh.adopt(B);
     mesh.lease(A);
     // These writes are acknowledged while the joiner's last acknowledgement is in flight.
-    let mut said = 0;
+    let mut reported = 0;
     for n in 0..20 {
         let ticket = mesh.submit(A, &format!("SET k{n} v"));
         if !mesh.inspect(A).gate {
             assert!(mesh.ok(ticket));
-            said = mesh.inspect(A).clean.0;
+            reported = mesh.inspect(A).clean.0;
         }
         if !mesh.nodes[&A].caught_up.is_empty() {
             break;
@@ -42,7 +42,11 @@ fn g15_a_joiner_is_reported_once_it_has_all_writes_from_before_the_gate() {
         let _ = mesh.deliver_one(A, B, true) || mesh.deliver_one(A, B, false);
         mesh.deliver_one(B, A, false);
     }
-    assert!(mesh.inspect(B).applied.sequence.0 >= said && said > 1, "{said} acknowledged, {:?}", mesh.inspect(B));
+    assert!(
+        mesh.inspect(B).applied.sequence.0 >= reported && reported > 1,
+        "{reported} acknowledged, {:?}",
+        mesh.inspect(B)
+    );
     assert!(mesh.inspect(A).gate);
 }
 
@@ -106,8 +110,9 @@ fn g17_caught_up_is_reported_again_in_each_epoch_and_each_heartbeat() {
     mesh.lease(A);
     mesh.grant(C, A);
     mesh.advance(200);
-    let of_c =
-        |mesh: &TestMesh| mesh.nodes[&A].caught_up.iter().filter(|said| said.1 == C).copied().collect::<Vec<_>>();
+    let of_c = |mesh: &TestMesh| {
+        mesh.nodes[&A].caught_up.iter().filter(|reported| reported.1 == C).copied().collect::<Vec<_>>()
+    };
     assert!(of_c(&mesh).is_empty());
     assert!(!mesh.inspect(A).gate);
     mesh.adopt_all();
@@ -446,8 +451,8 @@ fn g17_a_stale_hello_from_a_caught_up_joiner_starts_no_new_copy() {
     }
     mesh.join(B);
     mesh.deliver();
-    let said = mesh.nodes[&A].caught_up.len();
-    assert!(said > 0);
+    let reported = mesh.nodes[&A].caught_up.len();
+    assert!(reported > 0);
     // The joiner's first Hello arrives, after being delayed on an older connection.
     let epoch = mesh.chain().epoch;
     forge(&mut mesh, B, A, epoch, ChainMessage::Hello { applied: Stamp::default(), refused: 0 });

@@ -211,8 +211,8 @@ impl TestMesh {
                 Effect::Parked { range, epoch } if range == R => {
                     self.nodes.get_mut(&id).expect("a node").parked.push(epoch);
                 }
-                Effect::Vouched { id: asking, ranges } => {
-                    self.nodes.get_mut(&id).expect("a node").vouched.push((asking, ranges));
+                Effect::Vouched { id: request_id, ranges } => {
+                    self.nodes.get_mut(&id).expect("a node").vouched.push((request_id, ranges));
                 }
                 Effect::Counted { counted, .. } => {
                     self.nodes.get_mut(&id).expect("a node").counted.push(counted);
@@ -348,8 +348,8 @@ impl TestMesh {
     /// Commits the joiner as Serving. Its source must have reported it as caught up in this epoch.
     pub fn promote(&mut self, joiner: NodeId) {
         let (epoch, incarnation) = (self.chain().epoch, self.nodes[&joiner].incarnation);
-        let said = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
-        assert!(said, "{joiner:?} has not caught up in epoch {epoch}");
+        let reported = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
+        assert!(reported, "{joiner:?} has not caught up in epoch {epoch}");
         self.commit_promotion(joiner);
         self.adopt_all();
     }
@@ -362,8 +362,8 @@ impl TestMesh {
 
     /// Grants a node leases from all other nodes and from the commander, without delay.
     pub fn lease(&mut self, id: NodeId) {
-        let givers: Vec<NodeId> = self.nodes.keys().copied().filter(|giver| *giver != id).collect();
-        givers.into_iter().for_each(|giver| self.grant(giver, id));
+        let grantors: Vec<NodeId> = self.nodes.keys().copied().filter(|giver| *giver != id).collect();
+        grantors.into_iter().for_each(|giver| self.grant(giver, id));
         self.grant_sole(id);
     }
 

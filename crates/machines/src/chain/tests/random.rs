@@ -107,7 +107,7 @@ impl Run {
                 let ms = self.random.gen_range(0..self.max_step_ms);
                 self.pass(ms);
             }
-            640..800 => self.ask_something(),
+            640..800 => self.submit_random_command(),
             800..900 => {
                 let id = self.any_node();
                 self.adopt(id);
@@ -202,7 +202,7 @@ impl Run {
         }
     }
 
-    fn ask_something(&mut self) {
+    fn submit_random_command(&mut self) {
         let free: Vec<usize> =
             (0..self.keys.len()).filter(|key| self.pending.values().all(|pending| pending.key != *key)).collect();
         let Some(key) = free.choose(&mut self.random).copied() else { return };

@@ -248,25 +248,25 @@ fn a_joiner_that_drops_a_partial_copy_sends_hello_before_it_accepts_writes() {
     mesh.adopt(A);
     mesh.adopt(B);
     let epoch = mesh.nodes[&B].store.chain(R).expect("it joins").epoch;
-    let say = |mesh: &mut TestMesh, message| {
+    let inject = |mesh: &mut TestMesh, message| {
         let frame = ChainFrame { range: R, epoch, message };
         mesh.step(B, Input::Peer { from: A, incarnation: Incarnation(1), frame });
     };
-    let said = |mesh: &mut TestMesh| -> Vec<ChainMessage> {
+    let take_sent = |mesh: &mut TestMesh| -> Vec<ChainMessage> {
         let queue = mesh.links.get_mut(&(B, A, false)).map(std::mem::take).unwrap_or_default();
         queue.into_iter().map(|(_, frame)| frame.message).collect()
     };
     let entries = vec![("other".into(), Value { data: "value".into(), expires_ms: None })];
-    say(&mut mesh, ChainMessage::Chunk { streaming: 1, part: 0, entries, complete: None });
+    inject(&mut mesh, ChainMessage::Chunk { streaming: 1, part: 0, entries, complete: None });
     mesh.step(B, Input::LinkDown(A));
-    said(&mut mesh);
+    take_sent(&mut mesh);
     // A Forward from before the transfer. If the joiner applied it, it would count as complete while its source still waits for it.
     let writes = encoded_write(1, "key", "value");
-    say(&mut mesh, ChainMessage::Forward { previous: Stamp::default(), writes });
-    assert_eq!(said(&mut mesh), []);
+    inject(&mut mesh, ChainMessage::Forward { previous: Stamp::default(), writes });
+    assert_eq!(take_sent(&mut mesh), []);
     mesh.advance(200);
     let hello = ChainMessage::Hello { applied: Stamp::default(), refused: 1 };
-    assert_eq!(said(&mut mesh).first(), Some(&hello));
+    assert_eq!(take_sent(&mut mesh).first(), Some(&hello));
 }
 
 #[test]
