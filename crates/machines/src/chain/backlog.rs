@@ -1,4 +1,4 @@
-//! Recent writes with their stamps: what can be sent again to who missed them, and which keys are dirty.
+//! The backlog of recent writes, from which a lagging replica catches up, and the set of keys with writes that are not yet clean.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
@@ -11,80 +11,82 @@ use keyval_messages::pool::Pool;
 use keyval_messages::writes::{WriteRef, Writes, changes_of, put_write};
 use keyval_types::{Epoch, Sequence, Stamp, near};
 
-/// What a write costs over its bytes.
+/// The overhead of a write in the backlog, on top of its encoded bytes.
 const WRITE_BYTES: usize = size_of::<u32>();
 
-/// A piece has at least so much room, and at most, unless one write needs more.
-const ROOM: RangeInclusive<usize> = 512..=16 << 10;
+/// The smallest and largest capacity of a segment, unless a single write needs more.
+const SEGMENT_BYTES: RangeInclusive<usize> = 512..=16 << 10;
 
-/// The list of more dirty keys than this is not kept for the next.
-const MANY: usize = 1_024;
+/// A dirty-key list with more capacity than this is freed once it is empty.
+const MAX_IDLE_CAPACITY: usize = 1_024;
 
-/// So few dirty keys are looked through one by one.
-const FEW: usize = 16;
+/// Up to this many dirty keys are searched linearly.
+const MAX_LINEAR_SEARCH: usize = 16;
 
-/// The newest writes of a range, in order and without a gap, from just after `base` on. They lie as they are sent: one behind the
-/// other as bytes, but for those that lie apart. Pieces of memory are filled and freed, never moved.
+/// The newest writes of a range after `base`, in order and without gaps. They are stored in their wire encoding, except for writes with
+/// a large value or a command to replay, which are kept *out of line*. Segments are filled and freed, but never moved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Backlog {
+    /// The stamp before the oldest write kept.
     base: Stamp,
-    /// What all writes up to `base` have cost.
-    gone: u64,
-    /// The newest, and what all up to it have cost: known here, for each look into a piece would wait for memory.
+    /// The cumulative size of all writes up to `base`.
+    trimmed: u64,
+    /// The newest stamp. It is cached here, like `total`, because reading it from a segment would be a cache miss.
     last: Stamp,
+    /// The cumulative size of all writes up to `last`.
     total: u64,
-    pieces: VecDeque<Piece>,
+    segments: VecDeque<Segment>,
 }
 
-/// Some writes of one epoch, at least one.
+/// One or more consecutive writes of one epoch.
 #[derive(Clone, Debug)]
-struct Piece {
+struct Segment {
     epoch: Epoch,
     first: Sequence,
-    /// What all writes before have cost.
+    /// The cumulative size of all earlier writes.
     before: u64,
     text: Vec<u8>,
-    /// Where each ends there.
+    /// The end offset of each write in `text`.
     ends: Vec<u32>,
-    /// The last, if it lies apart, behind what it costs there.
-    apart: Option<Box<(usize, Write)>>,
+    /// The size and content of the last write, if it is stored out of line.
+    out_of_line: Option<Box<(usize, Write)>>,
 }
 
-/// Writes that are sent together.
+/// A batch of writes for one message.
 #[derive(Debug)]
-pub(super) struct Run {
+pub(super) struct WriteBatch {
     pub writes: Writes,
-    /// The stamp of the last of them.
+    /// The stamp of the last write in the batch.
     pub last: Stamp,
-    /// What they cost here.
+    /// The size of the writes in the backlog.
     pub bytes: usize,
 }
 
-impl Piece {
-    /// The stamp of the last of its first writes, so many.
+impl Segment {
+    /// The stamp of this segment's `count`-th write, counted from 1.
     fn stamp(&self, count: usize) -> Stamp {
         Stamp { epoch: self.epoch, sequence: Sequence(self.first.0 + count as u64 - 1) }
     }
 
-    /// What all writes have cost up to that one.
+    /// The cumulative size of all writes through this segment's `count`-th.
     fn cost(&self, count: usize) -> u64 {
-        let apart = self.apart.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
-        self.before + (self.end(count) + count * WRITE_BYTES + apart) as u64
+        let out_of_line = self.out_of_line.as_deref().filter(|_| count == self.ends.len()).map_or(0, |(cost, _)| *cost);
+        self.before + (self.end(count) + count * WRITE_BYTES + out_of_line) as u64
     }
 
-    /// Where that one ends.
+    /// The end offset of this segment's `count`-th write.
     fn end(&self, count: usize) -> usize {
         count.checked_sub(1).map_or(0, |place| self.ends[place] as usize)
     }
 
-    /// How many writes it has up to this one.
+    /// The number of this segment's writes up to and including `sequence`.
     fn count_until(&self, sequence: Sequence) -> usize {
         (sequence.0 + 1 - self.first.0) as usize
     }
 }
 
 impl Backlog {
-    /// Forgets all; the next write follows `base`.
+    /// Empties the backlog. The next write must follow `base`.
     pub fn begin_after(&mut self, base: Stamp) {
         *self = Self { base, last: base, ..Self::default() };
     }
@@ -99,110 +101,126 @@ impl Backlog {
         self.last
     }
 
-    /// Keeps a write that follows the newest.
+    /// Appends the next write.
     pub fn push(&mut self, stamp: Stamp, write: WriteRef<'_>) {
         let needed = write.most_bytes();
-        let has_room = |piece: &Piece| {
-            piece.epoch == stamp.epoch && piece.apart.is_none() && piece.text.capacity() - piece.text.len() >= needed
+        let has_room = |segment: &Segment| {
+            segment.epoch == stamp.epoch
+                && segment.out_of_line.is_none()
+                && segment.text.capacity() - segment.text.len() >= needed
         };
-        if !self.pieces.back().is_some_and(has_room) {
-            let room = (self.bytes() / 4).clamp(*ROOM.start(), *ROOM.end()).max(needed);
-            self.pieces.push_back(Piece {
+        if !self.segments.back().is_some_and(has_room) {
+            let room = (self.bytes() / 4).clamp(*SEGMENT_BYTES.start(), *SEGMENT_BYTES.end()).max(needed);
+            self.segments.push_back(Segment {
                 epoch: stamp.epoch,
                 first: stamp.sequence,
                 before: self.total,
                 text: Vec::with_capacity(room),
                 ends: Vec::with_capacity(room / needed),
-                apart: None,
+                out_of_line: None,
             });
         }
-        let piece = self.pieces.back_mut().expect("there is one with room");
-        put_write(&mut piece.text, stamp.epoch.0 - self.last.epoch.0, write);
-        piece.ends.push(piece.text.len() as u32);
+        let segment = self.segments.back_mut().expect("a segment with room was just ensured");
+        put_write(&mut segment.text, stamp.epoch.0 - self.last.epoch.0, write);
+        segment.ends.push(segment.text.len() as u32);
         if write.is_apart() {
             let write = write.to_write();
-            piece.apart = Some(Box::new((size(&write), write)));
+            segment.out_of_line = Some(Box::new((size(&write), write)));
         }
-        (self.last, self.total) = (stamp, piece.cost(piece.ends.len()));
-        // Nothing more goes there: room that is not used would be kept, and not be counted.
-        if piece.apart.is_some() || needed > *ROOM.end() {
-            piece.text.shrink_to_fit();
-            piece.ends.shrink_to_fit();
+        (self.last, self.total) = (stamp, segment.cost(segment.ends.len()));
+        // The segment is closed, and its spare capacity would be memory that is not accounted for.
+        if segment.out_of_line.is_some() || needed > *SEGMENT_BYTES.end() {
+            segment.text.shrink_to_fit();
+            segment.ends.shrink_to_fit();
         }
     }
 
-    /// Whether this stamp is a place in this history: the base or one of the writes, epoch and sequence both (G6).
+    /// Whether a stamp is the base or one of the kept writes. Both epoch and sequence number must match (G6).
     pub fn knows(&self, stamp: Stamp) -> bool {
-        let found = match self.piece(stamp.sequence) {
-            Some(piece) => Some(piece.stamp(piece.count_until(stamp.sequence))),
+        let found = match self.segment(stamp.sequence) {
+            Some(segment) => Some(segment.stamp(segment.count_until(stamp.sequence))),
             None => Some(self.base).filter(|base| base.sequence == stamp.sequence),
         };
         found == Some(stamp) || planted::is(Bug::StampBySequence) && found.is_some()
     }
 
-    /// The writes behind one of them, or behind the base, until they cost `limit` or more; at least one, unless there is none. As values.
-    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> Run {
+    /// The writes after `previous` as values, until their size reaches `limit`. Returns at least one write if there is any.
+    pub fn batch_after(&self, previous: Stamp, limit: usize, pool: &mut Pool) -> WriteBatch {
         self.run(previous, limit, pool, |_, write| Write { recipe: None, ..write.clone() })
     }
 
-    /// The same for a member that serves: behind `values_until`, where there is a recipe, that alone.
-    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> Run {
+    /// The same for a serving replica: a write after `values_until` is sent as its command, if it has one to replay.
+    pub fn recipes_after(&self, previous: Stamp, values_until: Sequence, limit: usize, pool: &mut Pool) -> WriteBatch {
         self.run(previous, limit, pool, |sequence, write| match &write.recipe {
             Some(recipe) if sequence > values_until => Write { changes: Vec::new(), recipe: Some(recipe.clone()) },
             _ => Write { recipe: None, ..write.clone() },
         })
     }
 
-    /// `told`: what becomes of one that lies apart.
-    fn run(&self, previous: Stamp, limit: usize, pool: &mut Pool, told: impl Fn(Sequence, &Write) -> Write) -> Run {
-        // Who hears them counts from there: others would be taken for those that follow it.
+    /// `encode` gives the form in which an out-of-line write is sent.
+    fn run(
+        &self,
+        previous: Stamp,
+        limit: usize,
+        pool: &mut Pool,
+        encode: impl Fn(Sequence, &Write) -> Write,
+    ) -> WriteBatch {
+        // The receiver numbers the writes from `previous`, so any other starting point would give them wrong stamps.
         assert!(self.knows(previous), "recent writes from {} to {} do not reach {previous}", self.base, self.last());
         let (mut last, from) = (previous.sequence, self.cost(previous.sequence));
-        let (mut apart, mut until) = (Vec::new(), from);
+        let (mut out_of_line, mut until) = (Vec::new(), from);
         let text = pool.text(|text| {
             while until - from < limit as u64
-                && let Some(piece) = self.piece(last.next())
+                && let Some(segment) = self.segment(last.next())
             {
-                let first = piece.count_until(last);
+                let first = segment.count_until(last);
                 let mut count = first + 1;
-                while count < piece.ends.len() && piece.cost(count) - from < limit as u64 {
+                while count < segment.ends.len() && segment.cost(count) - from < limit as u64 {
                     count += 1;
                 }
-                text.extend_from_slice(&piece.text[piece.end(first)..piece.end(count)]);
-                (last, until) = (piece.stamp(count).sequence, piece.cost(count));
-                apart.extend(
-                    piece.apart.as_deref().filter(|_| count == piece.ends.len()).map(|(_, write)| told(last, write)),
+                text.extend_from_slice(&segment.text[segment.end(first)..segment.end(count)]);
+                (last, until) = (segment.stamp(count).sequence, segment.cost(count));
+                out_of_line.extend(
+                    segment
+                        .out_of_line
+                        .as_deref()
+                        .filter(|_| count == segment.ends.len())
+                        .map(|(_, write)| encode(last, write)),
                 );
             }
         });
-        let epoch = self.piece(last).map_or(self.base.epoch, |piece| piece.epoch);
+        let epoch = self.segment(last).map_or(self.base.epoch, |segment| segment.epoch);
         let last = Stamp { epoch, sequence: last };
-        Run { writes: Writes::new(text.freeze(), apart), last, bytes: (until - from) as usize }
+        WriteBatch { writes: Writes::new(text.freeze(), out_of_line), last, bytes: (until - from) as usize }
     }
 
-    /// The changes of each write behind a place, as their bytes. None of these writes lies apart.
+    /// Calls `each` with the encoded changes of every write after `sequence`. None of those writes may be stored out of line.
     pub fn changes_after(&self, mut sequence: Sequence, mut each: impl FnMut(&[u8])) {
         assert!(sequence >= self.base.sequence, "recent writes from {} do not reach {sequence}", self.base);
-        while let Some(piece) = self.piece(sequence.next()) {
-            assert!(piece.apart.is_none(), "the write at {} lies apart", piece.stamp(piece.ends.len()));
-            for count in piece.count_until(sequence)..piece.ends.len() {
-                each(changes_of(&piece.text[piece.end(count)..piece.end(count + 1)]));
+        while let Some(segment) = self.segment(sequence.next()) {
+            assert!(
+                segment.out_of_line.is_none(),
+                "the write at {} is stored out of line",
+                segment.stamp(segment.ends.len())
+            );
+            for count in segment.count_until(sequence)..segment.ends.len() {
+                each(changes_of(&segment.text[segment.end(count)..segment.end(count + 1)]));
             }
-            sequence = piece.stamp(piece.ends.len()).sequence;
+            sequence = segment.stamp(segment.ends.len()).sequence;
         }
     }
 
-    /// What the writes behind a place cost.
+    /// The size of the writes after `sequence`.
     pub fn bytes_after(&self, sequence: Sequence) -> usize {
         (self.total - self.cost(sequence)) as usize
     }
 
-    /// Whether the writes behind a place cost less than that.
+    /// Whether the writes after `sequence` take less than `bytes`.
     pub fn is_less_after(&self, sequence: Sequence, bytes: usize) -> bool {
         self.bytes() < bytes || self.bytes_after(sequence) < bytes
     }
 
-    /// Whether no more than so many bytes and writes are kept.
+    /// Whether the backlog is within both limits.
     pub fn is_within(&self, bytes: usize, count: usize) -> bool {
         self.bytes() <= bytes && self.count() <= count
     }
@@ -211,24 +229,24 @@ impl Backlog {
         (self.last.sequence.0 - self.base.sequence.0) as usize
     }
 
-    /// Brings near the newest piece.
+    /// Prefetches the header of the newest segment.
     #[inline]
-    pub fn approach(&self) {
-        self.pieces.back().into_iter().for_each(near::all);
+    pub fn prefetch(&self) {
+        self.segments.back().into_iter().for_each(near::all);
     }
 
-    /// After that: where the next write will lie.
+    /// The second stage: prefetches the memory for the next write.
     #[inline]
-    pub fn approach_end(&self) {
-        let Some(piece) = self.pieces.back() else { return };
-        near::behind(&piece.text);
-        piece.ends.last().into_iter().for_each(near::all);
+    pub fn prefetch_end(&self) {
+        let Some(segment) = self.segments.back() else { return };
+        near::behind(&segment.text);
+        segment.ends.last().into_iter().for_each(near::all);
     }
 
-    /// Brings near the writes behind a place, as far as they lie in the two newest pieces, and are about equally long.
-    pub fn approach_after(&self, sequence: Sequence) {
+    /// Prefetches the writes after `sequence` in the two newest segments, assuming that they are about equally long.
+    pub fn prefetch_after(&self, sequence: Sequence) {
         let mut left = (self.last.sequence.0 - sequence.0) as usize;
-        for Piece { text, ends, .. } in self.pieces.iter().rev().take(2) {
+        for Segment { text, ends, .. } in self.segments.iter().rev().take(2) {
             let before = ends.len().saturating_sub(left);
             near::all(&ends[before..]);
             near::all(&text[text.len() * before / ends.len()..]);
@@ -236,52 +254,52 @@ impl Backlog {
         }
     }
 
-    /// Lets go of the oldest writes up to `floor`, as far as more than `bytes` and `count` are kept, but for the last few.
+    /// Drops the oldest writes while the backlog exceeds `bytes` or `count`. Keeps all after `floor`, and the newest `last` writes.
     pub fn trim(&mut self, floor: Sequence, bytes: usize, count: usize, last: usize) {
-        while let Some(piece) = self.pieces.front().filter(|_| self.base.sequence < floor) {
+        while let Some(segment) = self.segments.front().filter(|_| self.base.sequence < floor) {
             if self.count() <= last || self.is_within(bytes, count) {
                 return;
             }
-            let gone = piece.count_until(self.base.sequence) + 1;
-            (self.base, self.gone) = (piece.stamp(gone), piece.cost(gone));
-            if gone == piece.ends.len() {
-                self.pieces.pop_front();
+            let trimmed = segment.count_until(self.base.sequence) + 1;
+            (self.base, self.trimmed) = (segment.stamp(trimmed), segment.cost(trimmed));
+            if trimmed == segment.ends.len() {
+                self.segments.pop_front();
             }
         }
     }
 
     /// About how much memory the writes take.
     pub fn bytes(&self) -> usize {
-        (self.total - self.gone) as usize
+        (self.total - self.trimmed) as usize
     }
 
-    /// What all writes have cost up to a place.
+    /// The cumulative size of all writes up to `sequence`.
     fn cost(&self, sequence: Sequence) -> u64 {
         if sequence >= self.last.sequence {
             return self.total;
         }
-        self.piece(sequence).map_or(self.gone, |piece| piece.cost(piece.count_until(sequence)))
+        self.segment(sequence).map_or(self.trimmed, |segment| segment.cost(segment.count_until(sequence)))
     }
 
-    /// Where a write lies that is kept.
-    fn piece(&self, sequence: Sequence) -> Option<&Piece> {
+    /// The segment that contains a write, if the write is still kept.
+    fn segment(&self, sequence: Sequence) -> Option<&Segment> {
         if sequence <= self.base.sequence || sequence > self.last.sequence {
             return None;
         }
-        // Most ask for the newest.
-        let newest = self.pieces.back().filter(|piece| piece.first <= sequence);
-        newest.or_else(|| self.pieces.get(self.pieces.partition_point(|piece| piece.first <= sequence) - 1))
+        // Most lookups are for the newest segment.
+        let newest = self.segments.back().filter(|segment| segment.first <= sequence);
+        newest.or_else(|| self.segments.get(self.segments.partition_point(|segment| segment.first <= sequence) - 1))
     }
 }
 
-/// Which keys were written above clean, deleted ones too. Every member keeps it, for each may have to lead.
+/// The keys written or deleted after the commit point. Every replica tracks them, because any may become the head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Dirty {
-    /// Their hashes in the order in which they were written. Two keys that share one are dirty together, for a moment.
+    /// The key hashes in write order. A hash collision only makes another key dirty for a moment.
     written: VecDeque<(Sequence, u64)>,
-    /// The last write of each, if they have come to be more than a few, until all are clean.
+    /// The last write of each hash. This index is built when there are too many for a linear search, and used until all are clean.
     keys: BTreeMap<u64, Sequence>,
-    /// All keys were written here: by a Clear, or since the copy was taken from another and what is clean is not known yet.
+    /// All keys are dirty until this write is clean: after a flush, or after a full copy whose commit point is not known yet.
     all: Sequence,
 }
 
@@ -290,7 +308,7 @@ impl Dirty {
         *self = Self::default();
     }
 
-    /// All keys are dirty up to here.
+    /// Marks all keys as dirty until `sequence` is clean.
     pub fn note_all(&mut self, sequence: Sequence) {
         self.all = self.all.max(sequence);
     }
@@ -306,13 +324,13 @@ impl Dirty {
             self.written.push_back((sequence, hash));
             if !self.keys.is_empty() {
                 self.keys.insert(hash, sequence);
-            } else if self.written.len() > FEW {
+            } else if self.written.len() > MAX_LINEAR_SEARCH {
                 self.keys = self.written.iter().map(|(sequence, hash)| (*hash, *sequence)).collect();
             }
         }
     }
 
-    /// All writes up to here are clean now.
+    /// Forgets the writes up to the new commit point.
     pub fn settle(&mut self, clean: Sequence) {
         while let Some((_, hash)) = self.written.pop_front_if(|(sequence, _)| *sequence <= clean) {
             if !self.keys.is_empty() && self.keys.get(&hash).is_some_and(|last| *last <= clean) {
@@ -320,12 +338,12 @@ impl Dirty {
             }
         }
         near::rewind(&mut self.written);
-        if self.written.is_empty() && self.written.capacity() > MANY {
+        if self.written.is_empty() && self.written.capacity() > MAX_IDLE_CAPACITY {
             self.written = VecDeque::new();
         }
     }
 
-    /// Whether a key was written above clean.
+    /// Whether a key was written after the commit point.
     pub fn has(&self, key: &[u8], clean: Sequence) -> bool {
         if self.all > clean || self.written.is_empty() {
             return self.all > clean;
@@ -337,17 +355,17 @@ impl Dirty {
         }
     }
 
-    /// Brings near what becomes clean next, or where it will lie.
+    /// Prefetches the oldest entry, or the slot for it.
     #[inline]
-    pub fn approach(&self) {
+    pub fn prefetch(&self) {
         near::first(&self.written);
     }
 }
 
-/// What a write takes that lies apart, about.
+/// The approximate memory of a write that is stored out of line.
 fn size(write: &Write) -> usize {
     let changes = write.changes.iter().map(|change| ChangeRef::from(change).data_bytes() + size_of_val(change));
-    size_of::<Write>() + write.recipe.as_ref().map_or(0, super::recipe::size_of_recipe) + changes.sum::<usize>()
+    size_of::<Write>() + write.recipe.as_ref().map_or(0, super::command_replay::size_of_recipe) + changes.sum::<usize>()
 }
 
 #[cfg(test)]
@@ -375,15 +393,16 @@ mod tests {
         backlog
     }
 
-    /// The stamps and keys of what is sent together.
-    fn told(run: &Run, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
-        let key =
-            |write: WriteRef<'_>| write.changes().next().and_then(ChangeRef::key).expect("it is about one").to_vec();
+    /// The stamps and keys of a batch.
+    fn stamps_and_keys(run: &WriteBatch, previous: Stamp) -> Vec<(Stamp, Vec<u8>)> {
+        let key = |write: WriteRef<'_>| {
+            write.changes().next().and_then(ChangeRef::key).expect("the write has a key").to_vec()
+        };
         run.writes.behind(previous).map(|(stamp, write)| (stamp, key(write))).collect()
     }
 
     #[test]
-    fn a_place_is_known_by_epoch_and_sequence_both() {
+    fn a_stamp_must_match_in_both_epoch_and_sequence() {
         let backlog = backlog();
         assert!(backlog.knows(stamp(1, 3)) && backlog.knows(stamp(2, 4)) && backlog.knows(stamp(2, 8)));
         assert!(!backlog.knows(stamp(1, 4)) && !backlog.knows(stamp(1, 2)) && !backlog.knows(stamp(2, 9)));
@@ -391,25 +410,25 @@ mod tests {
     }
 
     #[test]
-    fn what_is_behind_a_place_is_told_with_its_stamps() {
+    fn a_batch_has_the_following_writes_with_their_stamps() {
         let backlog = backlog();
         let all = backlog.batch_after(stamp(1, 3), usize::MAX, &mut pool());
         let expected: Vec<_> =
             (4..=8).map(|sequence| (stamp(2, sequence), format!("k{sequence}").into_bytes())).collect();
-        assert_eq!((told(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
+        assert_eq!((stamps_and_keys(&all, stamp(1, 3)), all.last), (expected.clone(), stamp(2, 8)));
         let one = backlog.batch_after(stamp(2, 5), 1, &mut pool());
-        assert_eq!((told(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
+        assert_eq!((stamps_and_keys(&one, stamp(2, 5)), one.last), (expected[2..3].to_vec(), stamp(2, 6)));
         assert!(backlog.batch_after(stamp(2, 8), 1, &mut pool()).writes.is_empty());
     }
 
     #[test]
     #[should_panic(expected = "do not reach 1.4")]
-    fn nothing_is_told_behind_a_write_that_never_was() {
+    fn a_batch_after_an_unknown_stamp_panics() {
         backlog().batch_after(stamp(1, 4), usize::MAX, &mut pool());
     }
 
     #[test]
-    fn it_is_trimmed_as_far_as_the_floor_allows() {
+    fn the_backlog_is_trimmed_as_far_as_the_floor_allows() {
         let mut backlog = backlog();
         // Epoch, count, kind and length before a key of two bytes.
         let each = WRITE_BYTES + 6;
@@ -419,17 +438,17 @@ mod tests {
         backlog.trim(Sequence(5), 0, 0, 0);
         assert_eq!((backlog.base(), kept(&backlog)), (stamp(2, 5), 3));
         assert_eq!((backlog.bytes_after(Sequence(5)), backlog.bytes()), (3 * each, 3 * each));
-        assert_eq!(told(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
+        assert_eq!(stamps_and_keys(&backlog.batch_after(stamp(2, 6), usize::MAX, &mut pool()), stamp(2, 6)).len(), 2);
         backlog.trim(Sequence(8), 2 * each, 100, 0);
         assert_eq!(kept(&backlog), 2);
         backlog.trim(Sequence(8), 0, 0, 1);
         assert_eq!((kept(&backlog), backlog.last()), (1, stamp(2, 8)));
         backlog.trim(Sequence(8), 0, 0, 0);
-        assert_eq!((backlog.pieces.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
+        assert_eq!((backlog.segments.len(), backlog.bytes(), backlog.base()), (0, 0, stamp(2, 8)));
     }
 
     #[test]
-    fn a_large_value_is_shared_and_a_recipe_is_told_to_who_can_follow_it() {
+    fn a_large_value_is_shared_and_a_command_is_sent_only_for_replay() {
         let mut backlog = backlog();
         let data = Bytes::from(vec![7; LARGE]);
         backlog.push(stamp(2, 9), WriteRef::One(ChangeRef::Put(b"large", DataRef::Alone(&data), None)));
@@ -438,7 +457,8 @@ mod tests {
         let made = Write { changes: vec![put], recipe: Some(recipe.clone()) };
         backlog.push(stamp(3, 10), WriteRef::Apart(&made));
         backlog.push(stamp(3, 11), WriteRef::One(ChangeRef::Clear));
-        let writes = |run: Run| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
+        let writes =
+            |run: WriteBatch| run.writes.behind(stamp(2, 8)).map(|(_, write)| write.to_write()).collect::<Vec<_>>();
         let values = writes(backlog.batch_after(stamp(2, 8), usize::MAX, &mut pool()));
         let [Write { changes, .. }, second, third] = &values[..] else { panic!("{values:?}") };
         let [Change::Put(_, value)] = &changes[..] else { panic!("{changes:?}") };
@@ -448,11 +468,11 @@ mod tests {
         assert_eq!(recipes[1], Write { changes: Vec::new(), recipe: Some(recipe) });
         assert_eq!(writes(backlog.recipes_after(stamp(2, 8), Sequence(10), usize::MAX, &mut pool())), values);
         backlog.trim(Sequence(9), 0, 0, 0);
-        assert_eq!((backlog.pieces.len(), backlog.base()), (2, stamp(2, 9)));
+        assert_eq!((backlog.segments.len(), backlog.base()), (2, stamp(2, 9)));
     }
 
     #[test]
-    fn many_pieces_are_as_one() {
+    fn batches_and_trimming_work_across_segments() {
         let mut backlog = Backlog::default();
         backlog.begin_after(stamp(1, 0));
         let value = [7; 100];
@@ -461,8 +481,8 @@ mod tests {
             backlog.push(stamp(1 + sequence / 900, sequence), WriteRef::One(put));
         }
         let each = WRITE_BYTES + 106;
-        let room = backlog.pieces.iter().map(|piece| piece.text.capacity()).sum::<usize>();
-        assert!(backlog.pieces.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.pieces.len());
+        let room = backlog.segments.iter().map(|segment| segment.text.capacity()).sum::<usize>();
+        assert!(backlog.segments.len() > 15 && room < 2_300 * each, "{} in {}", room, backlog.segments.len());
         for (from, limit, count) in
             [(0, usize::MAX, 2_000), (5, 1, 1), (850, 100 * each, 100), (1_999, 9, 1), (2_000, 9, 0)]
         {
@@ -474,11 +494,11 @@ mod tests {
             assert_eq!(backlog.bytes_after(Sequence(from)), (2_000 - from as usize) * each);
         }
         backlog.trim(Sequence(1_990), 0, 0, 0);
-        assert_eq!((backlog.bytes(), backlog.base(), backlog.pieces.len()), (10 * each, stamp(3, 1_990), 1));
+        assert_eq!((backlog.bytes(), backlog.base(), backlog.segments.len()), (10 * each, stamp(3, 1_990), 1));
     }
 
     #[test]
-    fn no_room_is_kept_that_is_not_counted() {
+    fn spare_capacity_stays_within_the_accounted_size() {
         let mut backlog = Backlog::default();
         let (large, many) = (Bytes::from(vec![7; LARGE]), Write { changes: vec![Change::Clear; 9_000], recipe: None });
         for round in 0..100 {
@@ -487,9 +507,9 @@ mod tests {
             backlog.push(stamp(1, first + 1), WriteRef::One(ChangeRef::Put(b"k", DataRef::Alone(&large), None)));
             backlog.push(stamp(1, first + 2), WriteRef::Apart(&many));
         }
-        let room = |piece: &Piece| piece.text.capacity() + piece.ends.capacity() * WRITE_BYTES;
-        let room = backlog.pieces.iter().map(room).sum::<usize>() + 100 * LARGE;
-        assert!(room < backlog.bytes() + *ROOM.end(), "{room} for {}", backlog.bytes());
+        let room = |segment: &Segment| segment.text.capacity() + segment.ends.capacity() * WRITE_BYTES;
+        let room = backlog.segments.iter().map(room).sum::<usize>() + 100 * LARGE;
+        assert!(room < backlog.bytes() + *SEGMENT_BYTES.end(), "{room} for {}", backlog.bytes());
     }
 
     #[test]

@@ -1,9 +1,9 @@
-//! Keys whose time has come: the head deletes them, by writes like any other (G9). Nobody has to wait for that, since whoever asks for such a
-//! key is told that it is not there.
+//! Active expiry: the head deletes expired keys with ordinary writes (G9). Clients never wait for that, because an expired key already reads
+//! as missing.
 //!
-//! Where very many end at once, as a load does in which all keys live equally long, they go a few at a time: the ranges of a store take
-//! turns, and between two of them clients are heard. Turns come faster the later they are. And who writes keys that end to a range
-//! that waits for its turn has twice as many deleted out of turn: so no memory fills with what is over, however fast that is.
+//! When many keys expire at once, as after a bulk load with one TTL, they are deleted in small batches. The ranges of a store take turns,
+//! and clients are served in between. Turns come faster the further behind expiry is. If clients add keys with a TTL to a range that is
+//! waiting for its turn, twice as many expired keys are deleted at once. So expired keys cannot fill the memory at any write rate.
 
 use std::time::Duration;
 
@@ -12,86 +12,87 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::chain::{Change, ChangeRef};
 use keyval_types::{Instant, KeyspaceEvents};
 
-/// Between two turns, where they are not late.
+/// The pause between two turns, unless expiry is behind.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// So many ranges have their turn in one step at most, and so many times as fast they come at most.
-const TOGETHER: u32 = 4;
+/// The most batches that one step deletes, and also the most by which turns speed up when expiry is behind.
+const MAX_BATCHES: u32 = 4;
 
-/// So many more keys with an end, and a range waits for its turn no longer.
-const OUTRUN: usize = 16;
+/// A range stops waiting for its turn once it has gained this many keys with a TTL.
+const MAX_NEW_TTL_KEYS: usize = 16;
 
-/// Whose turn it is to delete keys, among the ranges of a store.
+/// Schedules the turns in which the ranges of a store delete expired keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Expiry {
+pub(crate) struct ExpiryScheduler {
+    /// The instant of the last step that deleted expired keys.
     step: Instant,
-    /// Keys that went in that step.
-    gone: usize,
-    /// The last turn that was given.
+    /// The number of keys deleted in that step.
+    deleted: usize,
+    /// The latest turn scheduled.
     last: Instant,
 }
 
-impl Expiry {
-    /// How many keys a range may delete in this step, if it is no more than so many.
+impl ExpiryScheduler {
+    /// How many keys a range may still delete in this step, given a batch size of `most`.
     fn room(&mut self, now: Instant, most: usize) -> usize {
         if self.step != now {
-            (self.step, self.gone) = (now, 0);
+            (self.step, self.deleted) = (now, 0);
         }
-        (most * TOGETHER as usize).saturating_sub(self.gone).min(most)
+        (most * MAX_BATCHES as usize).saturating_sub(self.deleted).min(most)
     }
 
-    /// A turn behind all others, for a range whose first key should have gone so long ago.
+    /// Schedules a turn after all others, for a range whose oldest expired key is overdue by `late`.
     pub(super) fn turn(&mut self, now: Instant, late: Duration) -> Instant {
-        let times = late.as_secs().min(u64::from(TOGETHER) - 1) as u32 + 1;
+        let times = late.as_secs().min(u64::from(MAX_BATCHES) - 1) as u32 + 1;
         self.last = self.last.max(now) + PAUSE / times;
         self.last
     }
 }
 
 impl RangeReplica {
-    /// Deletes some of the keys whose time has come, if it is this range's turn.
+    /// Deletes a batch of expired keys, if it is this range's turn.
     pub(super) fn expire_in_turn(&mut self, ctx: &mut Context) {
         if planted::is(Bug::ExpiryEverywhere) {
-            let over = self.keyspace.expired(ctx.now.wall_ms, ctx.around.limits.keys_a_step);
-            over.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
+            let expired = self.keyspace.expired(ctx.now.wall_ms, ctx.shared.limits.keys_a_step);
+            expired.into_iter().for_each(|key| self.keyspace.apply(&Change::Delete(key)));
         }
-        if self.expires_at.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
+        if self.expiry_turn.is_none_or(|turn| turn <= ctx.instant()) && self.expires_now(ctx) {
             self.expire(ctx);
         }
-        if self.is_outrun() {
-            let most = ctx.around.limits.dirty_bytes / self.bytes_a_key();
-            self.delete_over((2 * (self.keyspace.expiring() - self.ending)).min(most + 1), ctx);
-            self.ending = self.keyspace.expiring();
+        if self.is_expiry_behind() {
+            let most = ctx.shared.limits.dirty_bytes / self.bytes_per_key();
+            self.delete_expired((2 * (self.keyspace.expiring() - self.ttl_key_count)).min(most + 1), ctx);
+            self.ttl_key_count = self.keyspace.expiring();
         }
     }
 
-    /// Whether keys that end come faster than those go that have ended: then the range has to be settled.
+    /// Whether keys with a TTL are added faster than expired ones are deleted. The range must then be settled.
     #[inline]
-    pub fn is_outrun(&self) -> bool {
-        self.expires_at.is_some() && self.keyspace.expiring() >= self.ending + OUTRUN
+    pub fn is_expiry_behind(&self) -> bool {
+        self.expiry_turn.is_some() && self.keyspace.expiring() >= self.ttl_key_count + MAX_NEW_TTL_KEYS
     }
 
-    /// The same whoever has his turn, as far as there is room in this step.
+    /// Deletes a batch of expired keys without waiting for a turn, as far as this step's quota allows.
     pub(super) fn expire(&mut self, ctx: &mut Context) {
-        let most = ctx.around.limits.keys_a_step;
-        let room = ctx.around.expiry.room(ctx.instant(), most);
-        // A large one counts for several.
-        let times = (self.bytes_a_key() * most / garbage::A_TURN).max(1);
-        let gone = self.delete_over(room.div_ceil(times), ctx);
-        ctx.around.expiry.gone += gone * times;
+        let most = ctx.shared.limits.keys_a_step;
+        let room = ctx.shared.expiry.room(ctx.instant(), most);
+        // A large key counts as several.
+        let times = (self.bytes_per_key() * most / garbage::BYTES_PER_ROUND).max(1);
+        let deleted = self.delete_expired(room.div_ceil(times), ctx);
+        ctx.shared.expiry.deleted += deleted * times;
     }
 
     /// Deletes at most this many expired keys and hash fields, if the head may write now. Returns how many.
-    fn delete_over(&mut self, most: usize, ctx: &mut Context) -> usize {
-        if most == 0 || !self.heads() || !self.numbers(ctx) {
+    fn delete_expired(&mut self, most: usize, ctx: &mut Context) -> usize {
+        if most == 0 || !self.is_head() || !self.accepts_writes(ctx) {
             return 0;
         }
-        let mut over = self.keyspace.expired(ctx.now.wall_ms, most);
-        over.retain(|key| !self.is_locked(key));
-        let count = over.len();
+        let mut expired = self.keyspace.expired(ctx.now.wall_ms, most);
+        expired.retain(|key| !self.is_locked(key));
+        let count = expired.len();
         if count > 0 {
-            ctx.around.memory.gone.expired += count as u64;
-            self.delete_keys(over, (KeyspaceEvents::EXPIRED, "expired"), ctx);
+            ctx.shared.memory.count_expired(count as u64);
+            self.delete_keys(expired, (KeyspaceEvents::EXPIRED, "expired"), ctx);
         }
         let fields = self.unlocked(self.keyspace.expire_fields(ctx.now.wall_ms, most - count));
         let count = count + fields.len();
@@ -101,7 +102,7 @@ impl RangeReplica {
         count
     }
 
-    /// Those changes of hashes whose key is not locked. The changes of each hash end in one of its key.
+    /// Keeps the changes of hashes whose key is not locked. Each hash's changes end with a change of its key.
     fn unlocked(&self, changes: Vec<Change>) -> Vec<Change> {
         if !self.has_transactions() {
             return changes;
@@ -112,7 +113,7 @@ impl RangeReplica {
     }
 
     /// The average memory that deleting a key frees at once, which excludes the elements of large collections. At least 1.
-    fn bytes_a_key(&self) -> usize {
+    fn bytes_per_key(&self) -> usize {
         ((self.keyspace.bytes() - self.keyspace.element_bytes()) / self.keyspace.len().max(1)).max(1)
     }
 
@@ -127,24 +128,24 @@ impl RangeReplica {
 
     /// When the next key has to be deleted.
     pub(super) fn next_expiry(&mut self, ctx: &mut Context) -> Option<Instant> {
-        let end = self.first_expiry().filter(|_| self.heads())?;
+        let end = self.first_expiry().filter(|_| self.is_head())?;
         let (now, left) = (ctx.instant(), Duration::from_millis(end.saturating_sub(ctx.now.wall_ms)));
-        // A turn that was given is kept, whatever is deleted before it: so the last is never further away than there are ranges.
-        self.expires_at = self.expires_at.filter(|turn| *turn > now);
+        // A scheduled turn is kept even if its keys are deleted sooner. So each range has at most one, which bounds the wait for the last.
+        self.expiry_turn = self.expiry_turn.filter(|turn| *turn > now);
         if !left.is_zero() {
             return Some(now + left);
         }
-        // Overdue, and not done in this step: there is no right to number now, or others had their turn.
-        if !self.would_answer(now, ctx.around) || !self.parking.numbers() {
-            return Some(now + ctx.around.timing.beat());
+        // Keys are overdue after this step: either the head may not write now, or other ranges used up the quota.
+        if !self.may_reply_at(now, ctx.shared) || !self.handover.accepts_writes() {
+            return Some(now + ctx.shared.mesh.timing().beat());
         }
-        // Where memory is full nothing may lie about that is over.
-        let is_full = !ctx.around.memory.has_room(&ctx.around.limits);
+        // When memory is full, expired keys are deleted at the highest rate.
+        let is_full = !ctx.shared.memory.has_room(&ctx.shared.limits);
         let late = if is_full { Duration::MAX } else { Duration::from_millis(ctx.now.wall_ms - end) };
-        if self.expires_at.is_none() {
-            self.expires_at = Some(ctx.around.expiry.turn(now, late));
-            self.ending = self.keyspace.expiring();
+        if self.expiry_turn.is_none() {
+            self.expiry_turn = Some(ctx.shared.expiry.turn(now, late));
+            self.ttl_key_count = self.keyspace.expiring();
         }
-        self.expires_at
+        self.expiry_turn
     }
 }

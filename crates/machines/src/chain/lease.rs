@@ -1,154 +1,169 @@
-//! Who may answer: the leases of the other members, the commander's to a sole holder, and the quiet time.
+//! Decides whether a replica may reply to clients.
 //!
-//! Leases are looked at lazily: a set of them stands in the store, and what it means for a range is worked out when it is
-//! asked for, at most once for each set and each epoch.
+//! A head needs a lease from every other member, and from the commander if it is the only serving replica. A new head must also wait until
+//! the leases of the previous one have expired. The store holds one set of leases. What they mean for a range is computed on demand, at most
+//! once for each set and each epoch.
 
-use crate::chain::{Around, Context, Parking, RangeReplica};
-use crate::heartbeat::Lease;
-use crate::store::Effect;
+use std::sync::Arc;
+
+use crate::chain::{Context, RangeReplica, StoreContext};
+use crate::heartbeat::{Lease, Leases};
 use keyval_faults::planted::{self, Bug};
-use keyval_messages::chain::ChainMessage;
-use keyval_messages::ownership::HolderState;
+use keyval_messages::ownership::{Chain, HolderState};
 use keyval_types::Instant;
 
-/// Until when the leases held allow an answer; worked out for one set of leases and one adopted version.
+/// The leases that this node holds, which all ranges of a store share.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HeldLeases {
+    leases: Arc<Leases>,
+    /// Incremented whenever the ranges' cached expiries become stale.
+    round: u64,
+    /// The instant of the previous step, for a planted bug.
+    #[cfg(feature = "planted")]
+    previous_step: Instant,
+}
+
+impl HeldLeases {
+    pub fn replace(&mut self, leases: Arc<Leases>) {
+        self.leases = leases;
+        self.invalidate_caches();
+    }
+
+    /// Makes every range recompute its lease expiry, which also depends on the adopted dictionary.
+    pub fn invalidate_caches(&mut self) {
+        self.round += 1;
+    }
+
+    #[cfg(feature = "planted")]
+    pub fn finish_step(&mut self, now: Instant) {
+        self.previous_step = now;
+    }
+}
+
+/// The interval in which one replica's leases allow it to reply.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Right {
-    round: Option<u64>,
-    until: Instant,
+pub(super) struct LeaseState {
+    /// The round of [`HeldLeases`] for which `valid_until` was computed. None after a change of epoch.
+    cached_round: Option<u64>,
+    /// The earliest expiry among the required leases.
+    valid_until: Instant,
+    /// The end of the wait for an earlier head's leases to expire (G13, G14).
+    wait_until: Instant,
+}
+
+impl LeaseState {
+    /// Whether the lease wait is over and there is a lease from every grantor. `chain` is dereferenced only if the cache is stale.
+    #[inline]
+    pub fn is_valid(&mut self, chain: &Arc<Chain>, is_head: bool, ctx: &Context) -> bool {
+        let round = Some(ctx.shared.leases.round);
+        if self.cached_round != round {
+            self.valid_until = lease_expiry(chain, is_head, ctx.shared);
+            self.cached_round = round;
+        }
+        let now = lease_check_instant(ctx);
+        now >= self.wait_until && now < self.valid_until
+    }
+
+    /// Like [`LeaseState::is_valid`], without the cache.
+    pub fn is_valid_at(&self, now: Instant, chain: &Chain, is_head: bool, shared: &StoreContext) -> bool {
+        now >= self.wait_until && now < lease_expiry(chain, is_head, shared)
+    }
+
+    /// Whether the cached expiry equals a freshly computed one.
+    #[cfg(test)]
+    pub fn is_cache_fresh(&self, chain: &Chain, is_head: bool, shared: &StoreContext) -> bool {
+        self.cached_round != Some(shared.leases.round) || self.valid_until == lease_expiry(chain, is_head, shared)
+    }
+
+    pub fn invalidate_cache(&mut self) {
+        self.cached_round = None;
+    }
+
+    pub fn wait_until(&self) -> Instant {
+        self.wait_until
+    }
+
+    /// Whether an earlier head may still hold leases at `now`.
+    pub fn is_waiting(&self, now: Instant) -> bool {
+        now < self.wait_until
+    }
+
+    pub fn extend_wait(&mut self, until: Instant) {
+        self.wait_until = self.wait_until.max(until);
+    }
+
+    /// Ends the lease wait early, because the previous head has released the range (G21).
+    pub fn end_wait(&mut self, now: Instant) {
+        self.wait_until = now;
+    }
 }
 
 impl RangeReplica {
-    /// G11: whether this node may answer at this instant: first of its chain, Serving, not released, past its quiet time,
-    /// with a lease of every giver. To be asked after the value was read.
+    /// G11: whether this replica may reply as the head now. It must not have released the range, must be past its lease wait, and must
+    /// hold a lease from every grantor. Call this after reading the value.
     #[inline]
-    pub(super) fn answers(&mut self, ctx: &Context) -> bool {
-        self.heads() && !self.is_released() && self.has_right(ctx)
+    pub(super) fn may_reply(&mut self, ctx: &Context) -> bool {
+        self.is_head() && !self.handover.is_released() && self.leases.is_valid(&self.chain, true, ctx)
     }
 
-    /// Whether this node is past its quiet time, and has a lease of every giver.
-    #[inline]
-    pub(super) fn has_right(&mut self, ctx: &Context) -> bool {
-        if self.right.round != Some(ctx.around.round) {
-            let until = self.lease_until(ctx.around);
-            self.right = Right { round: Some(ctx.around.round), until };
-        }
-        let now = looked_at(ctx);
-        now >= self.quiet_until && now < self.right.until
+    /// Whether this replica may reply as the head at `now`. Bypasses the cache.
+    pub fn may_reply_at(&self, now: Instant, shared: &StoreContext) -> bool {
+        self.is_head() && !self.handover.is_released() && self.leases.is_valid_at(now, &self.chain, true, shared)
     }
 
-    /// The same, worked out anew.
-    pub(super) fn would_have_right(&self, now: Instant, around: &Around) -> bool {
-        now >= self.quiet_until && now < self.lease_until(around)
-    }
-
-    /// Whether this node would answer at this instant.
-    pub fn would_answer(&self, now: Instant, around: &Around) -> bool {
-        self.heads() && !self.is_released() && self.would_have_right(now, around)
-    }
-
-    /// Whether what is remembered of leases is what would be worked out now.
-    #[cfg(test)]
-    pub(super) fn remembers_well(&self, around: &Around) -> bool {
-        self.right.round != Some(around.round) || self.right.until == self.lease_until(around)
-    }
-
-    /// Whether commands may be carried out now, though they cannot be answered yet: in the quiet time of a head with
-    /// Serving members behind it, so that writes are on their way when it ends. A sole holder gains nothing by it.
-    pub(super) fn works_ahead(&self, ctx: &Context) -> bool {
-        self.heads() && ctx.instant() < self.quiet_until && self.chain.serving().count() > 1
-    }
-
-    pub(super) fn is_released(&self) -> bool {
-        matches!(self.parking, Parking::Released { .. }) && !planted::is(Bug::ReleasedAnswers)
-    }
-
-    /// The end of the shortest lease of all that are needed.
-    #[inline(never)]
-    fn lease_until(&self, around: &Around) -> Instant {
-        // G24: past this instant this node has surely not heard a commander for so long that it may be given up.
-        let mut until = around.leases.silent_after.unwrap_or(Instant(u64::MAX));
-        // G12: all other members are givers, Loading and Leaving ones too.
-        let gives = |state| state == HolderState::Serving || !planted::is(Bug::LoadingGivesNone);
-        for holder in self.chain.holders.iter().filter(|holder| holder.node != around.me && gives(holder.state)) {
-            let given = around.leases.members.get(&holder.node).into_iter().flatten();
-            // G1: a lease of another life of the giver counts for nothing.
-            let given = given.filter(|lease| lease.giver == holder.incarnation);
-            until = until.min(self.newest(given, around));
-        }
-        // A head without Serving peers needs the commander's too: nobody else would stop it when it is cut off.
-        let alone = self.chain.serving().all(|holder| holder.node == around.me);
-        if alone && planted::is(Bug::SoleUnleased) {
-            until = Instant(u64::MAX);
-        } else if alone {
-            until = until.min(self.newest(around.leases.commander.iter(), around));
-        }
-        until
-    }
-
-    /// The latest end of those leases that count: given when the chain was as it is now, and known here as it was there; to one that is
-    /// no head, when it was known that members are read.
-    fn newest<'a>(&self, leases: impl Iterator<Item = &'a Lease>, around: &Around) -> Instant {
-        let known =
-            around.read_any.filter(|_| !self.heads()).map_or(self.chain.changed, |any| any.max(self.chain.changed));
-        leases
-            .filter(|lease| known <= lease.version && lease.version <= around.version)
-            .map(|lease| lease.until)
-            .max()
-            .unwrap_or_default()
-    }
-
-    /// The commander asks for this range to be handed over.
-    pub fn park(&mut self) {
-        // G20: only a later epoch ends it; so it does not matter how often it is asked.
-        if self.heads() && self.parking == Parking::No {
-            self.parking = Parking::Asked;
-        }
-    }
-
-    /// Whether all who serve behind this member have acknowledged in this epoch what is clean.
-    fn is_followed(&self) -> bool {
-        let successor = self.successor.as_ref().filter(|successor| successor.serves);
-        successor.is_none_or(|successor| successor.acks && successor.acked >= self.clean)
-    }
-
-    /// Nothing is dirty and no answer waits: a parked head may say so.
-    pub(super) fn is_at_rest(&self) -> bool {
-        self.clean == self.applied.sequence && self.queue.waiting() == 0
-    }
-
-    /// G20: says that nothing more is numbered and all is clean, each beat until the epoch changes. Answers that can still
-    /// be given are given first.
-    pub(super) fn say_parked(&mut self, ctx: &mut Context) {
-        let now = ctx.instant();
-        if self.parking == Parking::Asked && self.is_followed() {
-            self.parking = Parking::Parked { said: None };
-        }
-        let last = match self.parking {
-            Parking::No | Parking::Asked => return,
-            Parking::Parked { said } => said,
-            Parking::Released { said } => Some(said),
-        };
-        let due = last.is_none_or(|last| now >= last + ctx.around.timing.beat());
-        if !due || !self.is_at_rest() {
-            return;
-        }
-        // G21: past its quiet time nobody before this head answers; when it stops too, the next need not wait.
-        let releases = self.is_released() || now >= self.quiet_until && self.chain.serving().count() > 1;
-        self.parking = if releases { Parking::Released { said: now } } else { Parking::Parked { said: Some(now) } };
-        if releases {
-            let others: Vec<_> = self.chain.serving().map(|h| h.node).filter(|node| *node != ctx.around.me).collect();
-            others.into_iter().for_each(|node| self.send(node, ChainMessage::Released, ctx));
-        }
-        ctx.effects.push(Effect::Parked { range: self.range, epoch: self.epoch });
+    /// Whether a new head may execute commands during its lease wait, although it cannot reply yet. Their writes then replicate in the
+    /// meantime. A head without serving peers would gain nothing.
+    pub(super) fn may_execute_early(&self, ctx: &Context) -> bool {
+        self.is_head() && self.leases.is_waiting(ctx.instant()) && self.chain.serving().count() > 1
     }
 }
 
-/// The instant at which leases are looked at: that of this step, which comes after the value was read (G11).
-fn looked_at(ctx: &Context) -> Instant {
+/// The earliest expiry among the required leases.
+#[inline(never)]
+fn lease_expiry(chain: &Chain, is_head: bool, shared: &StoreContext) -> Instant {
+    let leases = &shared.leases.leases;
+    // G24: after this instant the node has been out of touch with the commander for so long that it may be presumed dead.
+    let mut until = leases.silent_after.unwrap_or(Instant(u64::MAX));
+    // G12: all other members are grantors, including loading and leaving ones.
+    let is_grantor = |state| state == HolderState::Serving || !planted::is(Bug::LoadingGivesNone);
+    for holder in chain.holders.iter().filter(|holder| holder.node != shared.me && is_grantor(holder.state)) {
+        let granted = leases.members.get(&holder.node).into_iter().flatten();
+        // G1: a lease from another incarnation of the grantor is void.
+        let granted = granted.filter(|lease| lease.giver == holder.incarnation);
+        until = until.min(latest_valid(granted, chain, is_head, shared));
+    }
+    // A head without serving peers also needs the commander's lease: nothing else would stop it when it is partitioned.
+    let alone = chain.serving().all(|holder| holder.node == shared.me);
+    if alone && planted::is(Bug::SoleUnleased) {
+        until = Instant(u64::MAX);
+    } else if alone {
+        until = until.min(latest_valid(leases.commander.iter(), chain, is_head, shared));
+    }
+    until
+}
+
+/// The latest expiry among the valid leases. A lease is valid if it was granted at a dictionary version that has the current chain
+/// and that this node has adopted. For a replica other than the head, that version must also allow replica reads.
+fn latest_valid<'a>(
+    leases: impl Iterator<Item = &'a Lease>,
+    chain: &Chain,
+    is_head: bool,
+    shared: &StoreContext,
+) -> Instant {
+    let known =
+        shared.replica_reads.enabled_since().filter(|_| !is_head).map_or(chain.changed, |any| any.max(chain.changed));
+    leases
+        .filter(|lease| known <= lease.version && lease.version <= shared.mesh.version())
+        .map(|lease| lease.until)
+        .max()
+        .unwrap_or_default()
+}
+
+/// The instant at which leases are checked: that of this step, which is no earlier than the read of the value (G11).
+fn lease_check_instant(ctx: &Context) -> Instant {
     #[cfg(feature = "planted")]
     if planted::is(Bug::LeaseSeenBefore) {
-        return ctx.around.step_before;
+        return ctx.shared.leases.previous_step;
     }
     ctx.instant()
 }

@@ -1,74 +1,65 @@
-//! Who has no room for more, and what gives way.
+//! Memory accounting: which nodes are full, when writes are refused, and how much must be evicted.
 //!
-//! A node holds copies of ranges that others head, and a follower can refuse nothing. So nodes say in their beacons how full they
-//! are, and a range has room only if all who serve it have. Where one has not, its head refuses what may need more memory, or
-//! deletes as much as is added (`memory.policy`). A deletion is a write of the head like any other, as that of a key whose time
-//! has come (G9): so all copies stay the same.
+//! A node holds replicas of ranges whose head is elsewhere, and a replica cannot refuse a write. So nodes report their memory use in their
+//! heartbeats, and a range has room only if all its serving replicas do. Otherwise its head refuses commands that may need memory, or evicts
+//! as much as is added (`memory.policy`). An eviction is an ordinary write of the head, like an expiry (G9), so all replicas stay identical.
 //!
-//! What a head has to make room for is its *debt*: what was added to ranges without room since they had none, less what went. So no
-//! node empties its own ranges for what others write. What is held beyond a bound, because it was lowered or a range has moved
-//! in, all heads of the ranges concerned give back bit by bit, each its part.
+//! The bytes that a store's heads must evict are its *debt*: what was added to ranges since they ran out of room, minus what was removed. So
+//! no node empties its own ranges because of writes at other heads. If a node exceeds its limit, because that was lowered or a range has
+//! moved in, the heads of all affected ranges gradually evict their share of the excess.
 //!
-//! Keys and values count, with the pages that hold them. What is kept beside them for a while does not, for it is no key's: recent
-//! writes for members that were away (an eighth of the bound at most), copies and elements that are being freed, buffers of connections.
-//! Not here: which ranges give way (`store::relief`), and how fullness travels (`heartbeat`).
+//! Keys and values count toward the limit, with the pages that hold them. Temporary memory does not: backlogs (at most an eighth of the
+//! limit), copies and elements that are being freed, and connection buffers. `store::eviction` chooses the ranges to evict from, and
+//! `heartbeat` spreads the memory reports.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::chain::pinned_memory::PinnedMemory;
-use crate::chain::{Around, Context, Limits, RangeReplica};
+use crate::chain::{Limits, StoreContext};
 use keyval_engine::commands::errors;
-use keyval_engine::keyspace::{PLACE_BITS, Sample};
 use keyval_messages::client::Reply;
 use keyval_messages::heartbeat::Full;
-use keyval_types::{Eviction, KeyspaceEvents, NodeId};
+use keyval_messages::ownership::Chain;
+use keyval_types::{NodeId, RangeId};
 
-/// All that a node may hold: fullness is told in thousandths of it.
+/// The usage level of a node at its memory limit. Levels are in thousandths of the limit.
 pub const FULL: u16 = 1_000;
-/// Who was full has room again when it holds no more than this.
-const ROOM: u16 = 980;
-/// So little beyond a bound is not worth a correction.
-const NEAR: u16 = FULL + FULL / 100;
-/// Where only keys with an end give way, another node that is full counts as so far beyond its bound, at least. So heads that have such keys
-/// go on until it has room again: one that has none could neither make any, nor take what would let it.
-const SHORT: u16 = FULL / 100;
+/// A full node has room again once its level has dropped to this.
+const ROOM_LEVEL: u16 = 980;
+/// A head refuses growth when its debt exceeds its memory use divided by this, because eviction is not keeping up.
+const MAX_DEBT_DIVISOR: usize = 4;
+/// A debt is tolerated up to this size, or that fraction of the limit if less. A nearly empty head would otherwise refuse after one write.
+const TOLERATED_DEBT: usize = 8 << 20;
+/// A debt below this many bytes waits for the next step, so that direct writes need no step of their own.
+const SMALL_DEBT: usize = 64 << 10;
 
-/// A head that owes more than this part of what it holds takes nothing more: what gives way does not keep up.
-const DEEP: usize = 4;
-/// Unless that is less than this, and than the same part of its bound: a head that holds next to nothing would owe too much after one write.
-const SHALLOW: usize = 8 << 20;
-/// Debt of so many bytes waits for the next step, so that writes need none of their own.
-const SLACK: usize = 64 << 10;
-
-/// What a store holds, and who is full.
+/// A store's memory use and eviction debt, and which other nodes are full.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     /// Bytes of keys and values, with the pages that hold them.
     held: usize,
     /// The part of the node's memory that pinned ranges take.
-    pub pinned: PinnedMemory,
-    /// Bytes that the heads here have to make room for.
-    pub debt: usize,
-    /// For so much of that nothing could give way when it was last looked for.
-    pub unpayable: usize,
-    /// The other nodes that are full, and how full.
+    pinned: PinnedMemory,
+    /// Bytes that the heads of this store must evict.
+    debt: usize,
+    /// The part of the debt for which the last search found no evictable keys.
+    unpayable: usize,
+    /// The other nodes that are full, with their usage levels.
     full: Arc<Full>,
-    /// More than a little has to give way, and nothing may: growth is refused.
-    pub stuck: bool,
-    /// As last told to others.
-    told: u16,
-    pub gone: Gone,
+    /// The debt is significant and no key is evictable, so commands that need memory are refused.
+    stuck: bool,
+    /// The usage level last reported to other nodes.
+    reported: u16,
+    /// The numbers of expired and evicted keys.
+    gone: Gone,
 }
 
-/// Keys that went by themselves, for tests and metrics. Both only rise.
+/// Monotonic counters of keys removed by expiry and eviction, for tests and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Gone {
-    /// Their time had come.
+    /// Keys that expired.
     pub expired: u64,
-    /// They made room for others.
+    /// Keys that were evicted.
     pub evicted: u64,
 }
 
@@ -89,7 +80,7 @@ impl Memory {
         self.held
     }
 
-    /// Nodes have become full, or are so no more. How full this one is, its store knows better.
+    /// Records which nodes are full. This node's own entry is ignored, because the store has a fresher figure.
     pub fn on_full(&mut self, mut full: Arc<Full>, me: NodeId) {
         if full.contains_key(&me) {
             Arc::make_mut(&mut full).remove(&me);
@@ -97,173 +88,180 @@ impl Memory {
         self.full = full;
     }
 
-    /// Whether nobody is known to be full: then nothing else has to be asked.
+    /// Whether no node is known to be full, in which case no range needs to check its replicas.
     #[inline]
     pub fn has_room(&self, limits: &Limits) -> bool {
         self.charged() < limits.memory && self.full.is_empty()
     }
 
-    /// The most that has to go for a write, however large it is.
-    fn beyond(&self, limits: &Limits) -> usize {
+    /// The most debt that one write can add, however large it is.
+    fn max_new_debt(&self, limits: &Limits) -> usize {
         if self.full.is_empty() { self.charged().saturating_sub(limits.memory) } else { usize::MAX }
     }
 
-    fn is_easy(&self, limits: &Limits) -> bool {
-        limits.eviction.evicts() && !self.stuck && self.owes_little()
+    fn can_defer_eviction(&self, limits: &Limits) -> bool {
+        limits.eviction.evicts() && !self.stuck && self.has_small_debt()
     }
 
-    /// Whether the debt is too small to hold anybody up for.
-    pub fn owes_little(&self) -> bool {
-        self.debt < SLACK.min(self.held / 256)
+    /// Whether the debt is too small to delay any command for.
+    fn has_small_debt(&self) -> bool {
+        self.debt < SMALL_DEBT.min(self.held / 256)
     }
 
-    /// Whether there is debt for which something may be found.
-    pub fn has_to_pay(&self) -> bool {
+    /// Whether there is debt for which evictable keys may exist.
+    pub fn has_payable_debt(&self) -> bool {
         self.debt > self.unpayable
     }
 
-    /// Whether what may need more is refused where somebody is full: nothing gives way, or not fast enough.
+    /// Whether commands that need memory are refused on a full range, because eviction is off, impossible or too slow.
     fn refuses(&self, limits: &Limits) -> bool {
-        let most = (self.held / DEEP).max(SHALLOW.min(limits.memory / DEEP));
+        let most = (self.held / MAX_DEBT_DIVISOR).max(TOLERATED_DEBT.min(limits.memory / MAX_DEBT_DIVISOR));
         !limits.eviction.evicts() || self.stuck || self.debt > most
     }
 
-    /// How full this store is, in thousandths.
+    /// This store's memory use, in thousandths of its limit.
     fn level(&self, limits: &Limits) -> u16 {
         let held = (self.charged() as u64).saturating_mul(FULL.into());
         u16::try_from(held / limits.memory.max(1) as u64).unwrap_or(u16::MAX)
     }
 
-    /// How full this store is, when others have to hear of it anew. Who was full says so until it has some room again, or it
-    /// would say the one and the other by turns.
-    pub fn news(&mut self, limits: &Limits) -> Option<u16> {
+    /// This store's usage level, if it has changed enough to be reported. A full store keeps reporting full until it has some headroom,
+    /// so that the report does not flap.
+    pub fn take_report(&mut self, limits: &Limits) -> Option<u16> {
         // A store that was full must still report that its limit was lifted.
-        if limits.memory == usize::MAX && self.told == 0 {
+        if limits.memory == usize::MAX && self.reported == 0 {
             return None;
         }
-        let (level, was) = (self.level(limits), self.told >= FULL);
-        let is = level >= FULL || was && level > ROOM;
+        let (level, was) = (self.level(limits), self.reported >= FULL);
+        let is = level >= FULL || was && level > ROOM_LEVEL;
         let level = if is { level.max(FULL) } else { level.min(FULL - 1) };
-        (is != was || level.abs_diff(self.told) >= FULL / 100).then(|| {
-            self.told = level;
+        (is != was || level.abs_diff(self.reported) >= FULL / 100).then(|| {
+            self.reported = level;
             level
         })
     }
+
+    /// The bytes of this worker's pinned ranges, if they have changed enough to be reported to the other workers.
+    pub fn take_pinned_report(&mut self, limits: &Limits) -> Option<usize> {
+        self.pinned.take_report(limits.memory)
+    }
+
+    /// Records the bytes of another worker's pinned ranges.
+    pub fn set_pinned_bytes(&mut self, worker: usize, bytes: usize) {
+        self.pinned.set(worker, bytes);
+    }
+
+    pub fn gone(&self) -> Gone {
+        self.gone
+    }
+
+    #[inline]
+    pub(super) fn count_expired(&mut self, keys: u64) {
+        self.gone.expired += keys;
+    }
+
+    pub(super) fn count_evicted(&mut self, keys: u64) {
+        self.gone.evicted += keys;
+    }
+
+    /// The bytes that the heads of this store must evict.
+    pub(super) fn debt(&self) -> usize {
+        self.debt
+    }
+
+    /// Whether the debt is significant and no key is evictable.
+    pub fn is_stuck(&self) -> bool {
+        self.stuck
+    }
+
+    /// Cancels the debt, because no node is full any more.
+    pub fn clear_debt(&mut self) {
+        (self.debt, self.unpayable, self.stuck) = (0, 0, false);
+    }
+
+    /// Raises the debt to at least `bytes`, and allows another search for evictable keys for all of it.
+    pub fn raise_debt(&mut self, bytes: usize) {
+        (self.debt, self.unpayable) = (self.debt.max(bytes), 0);
+    }
+
+    /// Records whether a search of all ranges has found evictable keys.
+    pub fn finish_search(&mut self, has_evictable_keys: bool, limits: &Limits) {
+        if !has_evictable_keys {
+            // If the policy may evict any key and none is left, nothing that this store added takes memory any more.
+            if !limits.eviction.spares_lasting() {
+                self.debt = 0;
+            }
+            self.unpayable = self.debt;
+        }
+        // A small debt refuses no writes. Otherwise a head could never accept the keys with a TTL that it needs in order to evict.
+        self.stuck = !has_evictable_keys && self.debt > 0 && !self.has_small_debt();
+    }
 }
 
-impl RangeReplica {
-    /// Counts what the copy takes by now. One of an earlier life, that no chain wants yet, is soon given up or asked for: no key has to
-    /// give way to it.
-    pub fn weigh(&mut self, around: &mut Around) {
-        if self.is_lent() {
-            return;
-        }
-        let now = if self.is_recalled && self.role.is_none() { 0 } else { self.keyspace.bytes() };
-        let before = self.set_weight(now, around);
-        if !self.heads() {
-            return;
-        }
-        if now <= before {
-            around.memory.debt = around.memory.debt.saturating_sub(before - now);
-        } else if !around.memory.has_room(&around.limits) && self.fullest(around).0 >= FULL {
-            around.memory.debt += (now - before).min(around.memory.beyond(&around.limits));
-        }
-    }
+/// One replica's part in its store's memory use.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MemoryCharge {
+    /// The size of the replica, as last counted.
+    bytes: usize,
+}
 
-    /// The copy is about to be given up.
-    pub(super) fn weigh_nothing(&mut self, around: &mut Around) {
-        self.set_weight(0, around);
-    }
-
-    /// Returns the previous weight.
+impl MemoryCharge {
+    /// Counts the replica with its current size. At a head, growth without room adds to the debt, and shrinking pays it off.
     #[inline]
-    fn set_weight(&mut self, weight: usize, around: &mut Around) -> usize {
-        let before = std::mem::replace(&mut self.weight, weight);
-        around.memory.held = around.memory.held + weight - before;
-        if around.is_pinned(self.range) {
-            around.memory.pinned.resize(before, weight);
+    pub fn update(&mut self, bytes: usize, is_head: bool, (range, chain): RangeRef<'_>, shared: &mut StoreContext) {
+        let before = self.set(bytes, range, shared);
+        if !is_head {
+            return;
+        }
+        if bytes <= before {
+            shared.memory.debt = shared.memory.debt.saturating_sub(before - bytes);
+        } else if !shared.memory.has_room(&shared.limits) && fullest((range, chain), shared).0 >= FULL {
+            shared.memory.debt += (bytes - before).min(shared.memory.max_new_debt(&shared.limits));
+        }
+    }
+
+    /// Removes the replica from the store's memory use, before it is destroyed.
+    pub fn release(&mut self, range: RangeId, shared: &mut StoreContext) {
+        self.set(0, range, shared);
+    }
+
+    /// Returns the previous size.
+    #[inline]
+    fn set(&mut self, bytes: usize, range: RangeId, shared: &mut StoreContext) -> usize {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        shared.memory.held = shared.memory.held + bytes - before;
+        if shared.databases.is_pinned(range) {
+            shared.memory.pinned.resize(before, bytes);
         }
         before
     }
-
-    /// Whether a write may run outside a step of the store, where nothing is evicted.
-    #[inline]
-    pub(super) fn takes_more(&self, ctx: &Context) -> bool {
-        let Around { memory, limits, .. } = &*ctx.around;
-        memory.has_room(limits) || memory.is_easy(limits) || self.fullest(ctx.around).0 < FULL
-    }
-
-    /// Who is the fullest of those who serve this range, and how full.
-    fn fullest(&self, around: &Around) -> (u16, NodeId) {
-        let others = self
-            .chain
-            .serving()
-            .filter_map(|holder| Some((around.memory.full.get(&holder.node)?.of(self.range), holder.node)));
-        let own = (around.memory.level(&around.limits), around.me);
-        others.fold(own, Ord::max)
-    }
-
-    /// The error for a command that may need memory, if a replica of the range has none to spare.
-    #[inline]
-    pub(super) fn refuse_growth(&self, ctx: &Context) -> Option<Reply> {
-        let Around { memory, limits, .. } = &*ctx.around;
-        if memory.has_room(limits) || !memory.refuses(limits) {
-            return None;
-        }
-        let (level, node) = self.fullest(ctx.around);
-        (level >= FULL).then(|| errors::out_of_memory(&ctx.around.name_of(node)))
-    }
-
-    /// How much this head can give way, and how much of it has to go whoever writes: none if it needs not, or cannot.
-    pub fn may_give_way(&self, around: &Around) -> Option<(usize, usize)> {
-        if !self.heads() || !self.parking.numbers() || self.keyspace.is_empty() {
-            return None;
-        }
-        let (level, node) = self.fullest(around);
-        let all = self.keyspace.bytes();
-        let (may, least) = match around.limits.eviction.spares_lasting() {
-            true => (all * self.keyspace.expiring() / self.keyspace.len(), if node == around.me { 0 } else { SHORT }),
-            false => (all, 0),
-        };
-        let excess = usize::from(if level >= NEAR { level - FULL } else { least });
-        // No more than may go: others have to give the rest.
-        (level >= FULL && may > 0).then(|| (may, (all * excess / usize::from(level)).min(may)))
-    }
-
-    /// Looks at keys that may give way, so many at most, from a place that `chance` names: none if this head cannot delete any now.
-    pub fn sample(&mut self, chance: u64, count: usize, ctx: &Context) -> Vec<(Turn, Sample<'_>)> {
-        if !self.heads() || self.keyspace.is_empty() || !self.numbers(ctx) {
-            return Vec::new();
-        }
-        self.keyspace.tick(ctx.instant().seconds());
-        let (policy, place) = (ctx.around.limits.eviction, chance >> (u64::BITS - PLACE_BITS));
-        let sample = match policy.spares_lasting() {
-            true => self.keyspace.sample_ending(place, count),
-            false => self.keyspace.sample(place, count),
-        };
-        sample.into_iter().filter(|key| !self.is_locked(key.entry.key())).map(|key| (turn(policy, &key), key)).collect()
-    }
-
-    /// About how many keys of this range would make up for the debt.
-    pub fn keys_owed(&self, around: &Around) -> usize {
-        around.memory.debt.div_ceil((self.keyspace.bytes() / self.keyspace.len().max(1)).max(1))
-    }
-
-    /// Deletes keys that were just sampled, as a write of this head.
-    pub fn evict(&mut self, keys: Vec<Bytes>, ctx: &mut Context) {
-        ctx.around.memory.gone.evicted += keys.len() as u64;
-        self.delete_keys(keys, (KeyspaceEvents::EVICTED, "evicted"), ctx);
-    }
 }
 
-/// Whose turn it is to go: the lowest first.
-pub(crate) type Turn = (u64, Reverse<u32>, u8);
+/// A range and its chain. The chain is dereferenced only if some node is full.
+type RangeRef<'a> = (RangeId, &'a Arc<Chain>);
 
-fn turn(policy: Eviction, key: &Sample<'_>) -> Turn {
-    match policy {
-        Eviction::No | Eviction::Random | Eviction::EndingRandom => (0, Reverse(0), 0),
-        Eviction::Idlest | Eviction::EndingIdlest => (0, Reverse(key.idle), key.frequency),
-        Eviction::Rarest | Eviction::EndingRarest => (key.frequency.into(), Reverse(key.idle), 0),
-        Eviction::EndingFirst => (key.entry.expires_ms.unwrap_or(u64::MAX), Reverse(key.idle), 0),
+/// The highest usage level among the serving replicas of a range, and the node that has it.
+pub(super) fn fullest((range, chain): RangeRef<'_>, shared: &StoreContext) -> (u16, NodeId) {
+    let others =
+        chain.serving().filter_map(|holder| Some((shared.memory.full.get(&holder.node)?.of(range), holder.node)));
+    let own = (shared.memory.level(&shared.limits), shared.me);
+    others.fold(own, Ord::max)
+}
+
+/// Whether a write to a range may run outside a step of the store, where nothing is evicted.
+#[inline]
+pub(super) fn allows_direct_write(range: RangeRef<'_>, shared: &StoreContext) -> bool {
+    let StoreContext { memory, limits, .. } = shared;
+    memory.has_room(limits) || memory.can_defer_eviction(limits) || fullest(range, shared).0 < FULL
+}
+
+/// The error for a command that may need memory, if a replica of the range has none to spare.
+#[inline]
+pub(super) fn refuse_growth(range: RangeRef<'_>, shared: &StoreContext) -> Option<Reply> {
+    let StoreContext { memory, limits, .. } = shared;
+    if memory.has_room(limits) || !memory.refuses(limits) {
+        return None;
     }
+    let (level, node) = fullest(range, shared);
+    (level >= FULL).then(|| errors::out_of_memory(&shared.mesh.name_of(node)))
 }

@@ -1,48 +1,54 @@
 //! Chain replication: how a write travels from the head of a range to its tail, and when it may be acknowledged.
 //!
-//! The head gives a write a stamp (epoch, sequence), applies it and forwards it. Each replica applies the write that follows its last stamp
-//! and passes it on. The tail's acknowledgement travels back. A write that all serving replicas have is *clean*. The design follows van
-//! Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The leases between replicas, the gate before a joiner and the comparison
-//! of stamps are our own. Comments cite the guards G1 to G26 of docs/protocol.md.
+//! The head gives a write a *stamp* (epoch, sequence number), applies it and forwards it. Each replica applies the write that follows its
+//! last stamp and passes it on. The tail's acknowledgement travels back. A write that all serving replicas have is *clean* (committed, in
+//! Raft's terms); until then the write and its keys are *dirty*. A *joiner* is a new replica at the end of the chain that is still loading
+//! its copy from its predecessor, the *source*. The design follows van Renesse and Schneider (OSDI 2004) and PacificA (Microsoft, 2008). The
+//! leases between replicas, the catch-up gate for a joiner and the comparison of stamps are our own. Comments cite the guards (safety rules)
+//! G1 to G26 of docs/protocol.md.
 //!
-//! - A command runs at once and in order. Its reply waits until everything that it reflects is clean and the leases are valid.
+//! - A command runs at once and in order. Its reply waits until every write that it reflects is clean and the leases are valid.
 //! - The head has every write that was ever acknowledged, so its reads are current as long as it is still the head when it replies.
 //! - The commander decides the members of a chain. A replica learns them from the dictionary alone, and fences every message with the epoch.
 //!
-//! `execute` is the path of a command, `write` commits and forwards, and `queue` holds what has to wait. `adopt` changes epochs, `lease` decides
-//! who may reply, and `anywhere` allows reads at other replicas. `reconcile` repairs a replica from the `backlog`; `transfer` streams a whole
-//! copy, paced by `budget` and `window`, with `large` values in pieces. `memory` and `expiry` delete keys, `garbage` frees them, and `keep`
-//! feeds the archive. `recipe` replicates a command instead of its values, `verify` compares replicas, and `follow` serves backups. `around`
-//! holds the state that the ranges of a store share. `blocking` wakes blocked clients, and `cross_range` locks keys for transactions.
+//! | topic | modules |
+//! |---|---|
+//! | commands | `execute` runs them, `write` commits and forwards, `queue` holds those that wait, `command_replay` replicates them verbatim |
+//! | authority | `adopt` changes epochs, `lease` decides who may reply, `handover` changes the head, `replica_reads` allows reads elsewhere |
+//! | catching up | `reconcile` resends missed writes from the `backlog`, `transfer` streams a full copy |
+//! | memory | `memory` accounts, `evict` and `expiry` delete keys, `sweep` deletes orphaned elements, `garbage` frees dropped copies |
+//! | durability | `archiving` feeds the archive, `follow` serves backups, `verify` compares replicas |
+//! | features | `blocking` wakes blocked clients, `cross_range` locks keys for transactions, `watch`, `script`, `announce` |
+//!
+//! `context` holds the state that the ranges of a store share.
 
 mod adopt;
 mod announce;
-mod anywhere;
-mod around;
+mod archiving;
 mod backlog;
 mod blocking;
-mod budget;
+mod command_replay;
+mod context;
 mod cross_range;
+mod evict;
 mod execute;
 mod expiry;
 mod follow;
 mod garbage;
-mod keep;
+mod handover;
 mod key_count;
-mod large;
 mod lease;
 mod memory;
 mod pinned_memory;
 mod prefetch;
 mod queue;
-mod recipe;
 mod reconcile;
+mod replica_reads;
 mod script;
 mod sweep;
 mod transfer;
 mod verify;
 mod watch;
-mod window;
 mod write;
 
 #[cfg(test)]
@@ -61,165 +67,145 @@ use keyval_types::{Epoch, Generation, Incarnation, Instant, NodeId, Now, RangeId
 #[allow(deprecated)]
 pub use crate::store::deprecated::{Told, Written};
 pub use adopt::place_in;
-pub(super) use announce::Listening;
 use announce::Unannounced;
-pub(super) use around::{Around, Context};
-pub use around::{Limits, Transfers};
+use archiving::ArchiveState;
+pub use archiving::Archiving;
 use backlog::{Backlog, Dirty};
 pub use blocking::RECEIPT_LIFETIME;
 use blocking::{Purge, Waiters};
-pub(super) use budget::Budget;
+pub(super) use context::{Context, StoreContext};
+pub use context::{Limits, Transfers};
+pub(super) use cross_range::DECISION_LIFETIME;
 use cross_range::Locks;
-pub(super) use cross_range::{Counters, DECISION_LIFETIME};
+pub(super) use evict::EvictionRank;
 pub(super) use execute::{Invocation, Operation, ReplyTo, Status};
-pub(super) use expiry::Expiry;
-pub(super) use garbage::Garbage;
-pub use keep::Archiving;
-pub(super) use keep::Keeping;
-use keep::Tape;
+use handover::{Handover, Releases};
 pub use key_count::key_count_request;
-use large::Piece;
-use lease::Right;
+use lease::LeaseState;
+use memory::MemoryCharge;
 pub use memory::{FULL, Gone};
-pub(super) use memory::{Memory, Turn};
-pub(super) use prefetch::Touch;
+pub(super) use prefetch::AccessKind;
 pub(super) use queue::PendingRequest;
 use queue::Queue;
 use reconcile::{Predecessor, Successor};
 use script::Loan;
-pub(super) use script::ScriptState;
 pub use script::{ScriptJob, kill_request};
 use sweep::Sweep;
-use transfer::Gate;
-pub(super) use watch::Watches;
-pub(super) use window::Window;
-
-/// Whether a head answers and numbers (G20, G21).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Parking {
-    No,
-    /// It is to. Who is to lead next must have been in this epoch, or would be quiet for the time of a lease (G21): so it numbers on
-    /// until all who serve behind it have said something in this epoch.
-    Asked,
-    /// It numbers no more in this epoch; since when it has said so, if it has.
-    Parked {
-        said: Option<Instant>,
-    },
-    /// It answers no more in this epoch either.
-    Released {
-        said: Instant,
-    },
-}
-
-impl Parking {
-    fn numbers(self) -> bool {
-        matches!(self, Self::No | Self::Asked)
-    }
-}
+use transfer::{CatchUpGate, Piece};
 
 /// This node's replica of one range, and its role in the chain. The field order is the memory layout.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub(super) struct RangeReplica {
-    // What every command looks at comes first: few cache lines of a thousand ranges are near when they are asked for.
-    right: Right,
-    /// Before this instant this node does not lead the range (G13, G14).
-    quiet_until: Instant,
-    /// What this incarnation is in the chain, and at which place. None for a former member (G1).
+    // The fields that every command reads come first: with a thousand ranges, most of a replica's cache lines are cold.
+    /// The interval in which the leases allow this replica to reply.
+    leases: LeaseState,
+    /// This incarnation's position and state in the chain. None if it is not a member (G1).
     role: Option<(usize, HolderState)>,
-    parking: Parking,
+    /// The progress of a handover, at the head.
+    handover: Handover,
+    /// The stamp of the last write applied.
     applied: Stamp,
-    /// Every write up to here is held by all Serving members, and by a gated joiner.
+    /// The commit point: every write up to here is on all serving replicas, and on a joiner behind the catch-up gate.
     clean: Sequence,
-    /// How many members serve.
+    /// The number of serving replicas.
     serving: usize,
-    /// Nobody else has or had a copy, or makes one.
+    /// No other node has, had or is loading a copy, and no backup is reading the range.
     sole: bool,
-    /// Whether the keyspace is all that was written up to `applied`. Not so while it is being streamed.
+    /// Whether the keyspace reflects all writes up to `applied`. False while a full copy is being received.
     whole: bool,
+    /// The range that this is a replica of.
     range: RangeId,
-    /// What the keyspace took when it was last counted.
-    weight: usize,
-    /// Before this instant nothing more becomes clean: one who does not have it may still be read (G26).
-    held_back_until: Instant,
+    /// This replica's part in the store's memory use.
+    memory: MemoryCharge,
+    /// `clean` does not advance before this instant, because a removed replica may still serve reads until then (G26).
+    clean_frozen_until: Instant,
     /// Present while a long script has the keyspace.
     loan: Option<Box<Loan>>,
     /// Present while clients are blocked on keys of this head.
     waiters: Option<Box<Waiters>>,
-    /// Present while this head takes part in cross-range transactions.
-    locks: Option<Box<Locks>>,
-    /// Present while announcements wait for their writes.
+    /// The locks of cross-range transactions, at the head.
+    locks: Locks,
+    /// Present while published messages, notifications or invalidations wait for their writes to become clean.
     unannounced: Option<Box<Unannounced>>,
+    /// The keys and values.
     keyspace: Keyspace,
+    /// The commands that wait to run, and the replies that wait to be sent.
     queue: Queue,
-    /// That of the chain, which each write and each frame asks for: the chain lies far away.
+    /// The epoch of `chain`, cached because every write and frame needs it and the chain is another cache miss away.
     epoch: Epoch,
+    /// The keys written after `clean`.
     dirty: Dirty,
+    /// The recent writes, which end with `applied`.
     backlog: Backlog,
+    /// The next replica toward the tail.
     successor: Option<Successor>,
+    /// The previous replica toward the head.
     predecessor: Option<Predecessor>,
     /// The newest chain adopted.
     chain: Arc<Chain>,
-    gate: Option<Gate>,
-    /// The head of this epoch has said that it never answers in it again (G21).
-    head_released: bool,
-    /// The head of the epoch before, which may yet say that it has released the range to this one: epoch and life.
-    awaited: Option<(Epoch, NodeId, Incarnation)>,
-    tape: Tape,
-    is_recalled: bool,
-    /// While the range stands in this epoch the commander may have it go on with this copy.
-    kept_in: Option<Epoch>,
-    /// Until then somebody outside of the chain may ask for writes.
+    /// Closed once this replica waits for its joiner's acknowledgements (G15).
+    gate: CatchUpGate,
+    /// Whether the head of this epoch or the previous one has released the range (G21).
+    releases: Releases,
+    /// What the archive has and lacks of this copy.
+    archive: ArchiveState,
+    /// The copy was loaded from an archive, and this incarnation has not been a member of the chain since.
+    is_from_archive: bool,
+    /// The copy is retained during this epoch, because the commander may restart the range from it.
+    retained_in: Option<Epoch>,
+    /// Until this instant a backup may ask for recent writes.
     followed_until: Option<Instant>,
-    /// Its turn to delete keys whose time has come, where some are left of which it has come.
-    expires_at: Option<Instant>,
-    /// How many keys had an end when it was given that turn, or last deleted some out of turn.
-    ending: usize,
+    /// This range's next turn to delete expired keys, while it has some left over.
+    expiry_turn: Option<Instant>,
+    /// The number of keys with a TTL when that turn was scheduled, or when expired keys were last deleted ahead of it.
+    ttl_key_count: usize,
+    /// The progress of deleting the elements of deleted collections.
     sweep: Sweep,
-    /// Present while this head has receipts.
+    /// When to delete old receipts (stored replies for retried commands). Present while this head has any.
     purge: Option<Purge>,
-    /// When the store looks at this range again: where it wants to be looked at, or before.
+    /// When the store's timer for this range fires: at the range's next deadline, or earlier.
     pub alarm: Option<Instant>,
 }
 
-/// What can be seen of a range from outside, for checkers, `explain` and tests.
+/// A snapshot of a replica's state, for checkers, `explain` and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspect {
     /// The newest epoch adopted.
     pub epoch: Epoch,
     /// The generation of the copy.
     pub generation: Generation,
-    /// What this incarnation is in the chain; none for a former member that keeps its copy.
+    /// This incarnation's state in the chain. None for a former member that keeps its copy.
     pub state: Option<HolderState>,
-    /// Whether it is the first of the chain and serves.
+    /// Whether the replica is the head: first in the chain, and serving.
     pub heads: bool,
     /// The last write applied.
     pub applied: Stamp,
-    /// Every write up to here is held by all who serve.
+    /// Every write up to here is on all serving replicas.
     pub clean: Sequence,
-    /// How many keys there are.
+    /// The number of keys.
     pub len: usize,
     /// Digest of all keys and values.
     pub digest: u64,
-    /// Whether the copy is complete, rather than half streamed.
+    /// Whether the copy is complete, rather than partly transferred.
     pub whole: bool,
-    /// Whether it could answer at this instant.
+    /// Whether the replica may reply as the head at this instant.
     pub answers: bool,
-    /// Before this instant it does not lead the range.
+    /// The replica sends no replies before this instant, when an earlier head's leases have expired.
     pub quiet_until: Instant,
-    /// Whether it numbers no more in this epoch.
+    /// Whether the head has stopped accepting writes in this epoch, for a handover.
     pub parked: bool,
-    /// Whether it has released the range to the next head.
+    /// Whether the head has also stopped replying, so that the next head may start at once.
     pub released: bool,
-    /// Whether it is bound to a joiner.
+    /// Whether the replica waits for a joiner's acknowledgements before it acknowledges a write (G15).
     pub gate: bool,
-    /// Commands held, not numbered.
+    /// The number of commands that wait to run.
     pub held: usize,
-    /// Answers that wait until they may be given.
+    /// The number of replies that wait for replication or for leases.
     pub waiting: usize,
 }
 
-/// How far a copy of a range has come, for checkers that look often: what of [`Inspect`] costs nothing.
+/// The replication progress of a replica: the cheap part of [`Inspect`], for checkers that poll often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The newest epoch adopted.
@@ -228,16 +214,16 @@ pub struct Progress {
     pub generation: Generation,
     /// The last write applied.
     pub applied: Stamp,
-    /// Every write up to here is held by all who serve.
+    /// Every write up to here is on all serving replicas.
     pub clean: Sequence,
-    /// Bytes of the recent writes that are kept.
+    /// The bytes of recent writes in the backlog.
     pub backlog: usize,
 }
 
 impl RangeReplica {
-    /// What a node holds of a range that it knows nothing of yet.
+    /// An empty replica that has adopted no chain yet.
     pub fn new(range: RangeId) -> Self {
-        let nobody = Chain {
+        let empty_chain = Chain {
             epoch: Epoch(0),
             generation: Generation(0),
             changed: Version(0),
@@ -249,38 +235,36 @@ impl RangeReplica {
         };
         Self {
             range,
-            epoch: nobody.epoch,
-            chain: Arc::new(nobody),
+            epoch: empty_chain.epoch,
+            chain: Arc::new(empty_chain),
             role: None,
             serving: 0,
             sole: false,
             loan: None,
             waiters: None,
-            locks: None,
+            locks: Locks::default(),
             unannounced: None,
             keyspace: Keyspace::new(),
-            weight: 0,
+            memory: MemoryCharge::default(),
             whole: false,
             applied: Stamp::default(),
             clean: Sequence(0),
             backlog: Backlog::default(),
             dirty: Dirty::default(),
-            quiet_until: Instant(0),
-            held_back_until: Instant(0),
+            clean_frozen_until: Instant(0),
             predecessor: None,
             successor: None,
-            gate: None,
-            parking: Parking::No,
-            head_released: false,
-            awaited: None,
-            right: Right::default(),
+            gate: CatchUpGate::default(),
+            handover: Handover::default(),
+            releases: Releases::default(),
+            leases: LeaseState::default(),
             queue: Queue::default(),
-            tape: Tape::default(),
-            is_recalled: false,
-            kept_in: None,
+            archive: ArchiveState::default(),
+            is_from_archive: false,
+            retained_in: None,
             followed_until: None,
-            expires_at: None,
-            ending: 0,
+            expiry_turn: None,
+            ttl_key_count: 0,
             sweep: Sweep::default(),
             purge: None,
             alarm: None,
@@ -292,43 +276,41 @@ impl RangeReplica {
         &self.chain
     }
 
-    /// The one place where chain and epoch change. Gives the chain before.
+    /// The one place where chain and epoch change. Returns the previous chain.
     fn replace_chain(&mut self, chain: Arc<Chain>) -> Arc<Chain> {
         self.epoch = chain.epoch;
         std::mem::replace(&mut self.chain, chain)
     }
 
-    /// Which range.
     pub fn range(&self) -> RangeId {
         self.range
     }
 
-    /// What is held, key by key.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// Whether this incarnation is the first of the chain and serves.
-    pub fn heads(&self) -> bool {
+    /// Whether this replica is the head: first in the chain, and serving.
+    pub fn is_head(&self) -> bool {
         matches!(self.role, Some((0, state)) if state.serves())
     }
 
-    /// Whether this incarnation has every acknowledged write. Leaving counts as Serving in every guard (G19).
+    /// Whether this replica is serving, and so has every acknowledged write. Leaving counts as Serving in every guard (G19).
     pub fn serves(&self) -> bool {
         self.role.is_some_and(|(_, state)| state.serves() || planted::is(Bug::LoadingServes))
     }
 
-    /// Changes the copy alone: no write, of which others would hear.
+    /// Corrupts this copy, for tests: the change is neither replicated nor archived.
     pub fn tamper(&mut self, change: &Change) {
         self.keyspace.apply(change);
     }
 
-    /// How many keys there are.
+    /// The number of keys.
     pub fn keys(&self) -> usize {
         self.keyspace.len()
     }
 
-    /// About how much memory the range takes.
+    /// The approximate memory of the replica, including its backlog.
     pub fn bytes(&self) -> usize {
         self.keyspace.bytes() + self.keyspace.orphan_bytes() + self.backlog.bytes()
     }
@@ -338,18 +320,17 @@ impl RangeReplica {
         self.keyspace.digest()
     }
 
-    /// Whether a command, an answer or an announcement waits here.
+    /// Whether a command, a reply or an announcement waits here.
     pub fn has_waiting(&self) -> bool {
-        !self.queue.is_empty() || self.has_announcements() || self.has_lock_waiters()
+        !self.queue.is_empty() || self.has_announcements() || self.locks.has_waiters()
     }
 
-    /// Whether leases, or the end of the quiet time, would change anything here: somebody waits, or all that keeps writes
-    /// from being clean is that this head may not say so yet. Nobody else would ever tell it, and what is dirty is kept.
-    pub fn waits_for_right(&self) -> bool {
-        self.has_waiting() || self.clean < self.applied.sequence && self.heads() && !self.waits_for_successor()
+    /// Whether new leases or the end of the lease wait could unblock anything: a client is waiting, or this head lacks only leases to
+    /// mark its writes clean. No acknowledgement would trigger the latter, and dirty writes stay in memory until then.
+    pub fn waits_for_leases(&self) -> bool {
+        self.has_waiting() || self.clean < self.applied.sequence && self.is_head() && !self.waits_for_successor()
     }
 
-    /// How far the copy has come.
     pub fn progress(&self) -> Progress {
         Progress {
             epoch: self.epoch,
@@ -360,23 +341,23 @@ impl RangeReplica {
         }
     }
 
-    /// What can be seen from outside.
-    pub fn inspect(&self, now: Now, around: &Around) -> Inspect {
+    /// A snapshot of the replica's state.
+    pub fn inspect(&self, now: Now, shared: &StoreContext) -> Inspect {
         Inspect {
             epoch: self.epoch,
             generation: self.chain.generation,
             state: self.role.map(|(_, state)| state),
-            heads: self.heads(),
+            heads: self.is_head(),
             applied: self.applied,
             clean: self.clean,
             len: self.keyspace.len(),
             digest: self.keyspace.digest(),
             whole: self.whole,
-            answers: self.would_answer(now.instant, around),
-            quiet_until: self.quiet_until,
-            parked: !self.parking.numbers(),
-            released: self.is_released(),
-            gate: self.gate.is_some(),
+            answers: self.may_reply_at(now.instant, shared),
+            quiet_until: self.leases.wait_until(),
+            parked: !self.handover.accepts_writes(),
+            released: self.handover.is_released(),
+            gate: self.gate.is_closed(),
             held: self.queue.held(),
             waiting: self.queue.waiting(),
         }
@@ -390,55 +371,56 @@ impl RangeReplica {
         }
         let before = self.applied;
         // Held writes may be waiting for the transaction that this request finishes.
-        let is_held_back = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
-        let blocked = if is_held_back { Err(pending) } else { self.execute_request(pending, ctx) };
+        let is_behind_held = self.queue.holds_back(&pending) && !cross_range::is_participant_request(&pending.request);
+        let blocked = if is_behind_held { Err(pending) } else { self.execute_request(pending, ctx) };
         if let Err(pending) = blocked {
             self.queue.hold(pending, ctx);
         }
-        self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_some()
+        self.applied != before || self.has_waiting() || self.waiters.is_some() || self.locks.is_active()
     }
 
-    /// Another node says something about this range.
-    pub fn hear(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
-        // G3: a higher epoch is not believed before the dictionary says it. G4: a lower one is of a chain that has gone.
-        // Either way the next Hello, in the epoch of both, makes good what is missed here.
+    /// Handles a replication message from another node.
+    pub fn on_frame(&mut self, from: NodeId, incarnation: Incarnation, frame: ChainFrame, ctx: &mut Context) {
+        // Frames of other epochs are dropped: a higher epoch counts only once the dictionary has it (G3), and a lower one is stale
+        // (G4). The next Hello in a common epoch recovers whatever is lost here.
         if planted::is(Bug::OldEpoch) && frame.epoch < self.epoch {
-            return self.hear_old(frame.message, ctx);
+            return self.on_stale_message(frame.message, ctx);
         }
         if frame.epoch != self.epoch {
-            if let ChainMessage::Released = frame.message {
-                self.on_late_release(frame.epoch, from, incarnation, ctx);
+            if let ChainMessage::Released = frame.message
+                && self.releases.receive_late(frame.epoch, from, incarnation)
+            {
+                self.leases.end_wait(ctx.instant());
             }
             return;
         }
-        // G1: this incarnation is no member, or no longer, and has no neighbours.
+        // G1: this incarnation is not a member, so it has no neighbours.
         if self.role.is_none() {
             return;
         }
         if let ChainMessage::Released = frame.message {
-            let head = self.chain.holders[0];
-            self.head_released |= (head.node, head.incarnation) == (from, incarnation);
+            self.releases.receive(&self.chain.holders[0], from, incarnation);
             return;
         }
-        // G4: only neighbours speak to each other, each in the life that is listed.
-        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
-            self.hear_predecessor(frame.message, ctx);
-        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.life) == (from, incarnation)) {
-            self.hear_successor(frame.message, ctx);
+        // G4: only messages from a neighbour, in its listed incarnation, are accepted.
+        if self.predecessor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_predecessor_message(frame.message, ctx);
+        } else if self.successor.as_ref().is_some_and(|it| (it.node, it.incarnation) == (from, incarnation)) {
+            self.on_successor_message(frame.message, ctx);
         }
     }
 
-    /// What no member should hear: planted.
-    fn hear_old(&mut self, message: ChainMessage, ctx: &mut Context) {
+    /// Handles a message of an old epoch. Only a planted bug gets here.
+    fn on_stale_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {
-                self.hear_successor(message, ctx);
+                self.on_successor_message(message, ctx);
             }
-            _ => self.hear_predecessor(message, ctx),
+            _ => self.on_predecessor_message(message, ctx),
         }
     }
 
-    fn hear_predecessor(&mut self, message: ChainMessage, ctx: &mut Context) {
+    fn on_predecessor_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Forward { previous, writes } => self.on_forward(previous, writes, ctx),
             ChainMessage::Chunk { streaming, part, entries, complete } => {
@@ -459,100 +441,99 @@ impl RangeReplica {
                 self.on_streamed(streaming, part, (previous, writes), ctx);
             }
             ChainMessage::Mark { asker, id, from, to } => self.on_mark(asker, id, (from, to), ctx),
-            // These are said to a predecessor only.
+            // These are only sent to a predecessor.
             ChainMessage::Hello { .. } | ChainMessage::Ack { .. } | ChainMessage::Received { .. } => {}
             ChainMessage::Released => {}
         }
     }
 
-    fn hear_successor(&mut self, message: ChainMessage, ctx: &mut Context) {
+    fn on_successor_message(&mut self, message: ChainMessage, ctx: &mut Context) {
         match message {
             ChainMessage::Hello { applied, refused } => self.on_hello(applied, refused, ctx),
             ChainMessage::Ack { sequence, unkept } => self.on_ack(sequence, unkept, ctx),
             ChainMessage::Received { streaming, part } => self.on_received(streaming, part, ctx),
-            // These are said to a successor only.
+            // These are only sent to a successor.
             ChainMessage::Forward { .. } | ChainMessage::Chunk { .. } | ChainMessage::Streamed { .. } => {}
             ChainMessage::Records { .. } | ChainMessage::ElementPiece { .. } => {}
             ChainMessage::Piece { .. } | ChainMessage::Mark { .. } | ChainMessage::Released => {}
         }
     }
 
-    /// Does all that has become possible, and sends in one go what came together in this step. Says when the range wants to
-    /// be looked at again, if nothing else happens.
+    /// Does all work that this step has unblocked, and sends the step's messages in batches. Returns the range's next deadline.
     pub fn settle(&mut self, ctx: &mut Context) -> Option<Instant> {
-        self.weigh(ctx.around);
-        self.say_received(ctx);
-        self.stream(ctx);
-        self.bind(ctx);
-        self.advance(ctx);
+        self.update_memory_use(ctx.shared);
+        self.confirm_part(ctx);
+        self.send_parts(ctx);
+        self.close_gate(ctx);
+        self.advance_clean(ctx);
         self.acknowledge(ctx);
-        self.release(ctx);
+        self.send_replies(ctx);
         self.expire_in_turn(ctx);
         self.sweep(ctx);
         let before = self.applied;
-        self.resume(ctx);
-        let transactions =
-            (self.has_transactions() && (self.heads() || self.locks.is_some())).then(|| self.settle_transactions(ctx));
+        self.run_held(ctx);
+        let transactions = (self.has_transactions() && (self.is_head() || self.locks.is_active()))
+            .then(|| self.settle_transactions(ctx));
         self.purge_receipts(ctx);
         self.wake_waiters(ctx);
         if self.applied != before {
-            // It may be more than is kept for a joiner.
-            self.stream(ctx);
+            // The new writes may exceed what is buffered for a joiner.
+            self.send_parts(ctx);
         }
         self.forward(ctx);
         self.announce(ctx);
-        // What has waited for too long may be all that keeps a parked head from being at rest.
+        // Timeouts come first: an overdue reply may be all that keeps a parked head from being drained.
         if self.deadlines_suspended_until(ctx).is_none() {
-            self.queue.give_up(ctx);
+            self.queue.expire_overdue(ctx);
         }
-        self.say_parked(ctx);
+        self.report_parked(ctx);
         self.repeat_hello(ctx);
-        self.trim(ctx);
+        self.trim_backlog(ctx);
         self.check();
         self.next_alarm(ctx).into_iter().chain(transactions.flatten()).min()
     }
 
     fn next_alarm(&mut self, ctx: &mut Context) -> Option<Instant> {
         let now = ctx.instant();
-        let beat = ctx.around.timing.beat();
-        let quiet = (self.waits_for_right() && now < self.quiet_until).then_some(self.quiet_until);
-        let held_back = self.is_held_back(ctx).then_some(self.held_back_until);
-        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(&ctx.around.timing));
-        let caught_up = self.gate.as_ref().and_then(Gate::said).map(|said| said + beat);
-        let parked = match self.parking {
-            Parking::Parked { said: Some(said) } | Parking::Released { said } => Some(said + beat),
-            Parking::No | Parking::Asked | Parking::Parked { said: None } => None,
-        };
-        // A read in the quiet time keeps a parked head from saying it again; what ends the wait brings the next look.
-        let parked = parked.filter(|_| self.is_at_rest());
-        let (turn, expiry, sweep) = (self.next_turn(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
+        let beat = ctx.shared.mesh.timing().beat();
+        let lease_wait = (self.waits_for_leases() && self.leases.is_waiting(now)).then_some(self.leases.wait_until());
+        let unfreeze = self.is_clean_frozen(ctx).then_some(self.clean_frozen_until);
+        let hello = self.predecessor.as_ref().and_then(|predecessor| predecessor.next_hello(ctx.shared.mesh.timing()));
+        let caught_up = self.gate.reported_at().map(|reported_at| reported_at + beat);
+        // A read that waits for leases keeps a parked head from repeating its report. Whatever ends that wait settles the range again.
+        let parked = self.handover.next_report(beat).filter(|_| self.is_drained());
+        let (turn, expiry, sweep) = (self.next_keepalive(ctx), self.next_expiry(ctx), self.next_sweep(ctx));
         let timeout =
-            self.queue.next_deadline(ctx.around).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
+            self.queue.next_deadline(ctx.shared).map(|at| at.max(self.deadlines_suspended_until(ctx).unwrap_or(at)));
         let blocking = self.next_blocking_deadline();
-        [timeout, quiet, held_back, hello, caught_up, parked, turn, expiry, sweep, blocking].into_iter().flatten().min()
+        [timeout, lease_wait, unfreeze, hello, caught_up, parked, turn, expiry, sweep, blocking]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// What must be true after each step; a false belief ends the process rather than the data.
+    /// Asserts the invariants after each step. A violation ends the process before it can damage data.
     fn check(&self) {
         debug_assert_eq!(self.epoch, self.chain.epoch, "{}", self.range);
-        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.words());
-        assert!(!self.serves() || self.whole, "{}: serves without a whole copy: {}", self.range, self.words());
+        assert!(self.clean <= self.applied.sequence, "{}: clean is ahead of applied: {}", self.range, self.describe());
+        assert!(!self.serves() || self.whole, "{}: serves without a complete copy: {}", self.range, self.describe());
         assert!(
             !self.whole || self.backlog.last() == self.applied,
             "{}: backlog has a gap: {}",
             self.range,
-            self.words()
+            self.describe()
         );
         assert!(
-            self.gate.is_none() || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
-            "{}: a gate without a joiner behind it: {}",
+            !self.gate.is_closed()
+                || self.serves() && self.successor.as_ref().is_some_and(|successor| !successor.serves),
+            "{}: a catch-up gate without a joiner: {}",
             self.range,
-            self.words()
+            self.describe()
         );
     }
 
-    /// This range in words, for the message of a broken belief.
-    fn words(&self) -> String {
+    /// The replica's state as text, for assertion messages.
+    fn describe(&self) -> String {
         format!(
             "epoch {}, generation {}, {:?} of {:?}, applied {}, clean {}, backlog from {}",
             self.epoch,
@@ -570,21 +551,32 @@ impl RangeReplica {
         ctx.effects.push(Effect::Send { to, frame });
     }
 
-    /// The member before or behind a place.
+    /// The member at a position of the chain.
     fn neighbour(&self, place: Option<usize>) -> Option<&Holder> {
         self.chain.holders.get(place?)
     }
 
-    /// Gives the copy up.
+    /// Updates the store's memory use and debt with this replica's current size. A copy loaded from the archive that is not in its chain
+    /// counts as empty: it will soon be dropped or used, and no key should be evicted for it.
+    fn update_memory_use(&mut self, shared: &mut StoreContext) {
+        if self.is_lent() {
+            return;
+        }
+        let bytes = if self.is_from_archive && self.role.is_none() { 0 } else { self.keyspace.bytes() };
+        let is_head = self.is_head();
+        self.memory.update(bytes, is_head, (self.range, &self.chain), shared);
+    }
+
+    /// Discards this replica's data.
     fn drop_copy(&mut self, ctx: &mut Context) {
         self.empty_keyspace(ctx);
-        self.keep(ChangeRef::Clear, ctx);
-        // G7: what was acknowledged of it says nothing about the next, even in the same epoch.
+        self.archive_change(ChangeRef::Clear, ctx);
+        // G7: acknowledgements of the old copy do not apply to the next one, even in the same epoch.
         if let Some(predecessor) = &mut self.predecessor {
-            (predecessor.acknowledged, predecessor.kept) = (Sequence(0), Sequence(0));
+            (predecessor.acknowledged, predecessor.durable) = (Sequence(0), Sequence(0));
         }
         self.begin_copy(ctx);
-        self.is_recalled = false;
+        self.is_from_archive = false;
         self.whole = false;
         self.applied = Stamp::default();
         self.clean = Sequence(0);
@@ -592,23 +584,28 @@ impl RangeReplica {
         self.dirty.clear();
     }
 
-    /// Gives up what was streamed so far (G6, G18).
-    fn drop_half_copy(&mut self, ctx: &mut Context) {
+    /// Discards a partly transferred copy (G6, G18).
+    fn drop_partial_copy(&mut self, ctx: &mut Context) {
         if self.whole || !planted::is(Bug::HalfCopyKept) {
             self.drop_copy(ctx);
         }
     }
 
-    /// Forgets all keys. What they held is freed a little at a time.
+    /// Removes all keys. Their memory is freed incrementally.
     fn empty_keyspace(&mut self, ctx: &mut Context) {
-        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+        ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
     }
 
-    /// Gives everything up: the node is no member, and nobody wants its copy any more.
+    /// Destroys the replica, once the node is not a member and the copy is no longer needed.
     pub fn free(mut self, ctx: &mut Context) {
-        assert!(self.role.is_none() && self.queue.is_empty(), "{}: freed while in use: {}", self.range, self.words());
-        self.weigh_nothing(ctx.around);
-        ctx.around.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
+        assert!(
+            self.role.is_none() && self.queue.is_empty(),
+            "{}: freed while in use: {}",
+            self.range,
+            self.describe()
+        );
+        self.memory.release(self.range, ctx.shared);
+        ctx.shared.garbage.add_keyspace(std::mem::take(&mut self.keyspace));
         self.forget_archived(ctx);
     }
 }

@@ -1,21 +1,21 @@
-//! A small world of stores: queues for links, a dictionary that is handed round by hand, leases given on demand.
+//! The test harness: a few stores with queues for links. Tests deliver frames, dictionaries and leases explicitly.
 
 mod announcements;
+mod archiving;
 mod blocking;
-mod changes;
 mod collections;
+mod command_replay;
 mod direct;
 mod exhaustive;
 mod follow;
 mod guards;
-mod keeping;
 mod large;
+mod membership;
 mod memory;
-mod moving;
 mod random;
-mod recipes;
 mod scripts;
 mod transactions;
+mod transfer;
 mod waiting;
 mod window;
 
@@ -45,7 +45,7 @@ use keyval_types::{Epoch, Incarnation, Instant, MeshId, NodeId, Now, RangeId, Se
 pub(super) const A: NodeId = NodeId(1);
 pub(super) const B: NodeId = NodeId(2);
 pub(super) const C: NodeId = NodeId(3);
-/// The range that all stories are about.
+/// The range under test.
 pub(super) const R: RangeId = RangeId(0);
 
 pub(super) const PARK: Duration = Duration::from_millis(1500);
@@ -53,30 +53,30 @@ pub(super) const PARK: Duration = Duration::from_millis(1500);
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub incarnation: Incarnation,
-    /// How its clock runs, in parts per million of the world's.
+    /// The speed of the node's clock, in parts per million of real time.
     pub rate_ppm: u64,
     pub store: Store,
     /// The dictionary this node has adopted.
     pub dictionary: Option<Arc<Dictionary>>,
-    /// What this node has promised to heads.
+    /// Until when this node is bound by the leases that it has granted, by grantee.
     pub promises: BTreeMap<NodeId, Instant>,
     pub leases: Leases,
     pub caught_up: Vec<(Epoch, NodeId, Incarnation)>,
     pub parked: Vec<Epoch>,
     pub vouched: Vec<(u64, Vec<RangeId>)>,
     pub counted: Vec<Counted>,
-    /// What was handed to its archive, and is not stable there.
-    pub unkept: Vec<(u64, Vec<Record>)>,
-    /// What is stable.
-    pub kept: Vec<Record>,
+    /// The batches that were handed to the node's archive and are not durable yet.
+    pub unsynced: Vec<(u64, Vec<Record>)>,
+    /// The records that are durable.
+    pub synced: Vec<Record>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct World {
+pub(super) struct TestMesh {
     pub now: Now,
     pub dictionary: Arc<Dictionary>,
     pub nodes: BTreeMap<NodeId, Node>,
-    /// By sender, receiver, and whether it is the bulk lane.
+    /// The frames in flight, by sender, receiver, and whether they are on the bulk lane.
     pub links: BTreeMap<(NodeId, NodeId, bool), VecDeque<(Incarnation, ChainFrame)>>,
     /// Links that lose everything, in both directions.
     pub cut: BTreeSet<(NodeId, NodeId)>,
@@ -87,22 +87,22 @@ pub(super) struct World {
     workers: usize,
 }
 
-/// No budget: messages are delivered one by one here, and time stands still meanwhile.
-pub fn unhurried() -> Limits {
+/// Limits without a bandwidth budget, because time stands still while these tests deliver messages.
+pub fn unthrottled() -> Limits {
     Limits { moving: None, ..Limits::default() }
 }
 
-impl World {
-    /// So many nodes; the first founds the mesh and heads all ranges alone.
+impl TestMesh {
+    /// A mesh of `nodes` nodes. The first founds it, and is the only replica of all ranges.
     pub fn new(nodes: u64, factor: u8) -> Self {
-        Self::with_limits(nodes, factor, unhurried())
+        Self::with_limits(nodes, factor, unthrottled())
     }
 
     pub fn with_limits(nodes: u64, factor: u8, limits: Limits) -> Self {
         Self::with_workers(nodes, factor, limits, 1)
     }
 
-    /// The same, as the first worker of each node sees it: of sixteen it has [`R`] alone.
+    /// Like `with_limits`, simulating only the first worker of each node. With sixteen workers, that one has only [`R`].
     pub fn with_workers(nodes: u64, factor: u8, limits: Limits, workers: usize) -> Self {
         let settings = MeshSettings { ranges: 16, factor, ..MeshSettings::default() };
         let mut dictionary = Dictionary::found(MeshId(7), settings, candidate(A, Incarnation(1)));
@@ -111,7 +111,7 @@ impl World {
             assert!(matches!(applied, Applied::Changed(_)), "{applied:?}");
         }
         let now = Now { instant: Instant(1_000_000_000), wall_ms: 1_700_000_000_000 };
-        let mut world = Self {
+        let mut mesh = Self {
             now,
             dictionary: Arc::new(dictionary),
             nodes: BTreeMap::new(),
@@ -124,31 +124,31 @@ impl World {
             workers,
         };
         for node in 1..=nodes {
-            world.start(NodeId(node), Incarnation(1));
+            mesh.start(NodeId(node), Incarnation(1));
         }
-        world
+        mesh
     }
 
-    /// A, B, ... in a chain, all serving, with leases and past their quiet time.
+    /// A mesh whose chain has these members, all serving, with valid leases and past their lease wait.
     pub fn chain_of(members: &[NodeId], nodes: u64, factor: u8) -> Self {
         Self::new(nodes, factor).chained(members)
     }
 
-    /// The same of a world that has just begun.
+    /// Builds such a chain in a new mesh.
     pub fn chained(mut self, members: &[NodeId]) -> Self {
-        let world = &mut self;
-        world.adopt_all();
+        let mesh = &mut self;
+        mesh.adopt_all();
         for joiner in &members[1..] {
-            world.join(*joiner);
-            world.promote(*joiner);
+            mesh.join(*joiner);
+            mesh.promote(*joiner);
         }
-        world.advance(600);
-        world.lease_all();
-        world.deliver();
+        mesh.advance(600);
+        mesh.lease_all();
+        mesh.deliver();
         self
     }
 
-    /// What a node's clock shows.
+    /// The time on a node's clock.
     pub fn now_of(&self, id: NodeId) -> Now {
         clock(self.now, self.nodes[&id].rate_ppm)
     }
@@ -170,23 +170,23 @@ impl World {
             parked: Vec::new(),
             vouched: Vec::new(),
             counted: Vec::new(),
-            unkept: Vec::new(),
-            kept: Vec::new(),
+            unsynced: Vec::new(),
+            synced: Vec::new(),
         };
         self.nodes.insert(id, node);
     }
 
-    /// The process ends and starts again, with nothing.
+    /// Restarts a node without any data.
     pub fn restart(&mut self, id: NodeId) {
         let incarnation = self.nodes[&id].incarnation.next();
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|peer| *peer != id).collect();
         peers.iter().for_each(|peer| self.break_link(id, *peer));
         self.start(id, incarnation);
-        peers.iter().for_each(|peer| self.mend_link(id, *peer));
+        peers.iter().for_each(|peer| self.restore_link(id, *peer));
     }
 
-    /// Tells one node something, and takes what it says.
-    pub fn tell(&mut self, id: NodeId, input: Input) {
+    /// Steps one node's store with an input, and records its effects.
+    pub fn step(&mut self, id: NodeId, input: Input) {
         let mut effects = Vec::new();
         let node = self.nodes.get_mut(&id).expect("a node");
         node.store.step(clock(self.now, node.rate_ppm), input, &mut effects);
@@ -200,7 +200,7 @@ impl World {
                     }
                 }
                 Effect::Send { to, frame } => {
-                    assert!(to != id, "says something to itself: {frame:?}");
+                    assert!(to != id, "a node sends to itself: {frame:?}");
                     if !self.cut.contains(&(id, to)) {
                         self.links.entry((id, to, frame.is_bulk())).or_default().push_back((incarnation, frame));
                     }
@@ -211,16 +211,16 @@ impl World {
                 Effect::Parked { range, epoch } if range == R => {
                     self.nodes.get_mut(&id).expect("a node").parked.push(epoch);
                 }
-                Effect::Vouched { id: asking, ranges } => {
-                    self.nodes.get_mut(&id).expect("a node").vouched.push((asking, ranges));
+                Effect::Vouched { id: request_id, ranges } => {
+                    self.nodes.get_mut(&id).expect("a node").vouched.push((request_id, ranges));
                 }
                 Effect::Counted { counted, .. } => {
                     self.nodes.get_mut(&id).expect("a node").counted.push(counted);
                 }
                 Effect::Archive { number, records, .. } => {
-                    self.nodes.get_mut(&id).expect("a node").unkept.push((number, records));
+                    self.nodes.get_mut(&id).expect("a node").unsynced.push((number, records));
                 }
-                // Who has to know of it is told by hand.
+                // Tests that need these reports pass them on explicitly.
                 Effect::Filled(_) | Effect::PinnedBytes(_) => {}
                 Effect::Announce(_, all) => self.announced.extend(all),
                 Effect::CaughtUp { .. } | Effect::Parked { .. } | Effect::Recollected { .. } => {}
@@ -229,17 +229,17 @@ impl World {
         }
     }
 
-    /// Delivers the next frame of one lane. Says whether there was one.
+    /// Delivers the next frame of one lane. Returns whether there was one.
     pub fn deliver_one(&mut self, from: NodeId, to: NodeId, bulk: bool) -> bool {
         let Some(queue) = self.links.get_mut(&(from, to, bulk)) else { return false };
         let Some((incarnation, frame)) = queue.pop_front() else { return false };
         // Every frame goes through the codec, as it would on a link.
         let frame = keyval_wire::codec::decode(&keyval_wire::codec::encode(&frame)).expect("what was encoded");
-        self.tell(to, Input::Peer { from, incarnation, frame });
+        self.step(to, Input::Peer { from, incarnation, frame });
         true
     }
 
-    /// Delivers everything until nothing more is said.
+    /// Delivers frames until none is in flight.
     pub fn deliver(&mut self) {
         for _ in 0..100_000 {
             let lanes: Vec<_> =
@@ -251,17 +251,17 @@ impl World {
                 self.deliver_one(from, to, bulk);
             }
         }
-        panic!("they never stop talking");
+        panic!("frames keep flowing");
     }
 
-    /// Lets time pass, and rings who wants to be rung.
+    /// Advances time, and fires the timers that become due.
     pub fn advance(&mut self, ms: u64) {
         let end = self.now.instant + Duration::from_millis(ms);
         loop {
             let next = self.nodes.iter().filter_map(|(id, node)| Some((node.store.deadline()?, *id))).min();
             let Some((deadline, id)) = next.filter(|(deadline, _)| *deadline <= end) else { break };
             self.pass_to(deadline.max(self.now.instant));
-            self.tell(id, Input::Timer);
+            self.step(id, Input::Timer);
         }
         self.pass_to(end);
     }
@@ -274,15 +274,15 @@ impl World {
     pub fn break_link(&mut self, one: NodeId, other: NodeId) {
         self.links.retain(|(from, to, _), _| (*from, *to) != (one, other) && (*from, *to) != (other, one));
         self.cut.extend([(one, other), (other, one)]);
-        self.tell(one, Input::LinkDown(other));
-        self.tell(other, Input::LinkDown(one));
+        self.step(one, Input::LinkDown(other));
+        self.step(other, Input::LinkDown(one));
     }
 
-    pub fn mend_link(&mut self, one: NodeId, other: NodeId) {
+    pub fn restore_link(&mut self, one: NodeId, other: NodeId) {
         self.cut.remove(&(one, other));
         self.cut.remove(&(other, one));
-        self.tell(one, Input::LinkUp(other));
-        self.tell(other, Input::LinkUp(one));
+        self.step(one, Input::LinkUp(other));
+        self.step(other, Input::LinkUp(one));
     }
 
     pub fn adopt(&mut self, id: NodeId) {
@@ -292,7 +292,7 @@ impl World {
         let published =
             Published { dictionary, term: Term(1), commander: None, commanding: false, seats: Seats::default() };
         let adoption = Adoption { published: Arc::new(published), promises: node.promises.clone() };
-        self.tell(id, Input::Adopt(Arc::new(adoption)));
+        self.step(id, Input::Adopt(Arc::new(adoption)));
     }
 
     pub fn adopt_all(&mut self) {
@@ -333,7 +333,7 @@ impl World {
         self.dictionary.chain(R)
     }
 
-    /// Commits a node as Loading, and lets it load.
+    /// Commits a node as Loading, and lets it load its copy.
     pub fn join(&mut self, joiner: NodeId) {
         self.commit_join(joiner);
         self.adopt_all();
@@ -345,11 +345,11 @@ impl World {
         self.commit(&members, Cause::Placement);
     }
 
-    /// Commits the joiner as Serving, because its source has said so in this epoch.
+    /// Commits the joiner as Serving. Its source must have reported it as caught up in this epoch.
     pub fn promote(&mut self, joiner: NodeId) {
         let (epoch, incarnation) = (self.chain().epoch, self.nodes[&joiner].incarnation);
-        let said = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
-        assert!(said, "{joiner:?} has not caught up in epoch {epoch}");
+        let reported = self.nodes.values().any(|node| node.caught_up.contains(&(epoch, joiner, incarnation)));
+        assert!(reported, "{joiner:?} has not caught up in epoch {epoch}");
         self.commit_promotion(joiner);
         self.adopt_all();
     }
@@ -360,10 +360,10 @@ impl World {
         self.commit(&members, Cause::CaughtUp(joiner));
     }
 
-    /// One node asks all others, and the commander, for leases, and has them at once.
+    /// Grants a node leases from all other nodes and from the commander, without delay.
     pub fn lease(&mut self, id: NodeId) {
-        let givers: Vec<NodeId> = self.nodes.keys().copied().filter(|giver| *giver != id).collect();
-        givers.into_iter().for_each(|giver| self.grant(giver, id));
+        let grantors: Vec<NodeId> = self.nodes.keys().copied().filter(|giver| *giver != id).collect();
+        grantors.into_iter().for_each(|giver| self.grant(giver, id));
         self.grant_sole(id);
     }
 
@@ -372,7 +372,7 @@ impl World {
         ids.into_iter().for_each(|id| self.lease(id));
     }
 
-    /// One member's lease to a head.
+    /// Grants one member's lease to another.
     pub fn grant(&mut self, giver: NodeId, to: NodeId) {
         let timing = self.timing();
         let Some(version) = self.nodes[&giver].dictionary.as_ref().map(|dictionary| dictionary.version) else { return };
@@ -383,7 +383,7 @@ impl World {
         self.give(to, giver, lease);
     }
 
-    /// A lease that was granted arrives. The last few of each giver are kept, as the heartbeat machine does.
+    /// Delivers a granted lease. The last few of each grantor are kept, as in the heartbeat machine.
     pub fn give(&mut self, to: NodeId, giver: NodeId, lease: Lease) {
         let node = self.nodes.get_mut(&to).expect("a node");
         let given = node.leases.members.entry(giver).or_default();
@@ -392,7 +392,7 @@ impl World {
             given.remove(0);
         }
         let leases = Arc::new(node.leases.clone());
-        self.tell(to, Input::Leases(leases));
+        self.step(to, Input::Leases(leases));
     }
 
     /// The commander's lease, confirmed at the newest version.
@@ -407,27 +407,27 @@ impl World {
         let node = self.nodes.get_mut(&to).expect("a node");
         node.leases.commander = Some(lease);
         let leases = Arc::new(node.leases.clone());
-        self.tell(to, Input::Leases(leases));
+        self.step(to, Input::Leases(leases));
     }
 
-    /// A client's command.
-    pub fn ask(&mut self, at: NodeId, words: &str) -> u64 {
-        self.ask_batch(at, &[words])
+    /// Submits a client's command, and returns the ticket of its outcome.
+    pub fn submit(&mut self, at: NodeId, words: &str) -> u64 {
+        self.submit_batch(at, &[words])
     }
 
-    /// Commands that came together. Their outcomes stand under the ticket and the numbers that follow it.
-    pub fn ask_batch(&mut self, at: NodeId, commands: &[&str]) -> u64 {
+    /// Submits commands as one batch. Their outcomes are stored under the returned ticket and the numbers after it.
+    pub fn submit_batch(&mut self, at: NodeId, commands: &[&str]) -> u64 {
         let ticket = self.tickets;
         self.tickets += commands.len() as u64;
         let requests = commands.iter().map(|words| request(words)).collect();
-        self.tell(at, Input::Batch { ticket, from: at, requests });
+        self.step(at, Input::Batch { ticket, from: at, requests });
         ticket
     }
 
-    /// So many writes of 1,000 bytes at A, to so many keys in turn; each is delivered before the next.
+    /// Writes 1,000-byte values at A, cycling through `keys` keys. Each write is replicated before the next.
     pub fn overwrite(&mut self, keys: usize, writes: usize) {
         for number in 0..writes {
-            self.ask(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
+            self.submit(A, &format!("SET k{} {}", number % keys, "v".repeat(1_000)));
             self.deliver();
         }
     }
@@ -440,23 +440,23 @@ impl World {
         self.outcome(ticket) == Some(&Outcome::Replied(Reply::ok()))
     }
 
-    /// Asks, lets everything travel, and gives what became of it.
-    pub fn at_once(&mut self, at: NodeId, words: &str) -> Option<Outcome> {
-        let ticket = self.ask(at, words);
+    /// Submits a command, delivers all frames, and returns the outcome if there is one by then.
+    pub fn execute(&mut self, at: NodeId, words: &str) -> Option<Outcome> {
+        let ticket = self.submit(at, words);
         self.deliver();
         self.outcomes.get(&ticket).cloned()
     }
 
-    /// What a key holds, asked at a node that must answer.
+    /// Reads a key at a node, which must reply.
     pub fn read(&mut self, at: NodeId, key: &str) -> Option<String> {
-        match self.at_once(at, &format!("GET {key}")) {
+        match self.execute(at, &format!("GET {key}")) {
             Some(Outcome::Replied(Reply::Bulk(data))) => Some(String::from_utf8(data.to_vec()).expect("text")),
             Some(Outcome::Replied(Reply::Null)) => None,
             other => panic!("{at:?} did not answer: {other:?}"),
         }
     }
 
-    pub fn see(&self, id: NodeId) -> Inspect {
+    pub fn inspect(&self, id: NodeId) -> Inspect {
         self.nodes[&id].store.inspect(R, self.now_of(id)).expect("it holds the range")
     }
 
@@ -464,10 +464,10 @@ impl World {
         self.nodes[&id].store.answers(R, self.now_of(id))
     }
 
-    /// All copies of these nodes are equal.
-    pub fn equal(&self, ids: &[NodeId]) {
-        let seen: BTreeSet<_> = ids.iter().map(|id| (self.see(*id).applied, self.see(*id).digest)).collect();
-        assert!(seen.len() == 1, "copies differ: {:?}", ids.iter().map(|id| self.see(*id)).collect::<Vec<_>>());
+    /// Asserts that the copies of these nodes are equal.
+    pub fn assert_equal(&self, ids: &[NodeId]) {
+        let seen: BTreeSet<_> = ids.iter().map(|id| (self.inspect(*id).applied, self.inspect(*id).digest)).collect();
+        assert!(seen.len() == 1, "copies differ: {:?}", ids.iter().map(|id| self.inspect(*id)).collect::<Vec<_>>());
     }
 }
 
@@ -489,12 +489,12 @@ pub(super) fn candidate(id: NodeId, incarnation: Incarnation) -> Candidate {
     }
 }
 
-/// A and B hold the range, and either may be read.
-pub(super) fn read_anywhere(mut world: World) -> World {
-    let mut dictionary = Dictionary::clone(&world.dictionary);
+/// Makes A and B the replicas of the range, with replica reads enabled.
+pub(super) fn with_replica_reads(mut mesh: TestMesh) -> TestMesh {
+    let mut dictionary = Dictionary::clone(&mesh.dictionary);
     dictionary.settings.read_any = Some(Version(0));
-    world.dictionary = Arc::new(dictionary);
-    world.chained(&[A, B])
+    mesh.dictionary = Arc::new(dictionary);
+    mesh.chained(&[A, B])
 }
 
 pub(super) fn request(words: &str) -> Request {
@@ -503,8 +503,8 @@ pub(super) fn request(words: &str) -> Request {
     Request { range: R, words: words.into(), write, session: 0 }
 }
 
-/// One write, in an epoch that is by so much higher than that of the one before.
-pub(super) fn a_write(epochs: u64, key: &str, data: &str) -> Writes {
+/// One encoded write, whose epoch is `epochs` higher than that of the previous write.
+pub(super) fn encoded_write(epochs: u64, key: &str, data: &str) -> Writes {
     let put = ChangeRef::Put(key.as_bytes(), DataRef::Among(data.as_bytes()), None);
     let mut text = Vec::new();
     put_write(&mut text, epochs, WriteRef::One(put));
@@ -519,6 +519,6 @@ pub(super) fn held() -> Outcome {
     Outcome::NotApplied(NotApplied::Held)
 }
 
-pub(super) fn version_of(world: &World, id: NodeId) -> Version {
-    world.nodes[&id].store.version()
+pub(super) fn version_of(mesh: &TestMesh, id: NodeId) -> Version {
+    mesh.nodes[&id].store.version()
 }

@@ -1,10 +1,10 @@
-//! Keys that will be asked for next are approached together: all that lies on the way to them is near when it is needed.
+//! Prefetches the keys of upcoming commands in groups, so that their lookups hit the CPU cache.
 //!
-//! The way to a key is a handful of reads. Each depends on the one before, and most of them wait for memory. But the reads for one key do not depend
-//! on those for another, and a processor waits for many at the same time if they come close together. So one step is taken for all keys, then the next
+//! A key lookup is a handful of dependent memory reads, most of which miss the cache. The reads for different keys are independent, and a
+//! processor overlaps misses that are issued close together. So each stage of the lookup runs for all keys before the next stage starts
 //! (group prefetching, after Chen, Ailamaki, Gibbons and Mowry, 2004).
 
-use crate::chain::{Archiving, RangeReplica, Touch};
+use crate::chain::{AccessKind, Archiving, RangeReplica};
 use crate::store::Store;
 use keyval_engine::commands::KeyMap;
 use keyval_engine::keyspace::{Approach, Hint};
@@ -12,20 +12,20 @@ use keyval_messages::chain::{ChainFrame, ChainMessage};
 use keyval_messages::client::Request;
 use keyval_types::{Database, RangeId};
 
-/// So many keys at most are approached at once: more reads than that a processor does not wait for at the same time.
+/// The most keys that are prefetched together. A processor cannot overlap more cache misses than this.
 pub const GROUP: usize = 16;
 
-/// The way to a key: which range, and where to look for it there first. The default leads nowhere.
+/// The location of a key: its range, and a hint for the lookup there. The default matches no range.
 #[derive(Clone, Copy, Debug)]
 pub struct Way {
     pub(super) range: RangeId,
     pub(super) hint: Hint,
-    touch: Touch,
+    touch: AccessKind,
 }
 
 impl Default for Way {
     fn default() -> Self {
-        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: Touch::Read }
+        Self { range: RangeId(u16::MAX), hint: Hint::default(), touch: AccessKind::Read }
     }
 }
 
@@ -39,64 +39,64 @@ impl Store {
     /// Like [`Store::way`], in any database.
     #[inline(always)]
     pub fn way_by(&self, map: KeyMap, key: &[u8], writes: bool) -> Option<Way> {
-        self.way_in(map.range_of(key), key, writes)
+        self.locate_in(map.range_of(key), key, writes)
     }
 
     #[inline(always)]
-    fn way_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
+    fn locate_in(&self, range: RangeId, key: &[u8], writes: bool) -> Option<Way> {
         let touch = match writes {
-            false => Touch::Read,
-            true if self.around.factor > 1 || self.limits.archiving != Archiving::Off => Touch::SharedWrite,
-            true => Touch::Write,
+            false => AccessKind::Read,
+            true if self.shared.mesh.factor() > 1 || self.limits.archiving != Archiving::Off => AccessKind::SharedWrite,
+            true => AccessKind::Write,
         };
-        self.replica(range)?.approach(touch);
+        self.replica(range)?.prefetch(touch);
         Some(Way { range, hint: Hint::of(key), touch })
     }
 
-    /// These will be gone next, [`GROUP`] at most: brings near what lies on them, and notes in each where its key was found.
+    /// Prefetches up to [`GROUP`] keys, and updates each hint with where its key was found.
     pub fn approach(&self, ways: &mut [Way]) {
         let keys = &mut [None; GROUP][..ways.len()];
         for (key, way) in keys.iter_mut().zip(&*ways) {
             *key = self.replica(way.range).map(|replica| Approach::new(replica.keyspace(), way.hint));
         }
         let shared =
-            ways.iter().filter(|way| way.touch == Touch::SharedWrite).filter_map(|way| self.replica(way.range));
-        shared.clone().for_each(RangeReplica::approach_lists);
+            ways.iter().filter(|way| way.touch == AccessKind::SharedWrite).filter_map(|way| self.replica(way.range));
+        shared.clone().for_each(RangeReplica::prefetch_lists);
         Approach::go(keys);
-        shared.for_each(RangeReplica::approach_end);
+        shared.for_each(RangeReplica::prefetch_end);
         for (way, key) in ways.iter_mut().zip(keys) {
             way.hint = key.map_or(way.hint, |key| key.hint());
         }
     }
 
-    /// A batch goes on with these: the same for the first key of each, as far as they go together. One alone has nobody to wait with.
-    pub(super) fn approach_requests(&self, requests: &[Request]) {
+    /// Prefetches the first key of each of the next requests of a batch. A single request has nothing to overlap with.
+    pub(super) fn prefetch_requests(&self, requests: &[Request]) {
         if requests.len() < 2 {
             return;
         }
         let ways = &mut [Way::default(); GROUP][..requests.len().min(GROUP)];
         for (way, Request { range, words, write, .. }) in ways.iter_mut().zip(requests) {
-            *way = words.get(1).and_then(|key| self.way_in(*range, key, *write)).unwrap_or_default();
+            *way = words.get(1).and_then(|key| self.locate_in(*range, key, *write)).unwrap_or_default();
         }
         self.approach(ways);
     }
 
-    /// Members of chains say these next: the same for what that takes, as far as they go together.
+    /// Prefetches the replicas and keys that the next [`GROUP`] replication frames will touch.
     pub fn approach_frames(&self, frames: &[ChainFrame]) {
         let ways = &mut [Way::default(); GROUP][..frames.len().min(GROUP)];
         for (way, ChainFrame { range, message, .. }) in ways.iter_mut().zip(frames) {
-            self.replica(*range).into_iter().for_each(|replica| replica.approach(Touch::SharedWrite));
+            self.replica(*range).into_iter().for_each(|replica| replica.prefetch(AccessKind::SharedWrite));
             if let Some(key) = first_key(message) {
-                *way = Way { range: *range, hint: Hint::of(key), touch: Touch::SharedWrite };
+                *way = Way { range: *range, hint: Hint::of(key), touch: AccessKind::SharedWrite };
             }
         }
         let acks = frames.iter().take(GROUP).filter(|frame| matches!(frame.message, ChainMessage::Ack { .. }));
-        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::approach_unclean);
+        acks.filter_map(|ack| self.replica(ack.range)).for_each(RangeReplica::prefetch_dirty);
         self.approach(ways);
     }
 }
 
-/// The first key that is written by what a member says.
+/// The first key that a replication message writes.
 fn first_key(message: &ChainMessage) -> Option<&[u8]> {
     let ChainMessage::Forward { previous, writes } = message else { return None };
     let (_, first) = writes.behind(*previous).next()?;

@@ -1,0 +1,226 @@
+//! The configuration, inputs and effects of the store machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::recovery::Lookup;
+use crate::chain::ScriptJob;
+use crate::heartbeat::{Adoption, Leases};
+use crate::large_transfers::LargeTransfers;
+use keyval_engine::keyspace::Keyspace;
+use keyval_messages::archive::{Archived, Record};
+use keyval_messages::chain::{ChainFrame, Counted};
+use keyval_messages::client::{Outcome, Request};
+use keyval_messages::cross_range::Overdue;
+use keyval_messages::heartbeat::Full;
+use keyval_messages::pubsub::Announcement;
+use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp};
+
+/// The outcomes of consecutive commands of a batch. Replicated writes finish one by one, so a single outcome needs no allocation.
+pub type Outcomes = SmallVec<[Outcome; 1]>;
+
+/// The identity and fixed settings of a store.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// This node.
+    pub me: NodeId,
+    /// This node's incarnation.
+    pub incarnation: Incarnation,
+    /// The index of this store's worker, from 0.
+    pub worker: usize,
+    /// The number of workers. This store owns the ranges that are `worker` modulo `workers`.
+    pub workers: usize,
+    /// How long a command is held before it is refused as not applied (`client.park`).
+    pub park: Duration,
+}
+
+/// An input of the store machine.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The store's deadline has passed.
+    Timer,
+    /// A newly committed dictionary, from the heartbeat machine.
+    Adopt(Arc<Adoption>),
+    /// The leases that this node now holds, from the heartbeat machine.
+    Leases(Arc<Leases>),
+    /// Commands to execute in order. Those for other stores' ranges are refused. One or more `Effect::Outcomes` follow.
+    Batch {
+        /// Identifies the batch. The sender chooses it.
+        ticket: u64,
+        /// The node whose router sent the batch. Together with a request's session id, it identifies a session in the mesh.
+        from: NodeId,
+        /// The commands.
+        requests: Vec<Request>,
+    },
+    /// A replication message from another replica.
+    Peer {
+        /// The sender.
+        from: NodeId,
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The message, with its range and epoch.
+        frame: ChainFrame,
+    },
+    /// The data or bulk connection to a peer was established. The ranges in which that peer is a neighbour resynchronise.
+    LinkUp(NodeId),
+    /// The data or bulk connection to a peer broke. Unacknowledged messages may be lost.
+    LinkDown(NodeId),
+    /// Asks the head to stop accepting writes, so that the range can be handed over (G20).
+    Park {
+        /// The range to hand over.
+        range: RangeId,
+        /// The epoch for which the request is valid.
+        epoch: Epoch,
+    },
+    /// The nodes at their memory limit, with their usage in thousandths of it, from the heartbeat machine.
+    Full(Arc<Full>),
+    /// Asks this store to confirm that it serves these ranges (G19).
+    Vouch {
+        /// Identifies the request.
+        id: u64,
+        /// The ranges, each with the epoch in which it must be served.
+        ranges: Vec<(RangeId, Epoch)>,
+    },
+    /// All batches of archive records up to this number are durable.
+    Archived(u64),
+    /// The process is about to exit: flush all changes to the archive now, and from here on acknowledge only durable writes.
+    KeepNow,
+    /// The archived copy of this range is damaged, and must be written again in full.
+    KeepAnew(RangeId),
+    /// Asks for the last write of this node's copies of ranges that have lost all their serving replicas.
+    Recollect {
+        /// Identifies the request.
+        id: u64,
+        /// The ranges, each with its current epoch.
+        ranges: Vec<(RangeId, Epoch)>,
+    },
+    /// A range was loaded from this node's archive after startup.
+    Recalled {
+        /// The range that was loaded.
+        range: RangeId,
+        /// The archived state and data. None if the copy is unusable.
+        copy: Option<Box<(Archived, Keyspace)>>,
+    },
+    /// The result of searching the shared archive for a range that has lost all its serving replicas.
+    Salvaged {
+        /// The range that was looked up.
+        range: RangeId,
+        /// The epoch in which the lookup was requested.
+        epoch: Epoch,
+        /// The archived state and data of a former replica. None if the archive has nothing newer than the local copy.
+        copy: Option<Box<(Archived, Keyspace)>>,
+    },
+    /// Asks the head to start comparing an interval of the range across its replicas.
+    Count {
+        /// The node that compares the results.
+        asker: NodeId,
+        /// Identifies the request.
+        id: u64,
+        /// The range to compare.
+        range: RangeId,
+        /// The epoch for which the request is valid.
+        epoch: Epoch,
+        /// The position in the keyspace at which the interval starts.
+        from: u64,
+    },
+    /// These nodes are busy with large values.
+    LargeTransfers(Arc<LargeTransfers>),
+    /// The [`Effect::PinnedBytes`] of another worker of this node.
+    PinnedBytes {
+        /// The index of that worker.
+        worker: usize,
+        /// The bytes of its pinned ranges.
+        bytes: usize,
+    },
+    /// A job from [`Store::take_script_job`](super::Store::take_script_job) has run.
+    ScriptFinished(Box<ScriptJob>),
+    /// Hand the archive all changes now, without waiting for the window to end.
+    FlushArchive,
+}
+
+/// An effect that the store machine asks its actor to perform.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// The outcomes of some commands of a batch. Every command gets exactly one outcome.
+    Outcomes {
+        /// Identifies the batch.
+        ticket: u64,
+        /// The index in the batch of the first outcome here.
+        from: u32,
+        /// The outcomes of consecutive commands.
+        outcomes: Outcomes,
+    },
+    /// Sends a message to another replica. Messages on one link stay in order, and are lost only if the link breaks.
+    Send {
+        /// The receiver.
+        to: NodeId,
+        /// The message, with its range and epoch.
+        frame: ChainFrame,
+    },
+    /// A joiner has caught up, and this source now waits for its acknowledgements (G15). For the ownership machine and the commander.
+    CaughtUp {
+        /// The range that the joiner loads.
+        range: RangeId,
+        /// The epoch for which the report is valid.
+        epoch: Epoch,
+        /// The node that has caught up.
+        joiner: NodeId,
+        /// The joiner's incarnation.
+        incarnation: Incarnation,
+        /// The size of the range on this node.
+        bytes: u64,
+    },
+    /// This store's memory use in thousandths of its limit, for the heartbeat machine.
+    Filled(u16),
+    /// The head has stopped accepting writes and all are replicated, so the range can be handed over (G20). For the ownership machine.
+    Parked {
+        /// The range that can be handed over.
+        range: RangeId,
+        /// The epoch for which the report is valid.
+        epoch: Epoch,
+    },
+    /// The response to `Vouch`.
+    Vouched {
+        /// The id of the request.
+        id: u64,
+        /// The requested ranges that this store serves.
+        ranges: Vec<RangeId>,
+    },
+    /// The response to `Recollect`, for the ranges whose epoch matches here.
+    Recollected {
+        /// The id of the request.
+        id: u64,
+        /// Each range with the last write of its copy, or None if there is no complete copy.
+        copies: Vec<(RangeId, Option<Stamp>)>,
+    },
+    /// Writes records to the archive. The actor responds with `Archived` once they are durable.
+    Archive {
+        /// The number of the batch, counted from 1.
+        number: u64,
+        /// What changed, range by range.
+        records: Vec<Record>,
+        /// Whether replies to clients are waiting for this batch.
+        is_awaited: bool,
+    },
+    /// Loads these ranges from the archive, in this order. The actor responds with `Recalled` for each.
+    Recall(Vec<RangeId>),
+    /// Searches the shared archive for these ranges. The actor responds with `Salvaged` for each.
+    Salvage(Vec<Lookup>),
+    /// This replica's digest of an interval, for the ownership machine of the node that compares replicas.
+    Counted {
+        /// The node that requested the comparison.
+        asker: NodeId,
+        /// The id of the request.
+        id: u64,
+        /// The digest, with the stamp at which it was taken.
+        counted: Counted,
+    },
+    /// This store's pinned ranges take this many bytes (to the other stores of this node).
+    PinnedBytes(usize),
+    /// These announcements of a range may reach their listeners (to the broker).
+    Announce(RangeId, Vec<Announcement>),
+    /// A transaction needs to be finished (to the worker's coordinator).
+    Overdue(Overdue),
+}
