@@ -32,7 +32,7 @@ impl<'a> Availability<'a> {
     /// Whether the range's head is reachable and has the leases that it needs.
     ///
     /// A commander removes a failed replica from a chain at once. Without one, the head needs a lease from every other replica. It
-    /// also needs the commander's lease if it is the only replica, or if silent nodes are given up.
+    /// also needs the commander's lease if it is the only replica, or if `replication.give_up` lets silent nodes be declared dead.
     pub fn is_served(&self, chain: &Chain) -> bool {
         if !chain.head().is_some_and(|head| self.is_reachable(head)) {
             return false;

@@ -67,7 +67,7 @@ impl Default for Chronicle {
 }
 
 impl Chronicle {
-    /// An empty one that keeps the newest `capacity` events until it follows a history.
+    /// Creates an empty log that keeps the newest `capacity` events until it follows the shared history.
     pub fn new(capacity: usize) -> Self {
         assert!(capacity > 0, "a chronicle keeps something");
         Self { capacity, last: 0, events: VecDeque::new(), history: None, unrecorded: Vec::new() }
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(numbers(chronicle.after(0)), [3, 4, 5]);
         assert_eq!(chronicle.missed_after(0), 2);
         assert_eq!((numbers(chronicle.after(4)), chronicle.missed_after(4)), (vec![5], 0));
-        // A number of a later life, or of another node.
+        // A client may pass an event number from another incarnation or another node.
         assert_eq!(numbers(chronicle.after(99)), [0; 0]);
         assert_eq!(numbers(chronicle.about_node(NodeId(1))), [3, 5]);
     }

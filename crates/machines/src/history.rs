@@ -19,10 +19,10 @@ use keyval_messages::events::{Event, EventKind, Observations};
 use keyval_messages::ownership::{Cause, Chain, Command, Holder};
 use keyval_types::{Incarnation, NodeId};
 
-/// A longer text is cut.
+/// Longer event texts are truncated.
 const MAX_TEXT_BYTES: usize = 1024;
 
-/// What an event counts besides its text and ranges.
+/// The size charged for an event in addition to its text and ranges.
 const EVENT_OVERHEAD_BYTES: usize = 128;
 
 /// What an event is about. An event displaces only older ones of its own topic.
@@ -39,7 +39,7 @@ pub enum Topic {
 }
 
 impl Topic {
-    /// The topic as far as the kind tells it.
+    /// The default topic for events of this kind.
     pub fn of(kind: EventKind) -> Self {
         use EventKind as Kind;
         match kind {

@@ -39,16 +39,16 @@ pub mod forwarding {
     pub use crate::door::refusals::{life_ended, link_broke, overtaken, unanswered};
 }
 
-/// What every machine is.
+/// A pure state machine.
 pub trait Machine {
-    /// What it can be told. Each has a `Timer` among them, for when the deadline has come.
+    /// The machine's inputs. They include a `Timer` variant, which the actor delivers at [`Machine::deadline`].
     type Input;
-    /// What it can ask for. Carried out in the order listed: what must be stable stands before what promises it.
+    /// What the machine asks its actor to do. Effects are performed in order, so a write to disk precedes the reply that relies on it.
     type Effect;
 
-    /// Hears `input` at `now`, and appends what follows to `effects`.
+    /// Handles `input` at time `now` and appends the resulting effects.
     fn step(&mut self, now: Now, input: Self::Input, effects: &mut Vec<Self::Effect>);
 
-    /// When it wants to be told `Timer`, unless something else comes first.
+    /// When the machine next needs a `Timer` input. Any step may change it.
     fn deadline(&self) -> Option<Instant>;
 }

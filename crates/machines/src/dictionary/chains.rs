@@ -1,9 +1,14 @@
-//! Which chain may follow which: each change is one lawful step from the chain it was computed from, or has no effect.
+//! Validates and applies chain changes. A change must be one legal step from the epoch it was computed for, or it has no effect.
 //!
-//! The steps are those of docs/protocol.md: a node joins as Loading behind the tail (G18), is promoted, is dropped while others
-//! keep their order (G5) and one that is not known dead still serves (G19), the head hands over (G20), a hand-over is
-//! called off, or, when every serving life is known to be over (G22), the range is begun anew (G23). What only the
-//! commander can know (has the joiner caught up, has the head parked, has a survivor vouched) is `ownership`'s to heed.
+//! The legal steps are those of docs/protocol.md:
+//!
+//! - A node joins behind the tail as `Loading` (G18), or the loading replica is promoted.
+//! - A replica is dropped. The others keep their order (G5), and one that is not known to be dead still serves (G19).
+//! - The head hands over (G20), or a hand-over is cancelled.
+//! - The range starts a new generation (G23), once all its serving replicas are known to be dead (G22).
+//!
+//! The `ownership` machine checks what only the commander can know: that the joiner has caught up, that the head has parked, and that
+//! a remaining replica has confirmed that it serves the range.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +19,26 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Role, SetChain};
 use keyval_types::{NodeId, RangeId, Version};
 
-/// How many former members of a range are remembered. More copies than this are never needed to find the newest.
+/// How many former replicas of a range are remembered. This is enough to find the newest copy.
 pub const MAX_FORMER: usize = 8;
 
-/// The most members a chain may have: all wanted, and some on their way in and out.
+/// The longest chain: the largest replication factor, plus room for replicas that are joining or leaving.
 const MAX_HOLDERS: usize = MAX_FACTOR as usize + 3;
 
-/// A lawful step from one chain to the next.
+/// A legal step from one chain to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// A node joins as Loading.
     Join(Holder),
-    /// The Loading member serves from now on.
+    /// The loading replica starts serving.
     Promote,
-    /// A member is a member no more.
+    /// A replica is removed.
     Drop(Holder),
-    /// Another member leads.
+    /// Another replica becomes the head.
     HandOver,
-    /// The same members in the same order; at most some are marked Leaving, or no longer.
+    /// The replicas and their order are unchanged. Only `Leaving` marks may differ.
     Renew,
-    /// All who served are dead: one holder begins a new generation.
+    /// All serving replicas are dead, and a single replica starts a new generation.
     Anew,
 }
 
@@ -58,10 +63,10 @@ impl Dictionary {
         Ok(self.tell(&done))
     }
 
-    /// Which lawful step a change is, if any.
+    /// Classifies a change as a legal step, or explains why it is not one.
     fn step_of(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
-        // G2: what was computed from another epoch has no effect.
+        // G2: a change that was computed for another epoch has no effect.
         if chain.epoch != change.expected {
             return Err(format!("computed from epoch {}, but it is {} now", change.expected, chain.epoch));
         }
@@ -108,7 +113,7 @@ impl Dictionary {
         Ok(Step::Drop(lost))
     }
 
-    /// The same members: a promotion, a hand-over, or only other marks.
+    /// Classifies a change that keeps the same replicas: a promotion, a hand-over, or a change of `Leaving` marks.
     fn reorder(&self, old: &[Holder], new: &[Holder]) -> Result<Step, String> {
         if same_roles(old, new) {
             return Ok(Step::Renew);
@@ -150,7 +155,7 @@ impl Dictionary {
         self.can_hold(holder)?;
         let from = match &change.cause {
             Cause::BegunAnew { from, .. } => from,
-            // Whose archive is the newest, the commander has asked.
+            // Only the commander can know which archive is the newest.
             Cause::Recalled { from, .. } if *from == holder.node => return Ok(Step::Anew),
             Cause::Recalled { .. } => return Err("the archive belongs to another node".into()),
             _ => return Err("a new generation must be recorded in the cause of the change".into()),
@@ -168,13 +173,13 @@ impl Dictionary {
         Ok(Step::Anew)
     }
 
-    /// The newest copy of a former member that is not known to be dead (G22). Whoever has it must begin the range anew; if
-    /// it is out of reach, it is waited for.
+    /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
+    /// while that node is unreachable.
     pub fn newest_copy(&self, chain: &Chain) -> Option<Former> {
         chain.former.iter().find(|former| !self.is_dead(former.node, former.incarnation)).copied()
     }
 
-    /// Whether a node may become a holder, in this life.
+    /// Checks that this incarnation of a node may become a replica.
     pub(super) fn can_hold(&self, holder: &Holder) -> Result<(), String> {
         let node = holder.node;
         let member = self.roster.get(&node).ok_or_else(|| format!("node {node} is not on the roster"))?;
@@ -187,7 +192,7 @@ impl Dictionary {
         Ok(())
     }
 
-    /// The chain after a lawful step.
+    /// Builds the chain that results from a legal step.
     fn follow(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
         let old = self.chain(change.range);
         let mut former = old.former.clone();
@@ -229,7 +234,7 @@ impl Dictionary {
         }
     }
 
-    /// One event for each cause, naming its ranges.
+    /// Builds one event per cause, listing the affected ranges.
     fn tell(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
         let mut told: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
         for (range, cause) in done {
@@ -251,7 +256,7 @@ impl Dictionary {
         told.into_iter().map(event).collect()
     }
 
-    /// A cause in words, with the roster's names.
+    /// Describes a cause for operators, using node names from the roster.
     pub fn words(&self, cause: &Cause) -> String {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
@@ -291,7 +296,7 @@ impl Dictionary {
     }
 }
 
-/// The one node that a cause is about.
+/// The node that a cause's event is attributed to.
 fn concerned(cause: &Cause) -> Option<NodeId> {
     match cause {
         Cause::Lost { node, .. }
@@ -308,7 +313,7 @@ fn concerned(cause: &Cause) -> Option<NodeId> {
     }
 }
 
-/// What is true of every chain: somebody serves, no node twice, at most one is loading and stands last (G18).
+/// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (G18).
 pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
     let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
     if holders.len() > MAX_HOLDERS {
@@ -336,8 +341,8 @@ fn same_order(one: &[Holder], other: &[Holder]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.node == b.node && a.incarnation == b.incarnation)
 }
 
-/// The same members in the same order, serving and loading alike. Leaving is Serving in every guard (G19), so the mark
-/// may come and go with any step.
+/// Whether two chains have the same replicas in the same order, with the same ones serving. Every guard treats `Leaving` as
+/// `Serving` (G19), so any step may set or clear that mark.
 fn same_roles(one: &[Holder], other: &[Holder]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

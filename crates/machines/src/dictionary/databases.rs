@@ -1,4 +1,4 @@
-//! Which ranges belong to which database, and how the ranges of pinned databases come into being.
+//! Maps databases to ranges, and creates the ranges of pinned databases.
 //!
 //! - The id of a pinned range follows from its database's number, so a request can name a range that does not exist yet.
 //! - [`Dictionary::chains`] has no gaps. Creating a range also creates the missing ones before it, which stay empty.
@@ -62,7 +62,7 @@ impl Dictionary {
             && self.feature_level >= FeatureLevel::TRANSACTIONS
     }
 
-    /// What a range holds, in words: its slots or its database.
+    /// Describes what a range holds: its slots or its database.
     pub fn describe_range(&self, range: RangeId) -> String {
         let (first, last) = range.slots(self.sharded_ranges());
         match self.pinned_database(range) {
@@ -91,7 +91,7 @@ impl Dictionary {
         Ok(events)
     }
 
-    /// A take-over may have forgotten a range of this id. The new one outranks the copies of that, as the epochs of all others do.
+    /// A take-over may have forgotten an earlier range with this id. Starting above the take-over's epoch jump outranks its copies.
     fn new_chain(&self, holders: Vec<Holder>) -> Chain {
         let leaps = self.version.0 / LEAP * LEAP;
         Chain {

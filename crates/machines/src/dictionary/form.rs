@@ -1,7 +1,7 @@
-//! The dictionary as it is written to the log's snapshots: small, because chains repeat themselves.
+//! The compact encoding of the dictionary in Raft snapshots.
 //!
-//! Lives of nodes and causes are listed once and named by their place in the list, so that a chain takes some twenty
-//! bytes, whatever it says. What follows from the chains (the counts) is not written.
+//! Incarnations and causes repeat across chains, so they are listed once and referenced by index. A chain then takes about twenty
+//! bytes. The counts are derived from the chains and are not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use keyval_messages::scripts::Scripts;
 use keyval_types::{Database, Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, Version};
 use keyval_wire::codec;
 
-/// What is written in place of a [`Dictionary`].
+/// The serialized form of a [`Dictionary`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Form {
     header: Header,
@@ -32,7 +32,7 @@ pub(super) struct Form {
     chains: Vec<Row>,
     #[serde(default)]
     paused: Option<Pause>,
-    /// Which ranges have begun with nothing, and in which epoch. Not in the rows, whose length older builds know.
+    /// The ranges that were recreated empty, and in which epoch. Kept outside `Row`, because older builds expect rows of a fixed length.
     #[serde(default)]
     begun: Vec<(u16, Epoch)>,
     /// Present above the base feature level.
@@ -84,7 +84,8 @@ enum Header {
     Raised(String),
 }
 
-/// A chain: epoch, generation, change, holders (life, state), former members (life, until), revived, cause.
+/// A chain: epoch, generation, version of the last change, replicas (index into `lives`, state), former replicas (index into `lives`,
+/// last epoch), the node it was recovered from, and an index into `causes`.
 #[derive(Clone, Serialize, Deserialize)]
 struct Row(Epoch, Generation, Version, Vec<(u16, HolderState)>, Vec<(u16, Epoch)>, Option<NodeId>, u16);
 
@@ -93,7 +94,7 @@ impl From<Dictionary> for Form {
         let mut lives = Places::default();
         let mut causes: Vec<Cause> = Vec::new();
         let mut cause_place = |cause: &Cause| {
-            // Neighbours often share their cause, and there are few at a time, so looking from the end finds it at once.
+            // There are few distinct causes and adjacent ranges often share one, so a search from the end is fast.
             let found = causes.iter().rposition(|known| known == cause);
             found.unwrap_or_else(|| {
                 causes.push(cause.clone());
@@ -206,7 +207,7 @@ impl Form {
     }
 }
 
-/// Lives in the order of their first mention.
+/// Numbers incarnations in the order of their first appearance.
 #[derive(Default)]
 struct Places {
     list: Vec<(NodeId, Incarnation)>,

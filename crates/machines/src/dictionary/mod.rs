@@ -1,13 +1,13 @@
-//! The dictionary: which drones hold which range, and who is on the roster; changed by committed commands only.
+//! The dictionary: the Raft state machine that records the roster and the replicas of each range.
 //!
-//! Every node applies the same commands in the same order ([`Dictionary::apply`]) and so has the same dictionary at each
-//! version. Applying is total: a command that does not fit what it meets has no effect and says why
-//! ([`Applied::Nothing`]). That is how a proposal of a commander that has been deposed since, or a plan computed from an
-//! older chain, does no harm, whoever proposed it. After the configuration manager of PacificA (Microsoft, 2008).
+//! Every node applies the same committed commands in the same order ([`Dictionary::apply`]), and so has the same dictionary at each
+//! version. Applying never fails: a command whose preconditions do not hold has no effect and returns the reason
+//! ([`Applied::Nothing`]). A proposal from a deposed commander, or one computed from an outdated chain, is therefore harmless. The
+//! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
-//! `roster` holds the rules about nodes, `chains` those about who may follow whom in a chain (the guards G1, G2, G5, G18,
-//! G19, G22 and G23, as far as agreed state can tell), `settings` the mesh-wide settings, `form` the compact encoding.
-//! Not here: what should be changed and when (`ownership`), and where things should lie (`placement`).
+//! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23, as far as replicated
+//! state can check them), `settings` those for mesh-wide settings, and `snapshot` the encoding. The `ownership` machine decides what to
+//! change and when, and `placement` decides where ranges belong.
 
 mod chains;
 mod config;
@@ -43,23 +43,23 @@ use keyval_messages::peer::PeerKey;
 use keyval_messages::scripts::Scripts;
 use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId, RangeId, Term, Version};
 
-/// The agreed state. Every node applies the same commands in the same order and so has the same one at each version.
+/// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "form::Form", try_from = "form::Form")]
 pub struct Dictionary {
-    /// Whose.
+    /// The id of the mesh.
     pub mesh: MeshId,
-    /// How often it has changed.
+    /// Rises with every command that changes the dictionary.
     pub version: Version,
-    /// What all nodes agree on.
+    /// The mesh-wide settings.
     pub settings: MeshSettings,
-    /// The nodes.
+    /// The members of the mesh.
     pub roster: BTreeMap<NodeId, Member>,
-    /// By range: the sharded ranges, then those of pinned databases.
+    /// The chains, indexed by range: first the sharded ranges, then those of pinned databases.
     pub chains: Vec<Arc<Chain>>,
-    /// Clients' writes are paused, since when and by whom.
+    /// Set while client writes are paused.
     pub paused: Option<Pause>,
-    /// Nodes that were removed: never admitted again under the same id. The latest thousand are remembered.
+    /// The last thousand nodes that were removed. Their ids are not admitted again.
     pub gone: BTreeMap<NodeId, Gone>,
     /// The scripts and function libraries. Versions that do not change them share them.
     pub scripts: Arc<Scripts>,
@@ -71,17 +71,19 @@ pub struct Dictionary {
     pub users: Arc<Users>,
     /// See [`Dictionary::expired`]. No command depends on it, because release 0.1.0 does not keep it.
     expired: BTreeSet<NodeId>,
-    /// Follows from `chains`; kept with each change so that nobody has to count.
+    /// Derived from `chains` and updated with each change, so that queries need no scan.
     counts: Counts,
+    /// The committed feature level. It never falls.
     feature_level: FeatureLevel,
     /// What this node has learnt from handshakes. Neither replicated nor stored.
     pub(crate) reported: ReportedLevels,
 }
 
-/// How far versions and epochs leap when a node takes over alone: others may have come further than it knows, but not as far as that.
+/// How far versions and epochs jump when a node takes over after the loss of a majority. The lost nodes may have been ahead of that
+/// node, but not by this much.
 pub const LEAP: u64 = 1 << 32;
 
-/// Whether a node has taken over between these: what only the lost ones had agreed on has never been then, generations among it.
+/// Whether a take-over happened between two epochs. If so, changes that only the lost nodes knew of are void, including new generations.
 pub fn is_leap(from: Epoch, to: Epoch) -> bool {
     to.0 / LEAP > from.0 / LEAP
 }
@@ -89,29 +91,29 @@ pub fn is_leap(from: Epoch, to: Epoch) -> bool {
 /// A node that was removed from the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gone {
-    /// The last life known of it.
+    /// The node's last known incarnation.
     pub incarnation: Incarnation,
     /// The version that removed it.
     pub version: Version,
 }
 
-/// How many ranges a node has, in one life.
+/// The number of ranges that one incarnation of a node has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Ranges it heads.
+    /// The ranges of which the node is the head.
     pub headed: usize,
-    /// Ranges it holds as a member that serves; those it heads are among them.
+    /// The ranges of which the node is a serving replica, including those that it heads.
     pub held: usize,
-    /// Ranges it is loading.
+    /// The ranges that the node is loading.
     pub loading: usize,
 }
 
-/// What is known of all chains without looking at them.
+/// Aggregates over all chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Counts {
-    /// By node and life. Never an empty tally.
+    /// The range counts of each incarnation. No entry is all zeros.
     tallies: BTreeMap<(NodeId, Incarnation), Tally>,
-    /// How many ranges have so many members that serve. Never a zero.
+    /// Maps a number of serving replicas to the number of ranges that have that many. No entry is zero.
     copies: BTreeMap<usize, usize>,
 }
 
@@ -119,8 +121,8 @@ impl Dictionary {
     /// The dictionary of a new mesh at the highest feature level, in which the founder holds every range.
     ///
     /// # Panics
-    /// When the founder is no drone, or the settings' number of ranges is no power of two from 16 to 16,384: settings are
-    /// checked before they come here.
+    /// If the founder is not a drone, or the number of ranges is not a power of two from 16 to 16,384. Callers validate the settings
+    /// first.
     pub fn found(mesh: MeshId, settings: MeshSettings, founder: Candidate) -> Self {
         Self::found_at(FeatureLevel::HIGHEST, mesh, settings, founder)
     }
@@ -201,8 +203,8 @@ impl Dictionary {
         }
     }
 
-    /// Applies a committed command. Version rises by one with each command that changes anything. The events tell people
-    /// what changed; they name no term, which the election machine fills in.
+    /// Applies a committed command, and raises the version by one if anything changed. The returned events describe the change for
+    /// operators. The election machine fills in their term.
     pub fn apply(&mut self, command: &Command) -> (Applied, Vec<Event>) {
         let version = self.version;
         let outcome = match command {
@@ -247,8 +249,8 @@ impl Dictionary {
         self.chains.iter().enumerate().map(|(place, chain)| (RangeId(place as u16), chain))
     }
 
-    /// The ranges whose records are not those of `known`; all, without one. Those that are the same are not even read: there are
-    /// many of them, and few change at a time.
+    /// The ranges whose chains differ from those in `known`, or all ranges if `known` is None. Chains are compared by pointer,
+    /// because there are many and few change at a time.
     pub fn news<'a>(&'a self, known: Option<&'a Self>) -> impl Iterator<Item = (RangeId, &'a Arc<Chain>)> {
         let is_known = move |(range, chain): &(RangeId, &Arc<Chain>)| {
             let before = known.and_then(|known| known.chains.get(range.0 as usize));
@@ -267,13 +269,13 @@ impl Dictionary {
         self.roster.values().filter(|member| member.node.role == Role::Drone)
     }
 
-    /// The node that heads a range, unless nobody does: its listed life is known to be over.
+    /// The head of a range. None if the incarnation that the chain lists is dead.
     pub fn head_of(&self, range: RangeId) -> Option<&Member> {
         let head = self.chain(range).head()?;
         if self.is_dead(head.node, head.incarnation) { None } else { self.roster.get(&head.node) }
     }
 
-    /// Where a node of the roster is reached by other nodes, as host:port.
+    /// The peer address of a node on the roster, as host:port.
     pub fn peer_address(&self, node: NodeId) -> Option<&str> {
         self.roster.get(&node).map(|member| member.node.addresses.peer.as_str())
     }
@@ -283,15 +285,16 @@ impl Dictionary {
         self.roster.get(&node).map_or_else(|| node.to_string(), |member| member.node.name.clone())
     }
 
-    /// Whether this life of a node is known to be over: replaced by a later one, given up, or off the roster (G22).
-    /// Whoever is listed in a chain is either dead in this sense or the node's present life.
+    /// Whether an incarnation is known to be dead: superseded by a later one, declared dead, or off the roster (G22). Every replica
+    /// in a chain is either dead in this sense or its node's current incarnation.
     pub fn is_dead(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.roster.get(&node).is_none_or(|member| {
             incarnation < member.node.incarnation || member.dead.is_some_and(|dead| incarnation <= dead)
         })
     }
 
-    /// All that others may have agreed on since is void: who hears of this takes it for newer than anything that it knows.
+    /// Raises the version and all epochs by [`LEAP`] for a take-over, so that this dictionary outranks anything that the lost nodes
+    /// may have committed.
     pub fn leap(&mut self) {
         self.version = Version(self.version.0 + LEAP);
         for chain in &mut self.chains {
@@ -300,18 +303,17 @@ impl Dictionary {
         }
     }
 
-    /// Who is to leave.
+    /// The nodes that are draining.
     pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
         self.roster.values().filter(|member| member.drains).map(|member| member.node.id)
     }
 
-    /// Whether a node is to leave.
+    /// Whether a node is draining.
     pub fn drains(&self, node: NodeId) -> bool {
         self.member(node).is_some_and(|member| member.drains)
     }
 
-    /// Whether a range has too few copies, of as many as there can be. One that a node on its way out has does not count: it will
-    /// soon be gone.
+    /// Whether a range is under-replicated, or will be once its draining replicas have left although enough drones remain.
     pub fn lacks_copies(&self, chain: &Chain) -> bool {
         let leave = chain.serving().filter(|holder| self.drains(holder.node)).count();
         if leave == 0 || self.is_short(chain) {
@@ -321,31 +323,30 @@ impl Dictionary {
         chain.serving().count() - leave < usize::from(self.settings.factor).min(stay)
     }
 
-    /// Whether a range has fewer copies than it should have, whoever is there to take one and whoever is to leave.
+    /// Whether a range has fewer serving replicas than the replication factor, regardless of drains and of the number of drones.
     pub fn is_short(&self, chain: &Chain) -> bool {
         chain.serving().count() < usize::from(self.settings.factor)
     }
 
-    /// How many ranges a node has in its present life.
+    /// The range counts of a node's current incarnation.
     pub fn tally(&self, node: NodeId) -> Tally {
         let incarnation = self.roster.get(&node).map(|member| member.node.incarnation);
         incarnation.and_then(|life| self.counts.tallies.get(&(node, life))).copied().unwrap_or_default()
     }
 
-    /// Whether any chain lists this life of a node.
+    /// Whether any chain lists this incarnation of a node.
     pub fn lists(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.counts.tallies.contains_key(&(node, incarnation))
     }
 
-    /// Whether any chain lists a node: in its present life, or in one that has ended and may have left in its archive what nobody else has.
+    /// Whether any chain lists the node's current incarnation, or an earlier one whose unshared archive may have the only copy.
     pub fn needs(&self, member: &Member) -> bool {
         let Candidate { id, incarnation, archives, shares, .. } = member.node;
         let first = if archives && !shares { Incarnation(0) } else { incarnation };
         self.counts.tallies.range((id, first)..=(id, Incarnation(u64::MAX))).next().is_some()
     }
 
-    /// How many ranges nobody serves now: their head's life is over, or the commander does not hear it. Known without
-    /// looking at the chains.
+    /// The number of ranges whose head is dead or suspected. Does not scan the chains.
     pub fn unserved(&self) -> usize {
         let served = self.roster.values().filter(|member| member.serves());
         self.chains.len() - served.map(|member| self.tally(member.node.id).headed).sum::<usize>()
@@ -361,12 +362,12 @@ impl Dictionary {
         self.ranges().filter(move |(_, chain)| !served(chain)).map(|(range, _)| range)
     }
 
-    /// How many ranges have fewer members that serve than the mesh wants. Known without looking at the chains.
+    /// The number of ranges with fewer serving replicas than the replication factor. Does not scan the chains.
     pub fn short_of_copies(&self) -> usize {
         self.counts.copies.range(..self.settings.factor as usize).map(|(_, ranges)| ranges).sum()
     }
 
-    /// Puts a chain in place, with all that is counted.
+    /// Replaces a range's chain and updates the counts.
     fn put_chain(&mut self, range: RangeId, chain: Chain) {
         let slot = &mut self.chains[range.0 as usize];
         assert!(chain.epoch > slot.epoch && chain.generation >= slot.generation, "taken back: {slot:?} -> {chain:?}");

@@ -1,7 +1,7 @@
-//! The rules about nodes: who comes on the roster, how each stands, whose life is over, and who leaves.
+//! Applies roster commands: admissions, status changes, deaths, drains and removals.
 //!
-//! A node's life is its incarnation. One that comes back with a higher one proves that the former is over (G22), so its
-//! admission buries the former. A life that was buried is never admitted again (G24), nor is a node that was removed.
+//! A node that returns with a higher incarnation proves that the previous one is dead (G22), so its admission records that death. A
+//! dead incarnation is never admitted again (G24), and neither is a removed node.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Candidate, Cause, Franchise, Member, Part, Role, Standing};
 use keyval_types::{Incarnation, NodeId};
 
-/// How many nodes a roster may have. Far above any mesh we know of; keeps a flood of strangers from growing the log.
+/// The most nodes on a roster. This is far above any expected mesh, and keeps a flood of join requests from growing the log.
 pub const MAX_NODES: usize = 1_000;
 
 /// How many removed nodes are remembered.
@@ -26,10 +26,10 @@ const MAX_WEIGHT: u32 = 10_000;
 type Outcome = Result<Vec<Event>, String>;
 
 impl Dictionary {
-    /// Whether a node may be admitted as it presents itself; why not, in words for its operator.
+    /// Checks that a node may be admitted with these details.
     ///
     /// # Errors
-    /// When it never may, under this id and in this life.
+    /// The reason for the operator, if the node cannot be admitted with this id and incarnation.
     pub fn admissible(&self, candidate: &Candidate) -> Result<(), String> {
         let id = candidate.id;
         check_texts(candidate)?;
@@ -57,12 +57,12 @@ impl Dictionary {
         Ok(())
     }
 
-    /// The removed nodes that the mesh gave up by itself, after `node_expiry` or for a successor. They may join again as new nodes.
+    /// The nodes that the mesh removed automatically, after `node_expiry` or for a successor. They may join again as new nodes.
     pub fn expired(&self) -> &BTreeSet<NodeId> {
         &self.expired
     }
 
-    /// Whether the roster shows a node just as it presents itself.
+    /// Whether the node's roster entry matches the details that it announces.
     pub fn shows(&self, candidate: &Candidate) -> bool {
         self.roster.get(&candidate.id).is_some_and(|member| member.node == self.named(candidate))
     }
@@ -142,7 +142,7 @@ impl Dictionary {
         let event = self.event(EventKind::NodeLost, Some(id), Vec::new(), text);
         let member = self.roster.get_mut(&id).expect("looked up above");
         member.dead = Some(life);
-        // A life that is over is heard by nobody: until the node comes back with a new one, it stands so.
+        // A dead node stays suspect until it returns with a new incarnation.
         if member.is_over() {
             member.standing = Standing::Suspect;
         }
@@ -231,19 +231,19 @@ impl Dictionary {
         Ok(vec![self.event(EventKind::SeatsChanged, Some(id), Vec::new(), text)])
     }
 
-    /// The candidate under the name that the roster gives it: names are for people, who need them to differ.
+    /// The candidate with a name that is unique on the roster, so that operators can tell nodes apart.
     fn named(&self, candidate: &Candidate) -> Candidate {
         let mut node = candidate.clone();
         let taken = |name: &str| self.roster.values().any(|m| m.node.id != candidate.id && m.node.name == name);
         let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
         let given = self.roster.get(&candidate.id).map(|member| &member.node.name);
         if let Some(kept) = longer.iter().find(|name| given == Some(name)) {
-            // Once told apart by its id, a node keeps that name, though the other may have left meanwhile.
+            // A node keeps its suffix, even if the node that it clashed with has left.
             node.name.clone_from(kept);
         } else if taken(&node.name) {
             node.name = longer.iter().find(|name| !taken(name)).expect("ids differ").clone();
         }
-        // An older build does not know of this, and must find the same changed as everybody: it counts from a node's next start on.
+        // Older builds ignore `shares`, and all nodes must agree on whether an entry changed. So it changes only with a restart.
         if let Some(known) = self.roster.get(&node.id).filter(|known| known.node.incarnation == node.incarnation) {
             node.shares = known.node.shares;
         }
@@ -265,7 +265,7 @@ fn word(role: Role) -> &'static str {
     }
 }
 
-/// What a stranger says of itself is bounded before it is remembered by everybody.
+/// Validates and bounds the details that a joining node sends, before they are replicated to all nodes.
 fn check_texts(candidate: &Candidate) -> Result<(), String> {
     let addresses = &candidate.addresses;
     let texts = [
@@ -285,7 +285,7 @@ fn check_texts(candidate: &Candidate) -> Result<(), String> {
     if candidate.id.0 == 0 {
         return Err("a node's id is never zero".into());
     }
-    // A witness holds nothing, and says that its weight is none.
+    // A witness holds no ranges, and announces a weight of zero.
     if candidate.role == Role::Witness { Ok(()) } else { check_weight(candidate.weight) }
 }
 
@@ -303,10 +303,10 @@ fn check_weight(weight: u32) -> Result<(), String> {
     Err(format!("node.weight is {weight}, but must be from 1 to {MAX_WEIGHT}"))
 }
 
-/// Whether operators may give a node this part in placement.
+/// Checks that an operator may override a node's weight and zone with these values.
 ///
 /// # Errors
-/// Why not, in words.
+/// The reason for the operator, if the node is a witness or a value is invalid.
 pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
     if member.node.role == Role::Witness {
         return Err(format!("{} is a witness and holds no data, so weight and zone do not apply", member.node.name));
@@ -315,7 +315,7 @@ pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
     check_text("zone", part.zone.as_deref().unwrap_or_default())
 }
 
-/// What part a node has in placement, for people.
+/// Describes a node's weight and zone, and where each was set.
 pub fn part_words(member: &Member) -> String {
     let whose = |said: bool| if said { "set by an operator" } else { "from its own settings" };
     let zone = if member.zone().is_empty() { "no zone".to_owned() } else { format!("zone {}", member.zone()) };

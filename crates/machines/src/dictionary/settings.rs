@@ -1,6 +1,6 @@
-//! The mesh-wide settings that may change while the mesh runs.
+//! Applies changes to mesh-wide settings, and pauses of client writes.
 //!
-//! Not the number of ranges, nor the times: both are what running leases and keys rest on, so they are fixed at founding.
+//! The number of ranges and the timing are fixed when the mesh is founded, because the mapping of keys and running leases depend on them.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, Pause, ReplicationMode};
 use keyval_types::{FeatureLevel, Version};
 
-/// The most holders a range may be told to have, and so the largest `replication.factor`.
+/// The largest `replication.factor`.
 pub const MAX_FACTOR: u8 = 9;
 
-/// The most voters a mesh may be told to have.
+/// The largest `election.voters`.
 pub const MAX_VOTERS: u8 = 15;
 
-/// No span is longer: instants are counted from such, and from some times as much.
+/// The longest duration setting. Small multiples of it must not overflow when added to an instant.
 const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
 
 impl Dictionary {
@@ -29,10 +29,10 @@ impl Dictionary {
         Ok(vec![event])
     }
 
-    /// Whether a setting would be changed by this.
+    /// Whether setting `key` to `value` would change anything.
     ///
     /// # Errors
-    /// Why it cannot be so, in words for the operator.
+    /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
         let changed = with(&self.settings, self.version.next(), key, value)?;
         if changed.pin_zero {
@@ -46,8 +46,8 @@ impl Dictionary {
         Ok(changed != self.settings)
     }
 
-    /// Whether this would change anything. A pause begins once: who gave it, and when, stays as it was; but one that would end by
-    /// itself gives way to one that lasts.
+    /// Whether pausing (Some) or resuming (None) would change anything. A second pause does not replace the first, except that an
+    /// indefinite pause replaces a timed one.
     pub fn would_pause(&self, pause: Option<Pause>) -> bool {
         match (pause, self.paused) {
             (Some(new), Some(old)) => new.for_ms.is_none() && old.for_ms.is_some(),
@@ -55,7 +55,7 @@ impl Dictionary {
         }
     }
 
-    /// Clients' writes pause, or go on.
+    /// Pauses or resumes client writes.
     pub(super) fn pause(&mut self, pause: Option<Pause>) -> Result<Vec<Event>, String> {
         if !self.would_pause(pause) {
             return Err(self.pause_words().into());
@@ -69,13 +69,13 @@ impl Dictionary {
         )])
     }
 
-    /// Whether clients' writes are paused, in words.
+    /// Describes whether client writes are paused.
     pub fn pause_words(&self) -> &'static str {
         if self.paused.is_some() { "client writes are paused" } else { "client writes are resumed" }
     }
 }
 
-/// The settings with one of them changed by this version, if that is a consistent set.
+/// The settings after `key` is set to `value` in dictionary version `version`. Fails if the result is inconsistent.
 fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
     let mut new = settings.clone();
     match key {

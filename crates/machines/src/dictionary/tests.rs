@@ -1,4 +1,4 @@
-//! What a dictionary does with each command, and what it refuses.
+//! Tests how the dictionary applies each command, and which commands it refuses.
 
 use proptest::prelude::*;
 
@@ -67,7 +67,7 @@ fn remove(id: u64) -> Command {
     Command::Remove { node: NodeId(id), cause: Cause::Dropped(NodeId(id)) }
 }
 
-/// `"1 2l 3x"`: node 1 serves, 2 is loading, 3 is leaving. `"1'"` is its second life.
+/// Parses a chain. In `"1 2l 3x"`, node 1 serves, 2 is loading and 3 is leaving. `"1'"` is the second incarnation of node 1.
 fn holders(text: &str) -> Vec<Holder> {
     let holder = |word: &str| {
         let state = match word.chars().last() {

@@ -1,4 +1,4 @@
-//! What the ownership machine hears, and what it can ask for.
+//! The inputs and effects of the ownership machine.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,136 +13,136 @@ use keyval_messages::ownership::{Candidate, Command, Order, OwnershipMessage};
 use keyval_messages::status::Verification;
 use keyval_types::{Epoch, Incarnation, NodeId, RangeId, Stamp, Version};
 
-/// What the ownership machine can be told.
+/// An input of the ownership machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The machine's deadline has passed.
     Timer,
-    /// Another roster member says something.
+    /// A message from another node on the roster.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// In which life.
+        /// The sender's incarnation.
         incarnation: Incarnation,
-        /// What.
+        /// The message.
         message: OwnershipMessage,
     },
-    /// This is agreed now (from the heartbeat machine).
+    /// The latest committed dictionary, term and commander, from the heartbeat machine.
     Adopt(Arc<Adoption>),
-    /// A stranger asks to join (see `JoinMessage`). Answered by `Effect::Answer`.
+    /// A node asks to join the mesh (see `JoinMessage`). Answered by `Effect::Answer`.
     Joining {
-        /// Names the connection.
+        /// The connection on which to answer.
         connection: u64,
-        /// Who asks.
+        /// The joining node.
         candidate: Candidate,
     },
-    /// The heartbeat machine's verdicts, on the commander.
+    /// The commander's failure detector suspects a node.
     Suspect {
-        /// Whom.
+        /// The suspected node.
         node: NodeId,
-        /// In which life.
+        /// The suspected incarnation.
         incarnation: Incarnation,
-        /// Why.
+        /// The reason for the suspicion, for operators.
         evidence: String,
-        /// Its process has ended, as far as can be seen, rather than being paused or cut off.
+        /// The process appears to have exited, as opposed to being paused or partitioned.
         gone: bool,
-        /// It is heard, but cannot do its part.
+        /// The node is reachable, but too unhealthy to do its work.
         heard: bool,
     },
-    /// A node is heard.
+    /// The commander's failure detector finds a node reachable.
     Alive {
-        /// Whom.
+        /// The reachable node.
         node: NodeId,
-        /// In which life.
+        /// The node's incarnation.
         incarnation: Incarnation,
-        /// What does not work in it.
+        /// The problems that the node reports. Empty if it is healthy.
         ailing: Vec<String>,
     },
-    /// An incarnation has been silent for so long that it is given up (G24).
+    /// An incarnation has been silent for so long that it may be declared dead (G24).
     Expired {
-        /// Whom.
+        /// The silent node.
         node: NodeId,
-        /// In which life.
+        /// The silent incarnation.
         incarnation: Incarnation,
-        /// For how long.
+        /// How long it has been silent.
         silent_for: Duration,
     },
-    /// A node that the commander hears was missed by another, which it hears too. Said again as long as it is so.
+    /// One node cannot reach another, although the commander reaches both. Repeated while the partition lasts.
     Apart {
-        /// Who missed it.
+        /// The reporting node.
         by: NodeId,
-        /// Whom.
+        /// The node that the reporter cannot reach.
         about: NodeId,
-        /// It is not that one of them was cut off from all a moment ago.
+        /// Both nodes have been reachable for a while, so the report is not the aftermath of one of them being isolated.
         lasting: bool,
     },
-    /// What became of a proposal.
+    /// The outcome of an `Effect::Propose`.
     Proposed {
-        /// Which.
+        /// The id of the proposal.
         request: u64,
-        /// What.
+        /// Whether it was applied.
         outcome: Proposed,
     },
-    /// An operator at this node orders something. Answered by `Effect::Ordered`.
+    /// An operator submits an order at this node. Answered by `Effect::Ordered`.
     Order {
-        /// Names the order.
+        /// The id to use in the answer.
         id: u64,
-        /// What.
+        /// The order.
         order: Order,
     },
-    /// A local store says that a joiner has all (G15).
+    /// A local store reports that a joining replica has received the whole range (G15).
     CaughtUp {
-        /// Which range.
+        /// The range that was copied.
         range: RangeId,
-        /// In which epoch.
+        /// The chain's epoch.
         epoch: Epoch,
-        /// Who.
+        /// The joining replica.
         joiner: NodeId,
-        /// In which life.
+        /// The joining replica's incarnation.
         incarnation: Incarnation,
-        /// What the range takes here.
+        /// The size of the range on this node.
         bytes: u64,
     },
-    /// A local store says that a range is parked (G20).
+    /// A local store reports that it has parked a range, and so is ready to hand over as its head (G20).
     Parked {
-        /// Which range.
+        /// The parked range.
         range: RangeId,
-        /// In which epoch.
+        /// The chain's epoch.
         epoch: Epoch,
     },
-    /// An operator at this node asks whether all holders hold the same. Answered by `Effect::Verified`.
+    /// An operator at this node asks whether all replicas hold the same data. Answered by `Effect::Verified`.
     Verify {
-        /// Names the question.
+        /// The id to use in the answer.
         id: u64,
-        /// Of this range, or of all.
+        /// The range to compare. None compares all.
         range: Option<RangeId>,
     },
-    /// A local store says what it holds of an interval.
+    /// A local store reports the key count and digest of one interval of a range.
     Counted {
-        /// Who asked.
+        /// The node that runs the comparison.
         asker: NodeId,
-        /// Its name for the asking.
+        /// That node's id for the query.
         id: u64,
-        /// What.
+        /// The count and digest.
         counted: Counted,
     },
     /// A local store's answer to `Effect::Recollect`.
     Recollected {
-        /// Which asking.
+        /// The id of the query.
         id: u64,
-        /// The last write of each whole copy, of ranges whose epoch is known there.
+        /// For each range whose epoch the store knows: the last write of its complete copy, or None if it has no such copy.
         copies: Vec<(RangeId, Option<Stamp>)>,
     },
     /// A local store's answer to `Effect::Vouch`.
     Vouched {
-        /// Which asking.
+        /// The id of the query.
         id: u64,
-        /// For these.
+        /// The ranges that the store serves in the requested epoch.
         ranges: Vec<RangeId>,
     },
     /// Like [`Input::Verify`], for those of these ranges that exist.
     VerifyRanges {
-        /// Names the question.
+        /// The id to use in the answer.
         id: u64,
         /// The numbers of the ranges.
         ranges: Range<u16>,
@@ -151,96 +151,95 @@ pub enum Input {
     CreateRange(RangeId),
 }
 
-/// What the ownership machine can ask for.
+/// An effect of the ownership machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Say this to a roster member; may be lost.
+    /// Send a message to a node on the roster. The message may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: OwnershipMessage,
     },
-    /// Put this into the log (to the election machine).
+    /// Ask the election machine to append a command to the Raft log.
     Propose {
-        /// Names it.
+        /// The id that `Input::Proposed` returns with the outcome.
         request: u64,
-        /// What.
+        /// The command to append.
         command: Command,
     },
-    /// Hand the command over (to the election machine).
+    /// Ask the election machine to transfer leadership.
     StepDown {
-        /// To whom.
+        /// The successor. None picks the most suitable voter.
         to: Option<NodeId>,
     },
-    /// A majority of the voters is lost: go on alone (to the election machine).
+    /// Ask the election machine to continue as the only voter from this dictionary version, because a majority of voters is lost.
     TakeOver(Version),
-    /// Answer one that asked to join.
+    /// Answer a join request.
     Answer {
-        /// In which connection.
+        /// The connection on which the request arrived.
         connection: u64,
-        /// What.
+        /// The answer.
         answer: JoinAnswer,
     },
-    /// Answer an operator at this node.
+    /// Answer an order that was submitted at this node.
     Ordered {
-        /// Which order.
+        /// The id from `Input::Order`.
         id: u64,
-        /// Lines for the operator, or why not.
+        /// The output lines for the operator, or the reason for the failure.
         result: Result<Vec<String>, String>,
     },
-    /// To the local store of this range: hand over (G20).
+    /// Ask the local store that heads a range to park it in preparation for a hand-over (G20).
     Park {
-        /// Which range.
+        /// The range to park.
         range: RangeId,
-        /// In which epoch.
+        /// The chain's epoch.
         epoch: Epoch,
     },
-    /// To all local stores: do you serve these? (G19)
+    /// Ask all local stores which of these ranges they serve (G19).
     Vouch {
-        /// Names the asking.
+        /// The id of the query.
         id: u64,
-        /// Range and epoch.
+        /// The ranges, each with the epoch to confirm.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// To all local stores: up to which write have you a copy of these?
+    /// Ask all local stores for the last write in their copies of these ranges.
     Recollect {
-        /// Names the asking.
+        /// The id of the query.
         id: u64,
-        /// Range and epoch.
+        /// The ranges, each with its current epoch.
         ranges: Vec<(RangeId, Epoch)>,
     },
-    /// To the local store of this range: what do the members of its chain hold?
+    /// Ask the local store that heads a range to have every replica report the digest of one interval.
     Count {
-        /// Who asks.
+        /// The node that runs the comparison.
         asker: NodeId,
-        /// Its name for the asking.
+        /// That node's id for the query.
         id: u64,
-        /// Which range.
+        /// The range to compare.
         range: RangeId,
-        /// In which epoch.
+        /// The chain's epoch.
         epoch: Epoch,
-        /// From which place on.
+        /// The scan position at which the interval starts.
         from: u64,
     },
-    /// Tell an operator at this node how copies compare.
+    /// Report the result of a replica comparison to an operator at this node.
     Verified {
-        /// Which question.
+        /// The id from `Input::Verify` or `Input::VerifyRanges`.
         id: u64,
-        /// How, or why that was not looked at.
+        /// The result, or the reason why the comparison was refused.
         result: Result<Verification, String>,
     },
-    /// So many ranges have come to lie as they should since there was something to move, and so many do not yet (to the heartbeat
-    /// machine, which tells everybody).
+    /// Report the progress of the current repair or rebalance to the heartbeat machine, which passes it on to all nodes.
     Moves {
-        /// As they should.
+        /// The ranges that have reached their planned replicas since the moves began.
         done: u32,
-        /// Not yet.
+        /// The ranges that are still moving.
         left: u32,
     },
-    /// Something to remember for people.
+    /// Record an event for operators.
     Note(Event),
-    /// The mesh counts this life of the node as over (G24), so it can be no member of anything any more: the process must
-    /// begin another one, with the same data directory, the next incarnation and empty memory. Why, in words.
+    /// The mesh has declared this incarnation dead (G24), so it cannot hold ranges any more. The process must restart with the same
+    /// data directory, the next incarnation and empty memory. The text is the reason.
     BeginAgain(String),
 }

@@ -1,8 +1,8 @@
-//! Nodes that are to leave: whether they may, how far they are, and which moves that means.
+//! Draining nodes: whether a node may drain, how far it has come, and which moves a drain causes.
 //!
-//! That a node is to leave is agreed (`Command::Drain`), so it outlives commanders, and the node's own starts. It is given
-//! nothing from then on, so placement gives what it holds to others, and the usual steps take it out of its chains: who
-//! takes its place serves first. It gives up its vote at once, the command too. Once no chain lists it, it is soon off the roster.
+//! A drain is committed (`Command::Drain`), so it survives changes of commander and restarts of the node. Placement assigns the
+//! node's ranges to other drones, and the usual steps remove it from each chain once its replacement serves. The node gives up its
+//! vote and any leadership at once. It is removed from the roster shortly after the last chain has dropped it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,7 +14,7 @@ use keyval_types::{Instant, NodeId};
 use super::roster::is_waited_for;
 use super::watch::Watch;
 
-/// Whether a node may leave: others are there to take what it holds.
+/// Checks that enough other drones are up to take over a node's ranges.
 pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch) -> Result<(), String> {
     if member.node.role == Role::Witness {
         return Ok(());
@@ -32,11 +32,10 @@ pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch)
     ))
 }
 
-/// For how many failure_timeouts a node that holds nothing any more stays on the roster: clients that know an older map are told
-/// by it where to ask, and it sees them off.
+/// How many failure timeouts a drained node stays on the roster, so that it can redirect clients that have an outdated slot map.
 const LINGERING: u32 = 2;
 
-/// Since when nodes that are to leave hold nothing.
+/// When each draining node was first seen to hold no more ranges.
 #[derive(Debug, Default)]
 pub(super) struct Drained {
     since: BTreeMap<NodeId, Instant>,
@@ -51,7 +50,7 @@ impl Drained {
         }
     }
 
-    /// A node that has lingered long enough leaves.
+    /// The command that removes a drained node whose grace period is over.
     pub fn next(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
         let span = dictionary.settings.timing.failure_timeout * LINGERING;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;
@@ -60,13 +59,13 @@ impl Drained {
     }
 }
 
-/// Whether a node that is to leave has given away all it held, and nobody waits for it.
+/// Whether a draining node has handed over all its ranges, and no range waits for its copy.
 pub(super) fn is_drained(member: &Member, dictionary: &Dictionary) -> bool {
     let node = &member.node;
     member.drains && !dictionary.needs(member) && !is_waited_for(dictionary, node.id, node.incarnation)
 }
 
-/// How far a node is that was told to leave, or to stay.
+/// Describes the progress of a node's drain, or that it is not draining.
 pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
     let Some(member) = dictionary.member(node) else { return format!("node {node} is off the roster") };
     let name = &member.node.name;
@@ -83,7 +82,7 @@ pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
     }
 }
 
-/// From what is to what should be: a line for each run of ranges that changes alike, and one about all.
+/// Describes the moves from the current chains to `target`: a summary, then a line per run of ranges with the same change.
 pub(crate) fn moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| dictionary.name_of(*node)).collect::<Vec<_>>().join(", ");
     let (mut copies, mut heads, mut changed) = (0, 0, 0);

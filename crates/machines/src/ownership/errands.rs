@@ -1,8 +1,8 @@
-//! Operators' orders given at this node: brought to the commander, whoever that is, and its answers back.
+//! Forwards the orders submitted at this node to the current commander, and returns its answers.
 //!
-//! An order is sent until it is answered or its time is over, so a change of commander does not lose it. Each can be done
-//! twice without harm, but for those that must come once: the commander's desk knows the latest of them again, and whoever has stepped
-//! down has done so, so the next commander is not asked to.
+//! An order is resent until it is answered or times out, so it survives a change of commander. Most orders are idempotent. For the
+//! others, the commander remembers recent order ids and ignores duplicates. A step-down order completes as soon as another node
+//! is the commander, so that the successor is not asked to step down too.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use keyval_types::{Instant, NodeId, Term};
 
 use super::Effect;
 
-/// For how long an order is tried.
+/// How long an order is retried.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How many orders are on their way at once.
+/// The most orders that may be pending at this node.
 const MOST: usize = 64;
 
 /// Orders that have not been answered.
@@ -25,18 +25,19 @@ pub(super) struct Errands {
 
 #[derive(Debug)]
 struct Errand {
-    /// The operator's name for it.
+    /// The id under which the operator expects the answer.
     id: u64,
-    /// Its name between nodes.
+    /// The id used between nodes.
     number: u64,
     order: Order,
     since: Instant,
+    /// The commander, term and time of the last send.
     sent: Option<(NodeId, Term, Instant)>,
-    /// When it was last looked at.
+    /// When `Errands::run` last checked this order.
     ran: Option<Instant>,
 }
 
-/// An order that is to be carried out by this very node, which commands.
+/// An order that this node must execute itself, because it is the commander.
 pub(super) struct Own {
     pub number: u64,
     pub order: Order,
@@ -47,13 +48,13 @@ impl Errands {
         self.list.is_empty()
     }
 
-    /// When something is to be done about them: soon, while there are any.
+    /// When the pending orders must next be checked: at once for a new one, otherwise `pause` after the last check.
     pub fn next(&self, pause: Duration) -> Instant {
         let last = |errand: &Errand| errand.ran.map_or(errand.since, |ran| ran + pause);
         self.list.iter().map(last).min().unwrap_or_default()
     }
 
-    /// An operator gives an order here.
+    /// Queues an order that was submitted at this node.
     pub fn begin(&mut self, now: Instant, id: u64, number: u64, order: Order, effects: &mut Vec<Effect>) {
         if self.list.len() >= MOST {
             let result = Err(format!("{MOST} requests are already in progress; try again"));
@@ -62,14 +63,14 @@ impl Errands {
         self.list.push(Errand { id, number, order, since: now, sent: None, ran: None });
     }
 
-    /// The answer to one of them.
+    /// Completes an order with the commander's answer.
     pub fn finish(&mut self, number: u64, result: Result<Vec<String>, String>, effects: &mut Vec<Effect>) {
         if let Some(place) = self.list.iter().position(|errand| errand.number == number) {
             effects.push(Effect::Ordered { id: self.list.remove(place).id, result });
         }
     }
 
-    /// Sends what is due to the commander, and ends what has waited too long. Returns what this node must do itself.
+    /// Sends the orders that are due and fails those that have timed out. Returns the orders that this node must execute itself.
     pub fn run(
         &mut self,
         now: Instant,
@@ -99,7 +100,7 @@ impl Errands {
         own
     }
 
-    /// Whoever was told to step down does not command any more: that was what was wished for.
+    /// Completes the step-down orders whose recipient is no longer the commander.
     fn end_passed(&mut self, ruler: Option<(NodeId, Term)>, effects: &mut Vec<Effect>) {
         let Some((commander, term)) = ruler else { return };
         let passed = |errand: &Errand| {

@@ -1,7 +1,8 @@
-//! What members of chains have told this commander: caught up (G15, G17), parked (G20), vouched (G19).
+//! What replicas have reported to this commander: that a joiner has caught up (G15, G17), that a head has parked (G20), that they
+//! serve a range (G19), and which copies they have of a lost range.
 //!
-//! All of it counts for one epoch only, and only from the listed life of the member whose word it is. What was heard
-//! about an epoch that has passed is forgotten; it is said again in the next, where it still holds.
+//! A report is valid for one epoch, and only from the incarnation that the chain lists. Reports about past epochs are discarded.
+//! Replicas repeat them in the new epoch if they still hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use keyval_faults::sites::{self, Site};
 use keyval_messages::ownership::{Chain, Holder, HolderState};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Stamp};
 
-/// A node in one life: who says something.
+/// One incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Life {
     pub node: NodeId,
@@ -25,16 +26,24 @@ impl Life {
     }
 }
 
+/// The replicas' reports, and the commander's outstanding queries and park orders.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
+    /// The latest report for each range that its joiner has caught up.
     caught_up: BTreeMap<RangeId, CaughtUp>,
+    /// The heads that have reported being parked, and in which epoch.
     parked: BTreeMap<RangeId, (Epoch, Life)>,
+    /// The heads that were told to park.
     parking: BTreeMap<RangeId, Parking>,
-    /// Heads that did not park in time, and when they were let go.
+    /// When each range's hand-over was last cancelled because its head did not park in time.
     balked: BTreeMap<RangeId, Instant>,
+    /// Recent queries, by id.
     asks: BTreeMap<u64, Ask>,
+    /// When each node was last queried about each range, and for which epoch. Limits retries.
     asked: BTreeMap<(RangeId, NodeId), (Epoch, Instant)>,
+    /// Replies to `Effect::Vouch`.
     vouched: BTreeMap<(RangeId, NodeId), Vouched>,
+    /// Replies to `Effect::Recollect`.
     recollected: BTreeMap<(RangeId, NodeId), Recollected>,
 }
 
@@ -45,17 +54,17 @@ struct CaughtUp {
     source: Life,
 }
 
-/// A head was told to park.
+/// An order to a head to park.
 #[derive(Debug)]
 struct Parking {
     epoch: Epoch,
-    /// Who is to lead then.
+    /// The next head.
     to: NodeId,
     since: Instant,
     sent: Instant,
 }
 
-/// A question whether ranges are served.
+/// A query to one node about some ranges.
 #[derive(Debug)]
 struct Ask {
     to: NodeId,
@@ -67,21 +76,21 @@ struct Ask {
 struct Vouched {
     epoch: Epoch,
     incarnation: Incarnation,
-    /// When it was asked: the answer is at least as young.
+    /// When the query was sent. The reply is no older than this.
     asked: Instant,
 }
 
-/// What a node has of a range that nobody serves any more.
+/// A node's report of its copy of a range that has lost all serving replicas.
 #[derive(Debug)]
 struct Recollected {
     epoch: Epoch,
     incarnation: Incarnation,
-    /// The last write of its copy, if it has a whole one.
+    /// The last write in the copy. None if the node has no complete copy.
     until: Option<Stamp>,
 }
 
 impl Evidence {
-    /// A source says that its joiner has all. Whether that is news: it is said again each beat.
+    /// Records a source's report that its joiner has caught up. Returns false for a stale or repeated report.
     pub fn on_caught_up(&mut self, range: RangeId, epoch: Epoch, joiner: Life, source: Life) -> bool {
         let said = CaughtUp { epoch, joiner, source };
         let known = self.caught_up.get(&range);
@@ -92,7 +101,7 @@ impl Evidence {
         true
     }
 
-    /// A head says that it is parked. Whether that is news: it is said again each beat.
+    /// Records a head's report that it has parked. Returns false for a stale or repeated report.
     pub fn on_parked(&mut self, range: RangeId, epoch: Epoch, head: Life) -> bool {
         let known = self.parked.get(&range);
         if known.is_some_and(|(of, by)| *of > epoch || (*of, *by) == (epoch, head)) || sites::fires(Site::WordForgotten)
@@ -114,7 +123,7 @@ impl Evidence {
         }
     }
 
-    /// What a node has of ranges that nobody serves any more.
+    /// Records which copies a node has of ranges that have lost all serving replicas.
     pub fn on_recollected(&mut self, id: u64, copies: &[(RangeId, Option<Stamp>)], by: Life) {
         let heard = |ask: &&Ask| ask.to == by.node && !sites::fires(Site::WordForgotten);
         let Some(ask) = self.asks.get(&id).filter(heard) else { return };
@@ -126,13 +135,13 @@ impl Evidence {
         }
     }
 
-    /// What this life of a node has said that it has of a range, as it stands in this epoch; none if it has not said so yet.
+    /// The last write in a node's copy of a range, as reported in this epoch. None without a report; `Some(None)` without a copy.
     pub fn recollection(&self, range: RangeId, epoch: Epoch, by: Life) -> Option<Option<Stamp>> {
         let word = self.recollected.get(&(range, by.node))?;
         (word.epoch == epoch && word.incarnation == by.incarnation).then_some(word.until)
     }
 
-    /// Whether the source of the chain's joiner has said, in this epoch, that it has all.
+    /// Whether the last serving replica has reported, in this epoch, that the chain's joiner has caught up.
     pub fn has_caught_up(&self, range: RangeId, chain: &Chain) -> bool {
         let counts = |said: &&CaughtUp| said.epoch == chain.epoch || planted::is(Bug::CaughtUpOnce);
         if planted::is(Bug::PromotedUnasked) {
@@ -145,23 +154,24 @@ impl Evidence {
         joiner.is_some_and(|joiner| said.joiner.is(joiner)) && source.is_some_and(of_source)
     }
 
-    /// Whether the chain's head has said, in this epoch, that it is parked.
+    /// Whether the chain's head has reported, in this epoch, that it is parked.
     pub fn has_parked(&self, range: RangeId, chain: &Chain) -> bool {
         let said = self.parked.get(&range).filter(|(epoch, _)| *epoch == chain.epoch);
         said.is_some_and(|(_, head)| chain.head().is_some_and(|listed| head.is(listed)))
     }
 
-    /// Since when the head has been told, in this epoch, to park.
+    /// When the head was first told to park in this epoch.
     pub fn parking_since(&self, range: RangeId, chain: &Chain) -> Option<Instant> {
         self.parking.get(&range).filter(|order| order.epoch == chain.epoch).map(|order| order.since)
     }
 
-    /// Who is to lead once the head has parked, if it was told to in this epoch.
+    /// The node that takes over as head, if the current head was told to park in this epoch.
     pub fn next_head(&self, range: RangeId, epoch: Epoch) -> Option<NodeId> {
         self.parking.get(&range).filter(|order| order.epoch == epoch).map(|order| order.to)
     }
 
-    /// By when heads will have parked that were told to so lately that the others wait for them; none if all have.
+    /// How long to wait for recently asked heads to park, so that their hand-overs share one command. Each head gets `patience`.
+    /// None if no head is worth waiting for.
     pub fn parked_by(&self, now: Instant, dictionary: &Dictionary, patience: Duration) -> Option<Instant> {
         let waits = |(range, order): (&RangeId, &Parking)| {
             let chain = dictionary.chain(*range);
@@ -171,17 +181,17 @@ impl Evidence {
         self.parking.iter().filter_map(waits).max()
     }
 
-    /// The ranges whose heads are parked, or told to be.
+    /// The ranges whose heads are parked or were told to park.
     pub fn parking(&self) -> impl Iterator<Item = RangeId> {
         self.parking.keys().chain(self.parked.keys()).copied()
     }
 
-    /// How many heads are parked, or told to be.
+    /// The number of heads that were told to park and have not handed over yet.
     pub fn parking_count(&self) -> usize {
         self.parking.len()
     }
 
-    /// Notes that a head is to be told to park; false if it was told less than `pause` ago.
+    /// Records a park order. Returns whether to send it: false if it was last sent less than `pause` ago.
     pub fn order_park(&mut self, now: Instant, range: RangeId, epoch: Epoch, to: NodeId, pause: Duration) -> bool {
         match self.parking.get_mut(&range) {
             Some(order) if order.epoch == epoch => {
@@ -196,29 +206,29 @@ impl Evidence {
         }
     }
 
-    /// Heads that were too busy to hand over are asked again.
+    /// Ends the back-off for heads that did not park in time.
     pub fn forget_balked(&mut self) {
         self.balked.clear();
     }
 
-    /// Notes that a head did not park in time.
+    /// Records that a head did not park in time.
     pub fn note_balked(&mut self, now: Instant, range: RangeId) {
         self.balked.insert(range, now);
     }
 
-    /// Whether the head of a range did not park in time, less than `span` ago.
+    /// Whether the range's head failed to park in time within the last `span`.
     pub fn has_balked(&self, now: Instant, range: RangeId, span: Duration) -> bool {
         self.balked.get(&range).is_some_and(|at| now.since(*at) < span)
     }
 
-    /// Whether a member was asked, not before `since`, and has said that it serves the range in this epoch.
+    /// Whether a replica has confirmed that it serves the range in this epoch, in reply to a query sent no earlier than `since`.
     pub fn has_vouched(&self, range: RangeId, epoch: Epoch, member: &Holder, since: Instant) -> bool {
         self.vouched
             .get(&(range, member.node))
             .is_some_and(|word| word.epoch == epoch && word.incarnation == member.incarnation && word.asked >= since)
     }
 
-    /// Of ranges that a member should vouch for, those it was not asked for less than `pause` ago.
+    /// The subset of `ranges` about which the node was not queried within the last `pause`.
     pub fn due(&self, now: Instant, to: NodeId, ranges: &[(RangeId, Epoch)], pause: Duration) -> Vec<(RangeId, Epoch)> {
         let asked = |(range, epoch): &&(RangeId, Epoch)| {
             self.asked.get(&(*range, to)).is_some_and(|(of, at)| of == epoch && now.since(*at) < pause)
@@ -226,7 +236,7 @@ impl Evidence {
         ranges.iter().filter(|one| !asked(one)).copied().collect()
     }
 
-    /// Notes that a member is asked now.
+    /// Records that a query is being sent.
     pub fn ask(&mut self, now: Instant, id: u64, to: NodeId, ranges: &[(RangeId, Epoch)]) {
         for (range, epoch) in ranges {
             self.asked.insert((*range, to), (*epoch, now));
@@ -234,9 +244,9 @@ impl Evidence {
         self.asks.insert(id, Ask { to, at: now, ranges: ranges.iter().copied().collect() });
     }
 
-    /// Forgets what is about epochs that have passed, and questions older than `patience`.
+    /// Discards reports about past epochs, and queries older than `patience`.
     pub fn forget(&mut self, now: Instant, dictionary: &Dictionary, patience: Duration) {
-        // What is about an epoch that is still to come here may be needed soon.
+        // Keep reports about future epochs: the sender may have applied a change before this node.
         let epoch = |range: &RangeId| dictionary.chains.get(range.0 as usize).map(|chain| chain.epoch);
         let counts = |range: &RangeId, of: Epoch| epoch(range).is_some_and(|now| of >= now);
         self.caught_up.retain(|range, said| counts(range, said.epoch) || planted::is(Bug::CaughtUpOnce));

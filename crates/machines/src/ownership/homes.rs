@@ -1,7 +1,7 @@
-//! Which ranges drones had that went away with an archive. Others are given these at once; but who comes back is planned for them again,
-//! for it lacks only what it missed of them, and all of any other.
+//! Remembers the ranges of absent drones that have an archive, so that a returning drone gets the same ranges back.
 //!
-//! This is a commander's own note, and only saves work: one that takes over after the repair plans without it.
+//! Other drones take over these ranges at once. But a returning drone needs only the writes that it missed for its old ranges, and a
+//! full copy of any other. This is only an optimization and is not replicated: a commander elected after the repair plans without it.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use crate::dictionary::Dictionary;
 use crate::placement::Present;
 use keyval_types::{NodeId, RangeId};
 
-/// Where drones are to return to.
+/// For each range, the absent drones that should get it back.
 #[derive(Debug, Default)]
 pub(super) struct Homes(BTreeMap<RangeId, Vec<Home>>);
 
 #[derive(Debug)]
 struct Home {
-    /// Who went away.
+    /// The absent drone.
     node: NodeId,
-    /// Who had the range then, head first.
+    /// The range's replicas when the drone left, head first.
     holders: Vec<NodeId>,
 }
 
 impl Homes {
-    /// Before a new plan: notes who has gone since the last one, if there was any, and forgets who is home again or gone for good.
+    /// Before planning: records the drones that left since the plan `last`, and forgets those that rejoined or are gone for good.
     pub fn note(&mut self, dictionary: &Dictionary, last: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
         let keeps = |node| dictionary.member(node).is_some_and(|member| member.node.archives && !member.drains);
         for (range, chain) in dictionary.ranges() {
@@ -33,7 +33,7 @@ impl Homes {
             let mut homes = self.0.remove(&range).unwrap_or_default();
             homes.retain(|home| keeps(home.node) && (is_away(home.node) || life(home.node).is_none()));
             for node in holders.iter().copied().filter(|node| keeps(*node) && is_away(*node)) {
-                // Who merely stood in for another has no claim against it.
+                // A temporary substitute must not displace the drone that it replaced.
                 if homes.iter().all(|home| home.node != node && home.holders.contains(&node)) {
                     homes.push(Home { node, holders: holders.clone() });
                 }
@@ -44,14 +44,14 @@ impl Homes {
         }
     }
 
-    /// Counts those who are back among the holders of a range, in place of those who stood in for them.
+    /// Counts returned drones as replicas of the range, in place of their substitutes.
     pub fn restore(&self, range: RangeId, present: &mut Present, factor: usize, is_here: impl Fn(NodeId) -> bool) {
         let Present { holders, traces } = present;
         for home in self.0.get(&range).into_iter().flatten().filter(|home| is_here(home.node)) {
             if holders.contains(&home.node) {
                 continue;
             }
-            // Where another holder is about to go, who stands in is needed.
+            // Keep the substitute if another replica is about to leave.
             if !holders.iter().all(|node| is_here(*node)) {
                 traces.push(home.node);
                 continue;
@@ -63,7 +63,7 @@ impl Homes {
         }
     }
 
-    /// After a new plan: who is back, and was not given a range all the same, soon has no copy of it any more.
+    /// After planning: forgets returned drones that did not get their range back, because they will soon discard their copy.
     pub fn forget_unplanned(&mut self, plan: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
         for (range, homes) in &mut self.0 {
             homes.retain(|home| !is_here(home.node) || plan[usize::from(range.0)].contains(&home.node));

@@ -1,4 +1,4 @@
-//! Proposals of one kind, one under way at a time: the next is derived from what the last one made.
+//! Allows one proposal of a kind in flight at a time, so that each is computed from the result of the previous one.
 
 use std::time::Duration;
 
@@ -8,12 +8,14 @@ use keyval_types::{Instant, Version};
 
 use super::Effect;
 
-/// Whether the next may be made, and when.
+/// Tracks the proposal in flight, and when the next may be made.
 #[derive(Debug, Default)]
 pub(super) struct Lane {
+    /// The id and time of the proposal in flight.
     under_way: Option<(u64, Instant)>,
-    /// What the last one made must be adopted before the next is derived.
+    /// The dictionary version that the last proposal produced. The next proposal waits until this node has adopted it.
     pub wait_for: Version,
+    /// The end of the back-off after a failed proposal.
     pub not_before: Instant,
 }
 
@@ -32,14 +34,14 @@ impl Lane {
         effects.push(Effect::Propose { request: *numbers, command });
     }
 
-    /// What became of a proposal of this node, which may be that of another lane.
+    /// Handles the outcome of a proposal. Ignores proposals that this slot did not make.
     pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
         if self.under_way.is_some_and(|(number, _)| number == request) {
             self.end(now, outcome, pause);
         }
     }
 
-    /// Whatever was not to be, or is unknown, is derived anew after a pause, so that nothing spins.
+    /// Frees the slot. A rejected proposal or an unknown outcome starts a back-off, to avoid a busy loop.
     fn end(&mut self, now: Instant, outcome: &Proposed, pause: Duration) {
         self.under_way = None;
         match outcome {

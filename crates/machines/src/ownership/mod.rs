@@ -1,16 +1,32 @@
-//! Ownership: what the commander does about nodes and ranges, and what every node contributes to it.
+//! The ownership machine: manages the roster and decides which drones replicate each range.
 //!
-//! Every node presents itself until the roster shows it as it is, passes operators' orders to the commander, and answers
-//! for the ranges it serves. The commander compares what is agreed with what it observes and with what placement wants,
-//! and does the next step for each node and each range, one command at a time. It notes nothing down: each step is derived
-//! anew from the dictionary and from what members repeat each beat (docs/protocol.md, "Chains"), so whoever commands next goes
-//! on in the middle. A configuration manager in the manner of PacificA (Microsoft, 2008); where that trusts a primary's
-//! lease to report failures, here only the commander's own verdict counts.
+//! On every node, it announces the node to the commander until the roster entry is up to date, forwards operators' orders to the
+//! commander, and relays the commander's queries to the local stores.
 //!
-//! `reign` is the commander's loop, `lane` has its proposals, `pace` says how soon ranges move; `steps` decides about one range, `quiet` knows which need no look, `roster` decides about nodes; `watch` and `evidence` keep what
-//! was observed; `wishes` keeps what operators want of nodes, `drain` lets them leave, `rest` go and come back; `errands` brings
-//! orders to the commander, `orders` takes them there; `verify` compares copies, whoever commands. Not here: who is heard (`heartbeat`), where things should lie
-//! (`placement`), what a command does (`dictionary`), how data travels (`chain`).
+//! On the commander, it is a reconciliation loop. It compares the dictionary with the failure detector's reports and with the
+//! placement plan, and proposes the next step for each node and range. The design follows the configuration manager of PacificA
+//! (Microsoft, 2008), except that a primary cannot report a failure: only the commander's own failure detector counts.
+//!
+//! - The commander persists no progress. It derives each step from the dictionary and from reports that replicas repeat every
+//!   heartbeat, so a new commander resumes any repair or move (docs/protocol.md, "Chains").
+//! - At most one roster proposal and one chain proposal are in flight.
+//! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
+//!   in the current epoch (G19).
+//! - A live head hands over only after it has parked, that is, stopped executing requests and finished its pending writes (G20).
+//!
+//! | modules | job |
+//! |---|---|
+//! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
+//! | `plan`, `homes` | the target replicas of each range |
+//! | `steps`, `settled` | the next step for one range, and a cache of the ranges that need none |
+//! | `liveness`, `reports` | what the failure detector and the replicas have reported |
+//! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
+//! | `forwarding`, `orders` | sending orders to the commander, and dispatching them there |
+//! | `settings`, `config`, `scripts`, `users`, `databases` | other changes of the dictionary |
+//! | `verify` | comparing the replicas of ranges, on any node |
+//!
+//! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
+//! replication in `chain`.
 
 mod config;
 mod contract;
@@ -66,37 +82,44 @@ use reign::Reign;
 use verify::Verifications;
 use watch::Missed;
 
-/// How many questions of commanders are remembered until the stores have answered.
+/// The most queries from commanders that are remembered so that the stores' replies can be relayed.
 const QUESTIONS: usize = 256;
 
 /// The ownership machine of one node.
 #[derive(Debug)]
 pub struct Ownership {
+    /// This node as it announces itself.
     me: Candidate,
+    /// The mesh that this node belongs to, once known.
     mesh: Option<MeshId>,
+    /// Jitters the announcements.
     rng: ChaCha8Rng,
+    /// The latest dictionary, term and commander that this node has adopted.
     published: Option<Arc<Published>>,
-    /// The roster does not show this node as it is, and could. Found out once a version, for it is asked for all the time.
+    /// This node's roster entry is missing or outdated, and the node is admissible. Cached per dictionary version.
     is_unknown: bool,
-    /// The last number given to a proposal, a question or an order. Begins at random, so that it is none of a former life.
+    /// The last id given to a proposal, query or order. Starts at random, to avoid the ids of earlier incarnations.
     numbers: u64,
+    /// Present while this node is the commander.
     reign: Option<Reign>,
-    /// How fast ranges move while this node commands.
+    /// The rate limit on moves with which this node starts a term as commander.
     moving: Pace,
     /// The key that this node proposes as commander if the mesh has none.
     peer_key: Option<PeerKey>,
+    /// Orders submitted at this node that the commander has not answered yet.
     errands: Errands,
+    /// Replica comparisons requested at this node.
     verifications: Verifications,
-    /// Questions of commanders that are with the local stores: who asked, and its name for it.
+    /// Queries that were passed to the local stores, by local id: the commander that asked, and its id for the query.
     questions: BTreeMap<u64, (NodeId, u64)>,
-    /// When this node presents itself next, if the roster does not show it as it is.
+    /// When this node next announces itself, if its roster entry is outdated.
     present_at: Instant,
-    /// That this life is over, or that another process has this identity, is said once.
+    /// Whether this node has already reported that its incarnation was declared dead, or that another process has its id.
     said: bool,
 }
 
 impl Ownership {
-    /// The machine of the node that presents itself so.
+    /// Creates the machine for the node `me`.
     pub fn new(me: Candidate, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let numbers = rng.r#gen::<u64>() >> 16;
@@ -118,14 +141,14 @@ impl Ownership {
         }
     }
 
-    /// The mesh this node belongs to, so that it can name it before it has heard anything of the dictionary.
+    /// Sets the mesh id, so that the node can answer join requests before it has a dictionary.
     #[must_use]
     pub fn of_mesh(mut self, mesh: MeshId) -> Self {
         self.mesh = Some(mesh);
         self
     }
 
-    /// How many bytes a second ranges that merely move may cost while this node commands; none: as many as it takes.
+    /// Limits rebalancing to this many bytes per second while this node is the commander. None is unlimited.
     #[must_use]
     pub fn within(mut self, budget: Option<u64>) -> Self {
         self.moving = Pace::of(budget);
@@ -139,7 +162,7 @@ impl Ownership {
         self
     }
 
-    /// What the mesh is doing about what is not as it should be, a line each. Known to the commander alone.
+    /// The repairs, moves and roster changes in progress, one line each. Empty unless this node is the commander.
     pub fn doing(&self) -> Vec<String> {
         match (&self.reign, &self.published) {
             (Some(reign), Some(published)) => reign.doing(&published.dictionary),
@@ -177,7 +200,7 @@ impl Ownership {
         }
     }
 
-    /// Notices when the mesh counts this life as over.
+    /// Reacts, once, when the dictionary shows this incarnation as dead.
     fn mind_own_life(&mut self, published: &Published, effects: &mut Vec<Effect>) {
         let Some(member) = published.dictionary.member(self.me.id) else { return };
         let over = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
@@ -198,7 +221,7 @@ impl Ownership {
         )));
     }
 
-    /// A node that is heard says of itself that something in it does not work.
+    /// On the commander, emits an event for a reachable node that reports problems.
     fn tell_ailing(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
         if let (Some(published), Some(_), false) = (&self.published, &self.reign, ailing.is_empty()) {
             let text =
@@ -218,14 +241,14 @@ impl Ownership {
         }
     }
 
-    /// Presents this node to the commander until the roster shows it as it is.
+    /// Announces this node to the commander until its roster entry is up to date.
     fn present(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         if now < self.present_at || !self.is_unknown {
             return;
         }
         let pause = published.dictionary.settings.timing.failure_timeout;
-        // Ten nodes that start at once need not speak at once for ever.
+        // Jitter keeps nodes that started together from retrying in lockstep.
         self.present_at = now + pause.mul_f64(self.rng.gen_range(0.8..1.2));
         match (&mut self.reign, published.commander) {
             (Some(_), _) => {
@@ -271,7 +294,7 @@ impl Ownership {
         }
     }
 
-    /// Whoever presents itself speaks for itself alone.
+    /// A node may announce only itself, in its current incarnation.
     fn on_present(&mut self, now: Instant, from: Life, candidate: Candidate) {
         let own = candidate.id == from.node && candidate.incarnation == from.incarnation;
         if own {
@@ -300,7 +323,7 @@ impl Ownership {
     }
 
     fn on_parked(&mut self, now: Instant, range: RangeId, epoch: Epoch, by: Life, effects: &mut Vec<Effect>) {
-        // Clients wait for what follows, so it waits for nothing but others that park in the same instant.
+        // Clients are blocked on a parked head, so wait only long enough to batch heads that park at the same time.
         let pace = self.pace() / 10;
         if let Some(reign) = &mut self.reign {
             if reign.evidence.on_parked(range, epoch, by) {
@@ -311,7 +334,7 @@ impl Ownership {
         }
     }
 
-    /// What is said each beat until it is heard need not be kept while nobody commands.
+    /// Drops the message if no commander is known. That is safe because the sender repeats it every heartbeat.
     fn tell_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         let commander = self.published.as_ref().and_then(|published| published.commander);
         if let Some(to) = commander.filter(|commander| *commander != self.me.id) {
@@ -324,7 +347,7 @@ impl Ownership {
         effects.push(Effect::Vouch { id, ranges });
     }
 
-    /// Notes what a commander asks of the local stores, under a name of our own.
+    /// Remembers a commander's query for the local stores, and returns a local id for it.
     fn question(&mut self, from: NodeId, id: u64) -> u64 {
         self.numbers += 1;
         self.questions.insert(self.numbers, (from, id));
@@ -334,7 +357,7 @@ impl Ownership {
         self.numbers
     }
 
-    /// A store of this node answers. Each store answers for its own ranges, so there may be several answers.
+    /// Handles a local store's reply to `Effect::Vouch`. Each store replies for its own ranges, so a query may get several replies.
     fn on_vouched(&mut self, now: Instant, id: u64, ranges: Vec<RangeId>, effects: &mut Vec<Effect>) {
         let own = self.own_life();
         if let Some((to, id)) = self.questions.get(&id).copied() {
@@ -344,7 +367,7 @@ impl Ownership {
         }
     }
 
-    /// A store of this node tells what copies it has.
+    /// Handles a local store's report of the copies that it has.
     fn on_recollected(
         &mut self,
         now: Instant,
@@ -367,14 +390,14 @@ impl Ownership {
         self.verifications.begin(id, ranges.map(RangeId), effects);
     }
 
-    /// What a member holds, for a comparison that is made here.
+    /// Passes a replica's digest to a comparison that this node runs.
     fn on_counted(&mut self, by: Life, asking: u64, counted: &Counted) {
         if let Some(published) = &self.published {
             self.verifications.on_counted(by, asking, counted, &published.dictionary);
         }
     }
 
-    /// What a store of this node holds, for whoever compares.
+    /// Delivers a local store's digest to the node that runs the comparison.
     fn tell_counted(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
         if asker == self.me.id {
             self.on_counted(self.own_life(), id, &counted);
@@ -401,7 +424,7 @@ impl Ownership {
         }
     }
 
-    /// What one that asks to join is told by a node that does not command.
+    /// A follower's answer to a join request: a redirect to the commander, or "retry later" if none is known.
     fn elsewhere(&self) -> Option<JoinAnswer> {
         let mesh = self.mesh?;
         let known = self.published.as_ref().and_then(|published| {
@@ -411,7 +434,7 @@ impl Ownership {
         Some(known.map_or(JoinAnswer::Later { mesh }, |(peer, term)| JoinAnswer::Elsewhere { peer, term }))
     }
 
-    /// What follows every input: the commander's next steps, and orders on their way.
+    /// Runs after every input: forwards pending orders, advances comparisons, and takes the commander's next steps.
     fn go_on(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
         self.run_errands(now, &published, effects);
@@ -428,7 +451,7 @@ impl Ownership {
         if self.errands.is_empty() {
             return;
         }
-        // A node that is about to command, or has just ceased to, is no one to ask.
+        // This node counts as the commander only while it has leader state, which it lacks just before and after a term.
         let ruler = published.commander.filter(|commander| *commander != self.me.id || self.reign.is_some());
         let ruler: Option<(NodeId, Term)> = ruler.map(|commander| (commander, published.term));
         let pause = published.dictionary.settings.timing.failure_timeout;
@@ -448,7 +471,7 @@ impl Ownership {
         }
     }
 
-    /// Something that a commander takes note of.
+    /// On the commander, applies `note` to the leader state and schedules a review.
     fn on_verdict(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
         let pace = self.pace();
         if let Some(reign) = &mut self.reign {
@@ -457,12 +480,12 @@ impl Ownership {
         }
     }
 
-    /// Something that it has asked for. Clients may wait for what follows from a member's word, so that waits a tenth as long.
+    /// Records a replica's reply to a query. Clients may be blocked until the next step, so the review delay is a tenth of the usual.
     fn on_word(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
         self.on_reply(now, self.pace() / 10, note);
     }
 
-    /// What became of something that it has begun.
+    /// Records the outcome of a step that the commander started, and schedules the follow-up review.
     fn on_reply(&mut self, now: Instant, pace: Duration, note: impl FnOnce(&mut Reign)) {
         if let Some(reign) = &mut self.reign {
             note(reign);
@@ -470,7 +493,7 @@ impl Ownership {
         }
     }
 
-    /// T/50: observations that come closer together are looked at together.
+    /// The minimum time between reviews, `failure_timeout` / 50. Reports that arrive within it are handled together.
     fn pace(&self) -> Duration {
         self.beat() / 10
     }

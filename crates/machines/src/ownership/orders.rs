@@ -1,4 +1,4 @@
-//! What operators order: who sees to each, and which are refused at once.
+//! Dispatches operators' orders on the commander, and checks the preconditions of take-overs and step-downs.
 
 use super::evidence::Life;
 use super::wishes::Want;
@@ -7,11 +7,11 @@ use crate::election::Published;
 use keyval_messages::ownership::{Franchise, Order, Pause, Role};
 use keyval_types::{Instant, NodeId, Version};
 
-/// Why nobody has to take over.
+/// The error for a take-over while a commander exists.
 const COMMANDED: &str = "the mesh has a commander, so there is nothing to recover";
 
 impl Ownership {
-    /// Whether this node may go on alone, as far as it can be seen here.
+    /// Checks, from local knowledge only, that this node may take over as the only voter.
     pub(super) fn may_take_over(&self, version: Version) -> Result<Vec<String>, String> {
         let published = self.published.as_ref().ok_or("this node belongs to no mesh")?;
         if published.commander.is_some() {
@@ -24,11 +24,11 @@ impl Ownership {
         Ok(vec![format!("{} takes over, with version {version}", published.dictionary.name_of(self.me.id))])
     }
 
-    /// An order, brought by a node or given here.
+    /// Handles an order that was forwarded by another node or submitted at this one.
     pub(super) fn on_order(&mut self, now: Instant, asker: (NodeId, u64), order: Order, effects: &mut Vec<Effect>) {
         let pace = self.pace();
         let (Some(reign), Some(published)) = (&mut self.reign, &self.published) else {
-            // Whoever asked believes that this node commands. It will hear otherwise, and ask there.
+            // This node is not the commander. The sender will learn which node is, and resend the order there.
             return;
         };
         match order {
@@ -83,7 +83,7 @@ impl Ownership {
     }
 }
 
-/// Whether the commander may hand over, to a named node if one is wished.
+/// Checks that the commander may transfer leadership, to `to` or else to any suitable voter.
 pub(crate) fn may_step_down(published: &Published, me: NodeId, to: Option<NodeId>) -> Result<Vec<String>, String> {
     let dictionary = &published.dictionary;
     let name = dictionary.name_of(me);

@@ -1,51 +1,50 @@
-//! How soon ranges begin to move: as many a second as the commander's `placement.budget` has room for.
+//! Limits how many ranges start moving per second, according to the commander's `placement.budget`.
 //!
-//! Each change of a chain holds up its range's clients for some milliseconds, and a move takes three: so what merely moves is
-//! held back, that few of all operations meet a change and their p99 hardly moves. Moves off a node that is to leave go at
-//! twice the pace, for somebody waits for it. Never held back are ranges that have fewer copies than they should, or none on a node that stays.
+//! Each chain change blocks the range's clients for a few milliseconds, and a move takes three changes. Rebalancing is therefore
+//! paced, so that few requests hit a change and p99 latency barely rises. Moves off a draining node run at twice the rate, because an
+//! operator is waiting. Ranges that are under-replicated, or have replicas only on departing nodes, are never paced.
+//!
 //! Empty and tiny ranges are not paced either. The commander learns the size of a range only once it is copied, so each series of moves
-//! begins paced, and speeds up after a run of tiny ones.
-//! Not here: how fast the keys of a range are streamed (`machines::chain::budget`).
+//! begins paced, and speeds up after a run of tiny ones. The rate at which a range's keys are streamed is limited in `chain::budget`.
 
 use std::time::Duration;
 
 use keyval_types::Instant;
 
-/// What `placement.budget` is where nobody says otherwise.
+/// The default `placement.budget`, in bytes per second.
 const USUAL: u64 = 8 << 20;
 
-/// What a move is taken to cost of the budget beside what the range holds: its three changes of the dictionary and of the chain are
-/// work for every node.
+/// The bytes charged for a move in addition to the range's data, because every node must apply its three dictionary changes.
 const COST: u64 = 128 << 10;
 
-/// So many nodes have work with each byte of a range that moves: one sends it, one takes it, one frees it.
+/// Each moved byte is charged once per node that handles it: one sends it, one receives it and one frees it.
 const AT_WORK: u64 = 3;
 
-/// A small budget does not keep empty ranges from where they belong for minutes.
+/// The minimum rate of moves, so that a small budget does not delay empty ranges for minutes.
 const AT_LEAST_A_SECOND: u64 = 16;
 
-/// Each round of steps makes a version of the dictionary, for which every node writes to its disk and looks at its ranges, all at
-/// once. So many moves at least are to be worth one.
+/// The fewest moves that justify a round of changes. Each round creates a dictionary version, which makes all nodes write to disk and
+/// scan their ranges at the same time.
 const WORTH: u32 = 6;
 
-/// The same where ranges hold more than a move costs beside that: clients wait behind their parts, too, so rounds are to be rarer.
+/// Replaces `WORTH` for ranges of at least `COST` bytes. Their transfer also delays clients, so rounds should be rarer.
 const WORTH_LADEN: u32 = 12;
 
-/// The same while somebody waits for a node to leave.
+/// Replaces `WORTH` while a node is draining or about to restart.
 const WORTH_LEAVING: u32 = 4;
 
-/// How many may begin at once after a rest.
+/// The most moves that may start at once after an idle period.
 const AT_ONCE: u32 = 16;
 
-/// The most ranges that one drone loads at a time. Each is streamed in bounded chunks, so this bounds what a newcomer must
-/// keep in flight, while empty ranges still move by the hundred in a second.
+/// The most unpaced repairs that one drone loads at a time. Each is streamed in bounded chunks, so this bounds the data in flight to
+/// a new node, while hundreds of empty ranges still move per second.
 const LOADING_EACH: usize = 16;
 
-/// The same for ranges that are merely moved.
+/// The most ranges that one drone loads at a time during a paced rebalance.
 const MOVING_EACH: usize = 24;
 
-/// The same where nothing holds moves back. Those that have received all wait for the commander to let them serve: meanwhile others
-/// are to be streamed.
+/// The most ranges that one drone loads at a time without pacing. It is high so that streaming continues while ranges that have
+/// caught up wait to be promoted.
 const FREELY_EACH: usize = 64;
 
 /// A range of at most this many bytes is tiny.
@@ -54,16 +53,16 @@ const TINY_BYTES: u64 = 4 << 10;
 /// After this many tiny ranges in a row, the next ones are expected to be tiny too.
 const TINY_RUN: u32 = 64;
 
-/// Holds moves back.
+/// The rate limiter for moves.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// So many bytes a second. None: nothing is held back.
+    /// Bytes per second. None is unlimited.
     budget: Option<u64>,
-    /// About what ranges took that were copied lately.
+    /// A moving average of the size of recently copied ranges, in bytes.
     held: u64,
     /// How many of the latest copies in a row were tiny.
     tiny_run: u32,
-    /// When the next would begin if none had been held back.
+    /// When the next move would start at the steady rate. Bursts may run ahead of it by `AT_ONCE` moves.
     next: Instant,
 }
 
@@ -74,7 +73,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// The pace of so many bytes a second; none: as fast as may be.
+    /// Creates a limiter for a budget in bytes per second. None is unlimited.
     pub fn of(budget: Option<u64>) -> Self {
         Self { budget, held: 0, tiny_run: 0, next: Instant(0) }
     }
@@ -101,13 +100,13 @@ impl Pace {
         Some(Duration::from_nanos(u64::try_from(each).unwrap_or(most).min(most)))
     }
 
-    /// A range was copied, and takes so many bytes.
+    /// Records the size of a range that was copied.
     pub fn learn(&mut self, bytes: u64) {
         self.held = self.held / 8 * 7 + bytes / 8;
         self.tiny_run = if bytes <= TINY_BYTES { self.tiny_run.saturating_add(1) } else { 0 };
     }
 
-    /// Whether one more range may begin to move now. `leaving`: off a node that is to leave.
+    /// Whether another move may start now; if so, charges it to the budget. `leaving` is for a move off a draining node.
     pub fn may_begin(&mut self, now: Instant, leaving: bool) -> bool {
         let Some(step) = self.step().map(|step| if leaving { step / 2 } else { step }) else { return true };
         let next = self.next.max(now);
@@ -118,7 +117,7 @@ impl Pace {
         may
     }
 
-    /// The time from one round of steps that nobody waits for to the next. `leaving`: a node is to leave.
+    /// The time between rounds of non-urgent changes. `leaving` means that a node is draining or about to restart.
     pub fn round(&self, beat: Duration, leaving: bool) -> Duration {
         let worth = match self.held {
             _ if leaving => WORTH_LEAVING,
@@ -128,18 +127,18 @@ impl Pace {
         self.step().map_or(beat / 2, |step| beat.max(step * worth))
     }
 
-    /// Whether joiners have enough to do without another round, where nothing holds moves back: while so many ranges are `streamed` to
-    /// them, and so many have `caught_up`. A version of the dictionary takes from all nodes what would go into copies.
+    /// Whether, without pacing, the joiners have enough ranges still being `streamed` that promoting those that have `caught_up` can
+    /// wait. Every dictionary version takes time on all nodes that would otherwise go into copying.
     pub fn is_busy(&self, streamed: usize, caught_up: usize) -> bool {
         !self.is_limited() && streamed >= FREELY_EACH / 2 && streamed > caught_up
     }
 
-    /// Whether anything is held back at all.
+    /// Whether moves are currently paced.
     pub fn is_limited(&self) -> bool {
         self.limit().is_some()
     }
 
-    /// The most ranges that one drone loads at a time. `is_exempt`: those that are never held back.
+    /// The most ranges that one drone loads at a time. `is_exempt` selects the limit for copies that are never paced.
     pub fn at_a_time(&self, is_exempt: bool) -> usize {
         match self.limit() {
             _ if is_exempt && !self.are_ranges_tiny() => LOADING_EACH,
@@ -149,36 +148,36 @@ impl Pace {
     }
 }
 
-/// Between two rounds of hand-overs that can wait, so many times as long as the last one took: whoever sends commands in batches
-/// waits for all of them while one head changes, so rounds are to be rare, not small. Then one command in a hundred meets none.
+/// The pause between rounds of non-urgent hand-overs, as a multiple of the last round's duration. A pipelining client is blocked
+/// whenever any of its heads changes, so rounds should be rare rather than small. This keeps hand-overs out of the p99 latency.
 const REST: u32 = 200;
 
-/// The longest such rest: all heads are where they should be soon after their copies are.
+/// The longest pause between rounds, so that heads are balanced soon after the replicas are.
 const LONGEST_REST: Duration = Duration::from_secs(2);
 
-/// Gathers hand-overs of heads that merely move.
+/// Groups the hand-overs of a rebalance into rounds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rounds {
-    /// Since when the heads of this round are parked, or told to be.
+    /// When the current round began. None between rounds.
     since: Option<Instant>,
-    /// When the last one ended, and for how long it is rested since.
+    /// When the last round ended.
     ended: Instant,
+    /// The pause after the last round.
     rest: Duration,
 }
 
 impl Rounds {
-    /// Whether heads may be told to park now. `leaving`: those of nodes that are to leave, for which somebody waits: they rest a
-    /// quarter as long.
+    /// Whether a new round may begin. `leaving` is for heads on draining nodes, which pause a quarter as long.
     pub fn may_begin(&self, now: Instant, leaving: bool) -> bool {
         self.since.is_none() && self.ended + if leaving { self.rest / 4 } else { self.rest } <= now
     }
 
-    /// Some are told.
+    /// Records that a head was told to park.
     pub fn begin(&mut self, now: Instant) {
         self.since.get_or_insert(now);
     }
 
-    /// None is parked any more.
+    /// Records that no head is parked any more.
     pub fn end(&mut self, now: Instant) {
         if let Some(since) = self.since.take() {
             (self.ended, self.rest) = (now, (now.since(since) * REST).min(LONGEST_REST));
@@ -209,7 +208,7 @@ mod tests {
         assert!(!begins(&rounds, 4_004) && begins(&rounds, 4_005), "however long one took");
     }
 
-    /// How many begin within ten seconds, if it is asked each millisecond.
+    /// The number of moves that start in ten seconds, with one attempt per millisecond.
     fn in_ten_seconds(budget: Option<u64>, leaving: bool) -> usize {
         let mut pace = Pace::of(budget);
         let instants = (0..10_000).map(|ms| Instant(0) + Duration::from_millis(ms));

@@ -1,4 +1,4 @@
-//! Who should hold what: the plan of a reign, made by placement from where ranges lie.
+//! The commander's placement plan: which drones should replicate each range, given the current chains.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,25 +12,28 @@ use super::drain::{may_leave, moves};
 use super::homes::Homes;
 use super::reign::Reign;
 
-/// The plan, and what it was made from.
+/// The plan and the inputs that it was computed from.
 #[derive(Debug, Default)]
 pub(super) struct Target {
-    /// Who may hold ranges, how many holders each has, and who rests.
+    /// The eligible drones, the replication factor and the restarting nodes at the time of planning.
     of: Option<(Vec<Drone>, u8, Vec<NodeId>)>,
+    /// The dictionary version against which the plan was last checked.
     version: Version,
-    /// Who held each range then.
+    /// Each range's replicas at the time of planning, without those that have left it since.
     from: Vec<Vec<NodeId>>,
+    /// Each range's target replicas, head first.
     pub plan: Vec<Vec<NodeId>>,
+    /// The ranges that absent drones should get back.
     homes: Homes,
 }
 
 impl Target {
-    /// Who may hold ranges, as of the plan.
+    /// The drones that were eligible to hold ranges at the time of planning.
     pub fn able(&self) -> &[Drone] {
         self.of.as_ref().map_or(&[], |(able, ..)| able)
     }
 
-    /// Takes note of where ranges have come to: who has left one was there before, but is a stranger if it comes back.
+    /// Forgets replicas that have left a range, so that their return to it counts as a deviation from the plan.
     fn follow(&mut self, dictionary: &Dictionary) {
         if self.version == dictionary.version {
             return;
@@ -41,7 +44,7 @@ impl Target {
         }
     }
 
-    /// Whether nobody holds a range who neither held it when this was planned nor is to hold it.
+    /// Whether every current replica either held its range at the time of planning or is planned to hold it.
     fn is_approached(&self, dictionary: &Dictionary) -> bool {
         let is_expected =
             |range: usize, node: &NodeId| self.from[range].contains(node) || self.plan[range].contains(node);
@@ -53,9 +56,8 @@ impl Target {
 }
 
 impl Reign {
-    /// Who should hold what. The plan is kept as long as the same drones are there and all goes its way: what was foretold of a
-    /// drain is what is done, and to plan takes long enough for a head that has parked to wait for it. Else it is planned anew
-    /// from where things lie.
+    /// Recomputes the plan if the eligible drones have changed or the chains have deviated from it. Keeping it otherwise makes a
+    /// drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
         let of = (self.able(now, dictionary, None), dictionary.settings.factor, self.resting.nodes());
         let is_same = self.target.of.as_ref() == Some(&of);
@@ -74,8 +76,8 @@ impl Reign {
         self.quiet.forget();
     }
 
-    /// Who may hold ranges: who is heard, and who may soon be back and keeps its place. Not who is to leave, be it `leaver` or
-    /// by the roster, unless nobody else is there. A drone whose archive has failed keeps its share only if no healthy drone can take it.
+    /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
+    /// excluded unless no other is left. A drone whose archive has failed keeps its share only if no healthy drone can take it.
     pub(super) fn able(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
         let has_healthy_drone = dictionary.drones().any(|member| {
             !member.drains
@@ -98,31 +100,31 @@ impl Reign {
         able.into_iter().map(drone).collect()
     }
 
-    /// Who of these does not rest.
+    /// The given drones without those that are restarting.
     fn here(&self, drones: &[Drone]) -> BTreeSet<NodeId> {
         drones.iter().map(|drone| drone.node).filter(|node| !self.resting.contains(*node)).collect()
     }
 
-    /// Who of these should hold each range, head first.
+    /// Plans the replicas of each range among these drones, head first.
     fn targets(&self, dictionary: &Dictionary, drones: &[Drone]) -> Vec<Vec<NodeId>> {
         let (factor, here) = (usize::from(dictionary.settings.factor), self.here(drones));
         let present = |(range, chain): (RangeId, &Arc<Chain>)| {
             let mut present = present(dictionary, chain);
-            // Who keeps its place, or is back and has not joined again, counts as there, or the plan would fill it.
+            // A former replica that is expected back, or is back but has not rejoined, still counts. Otherwise the plan would replace it.
             let keeps = |copy: &&Former| {
                 !dictionary.is_dead(copy.node, copy.incarnation) && drones.iter().any(|drone| drone.node == copy.node)
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
             self.target.homes.restore(range, &mut present, factor, |node| here.contains(&node));
-            // A hand-over under way counts as done, or the next plan might choose other ranges for the same end.
+            // Count a hand-over in progress as done. Otherwise a new plan might balance the heads by picking other ranges.
             if let Some(next) = self.evidence.next_head(range, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
             }
             present
         };
         let mut plan = place(dictionary, drones, dictionary.ranges().map(present).collect());
-        // Who rests keeps its place, and holds nothing meanwhile.
+        // A restarting node keeps its share, but holds no ranges until it is back.
         plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.resting.contains(*node)));
         if factor > 1 {
             self.relieve(dictionary, drones, &mut plan);
@@ -130,7 +132,7 @@ impl Reign {
         plan
     }
 
-    /// What nobody but those who rest would hold has somebody who stays, if there is such a one.
+    /// Assigns each range whose planned replicas are all restarting to a drone that stays up, if there is one.
     fn relieve(&self, dictionary: &Dictionary, drones: &[Drone], plan: &mut [Vec<NodeId>]) {
         let can = |node: &NodeId| {
             dictionary.member(*node).is_some_and(|member| self.resting.can_relieve(member, dictionary, &self.watch))
@@ -140,7 +142,7 @@ impl Reign {
         alone.zip(stay.iter().cycle()).for_each(|(wanted, node)| wanted.push(*node));
     }
 
-    /// What would be done if this node were drained, or is yet to be done, for people.
+    /// Describes the moves that draining `leaver` would cause or, without a leaver, the remaining moves of the current plan.
     pub fn preview(
         &self,
         now: Instant,
@@ -167,7 +169,7 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<P
     plan
 }
 
-/// Where a range lies, for placement. Who is Leaving is on its way out, unless nobody better is left.
+/// A range's current replicas, as input to placement. Leaving and former replicas count only as preferred candidates.
 pub(crate) fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
     let alive = chain.holders.iter().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation));
     let (leaving, staying): (Vec<&Holder>, Vec<&Holder>) =

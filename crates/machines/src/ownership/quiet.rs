@@ -1,7 +1,7 @@
-//! Which ranges need nothing, so that while a few move the commander does not look at all others again and again.
+//! Caches which ranges need no action, so that the commander does not re-examine all ranges while a few are moving.
 //!
-//! What a range needs follows from its chain, from who should hold it, from the lives that are heard and, where its head was told
-//! to park, from what members say. So once it needs nothing, that holds until one of these changes.
+//! A range's next step depends only on its chain, the plan, the set of healthy incarnations and, if its head was told to park, the
+//! replicas' reports. A cache entry is valid until one of these changes.
 
 use std::sync::Arc;
 
@@ -10,20 +10,19 @@ use keyval_types::{Incarnation, NodeId, RangeId};
 
 #[derive(Debug, Default)]
 pub(super) struct Quiet {
-    /// The lives that were heard then.
+    /// The healthy incarnations for which the entries were computed.
     sound: Vec<(NodeId, Incarnation)>,
-    /// Range by range, the record of its chain that needed nothing.
+    /// For each range, the chain that was found to need no action.
     chains: Vec<Option<Arc<Chain>>>,
 }
 
 impl Quiet {
-    /// Another plan: all ranges are to be looked at.
+    /// Clears the cache, because the plan has changed.
     pub fn forget(&mut self) {
         self.chains.clear();
     }
 
-    /// Before a look at so many ranges: what was found while other lives were heard counts no more, nor does it for heads that
-    /// were told to park.
+    /// Prepares for a review. Clears the cache if the healthy incarnations have changed, and the entries of `parking` ranges always.
     pub fn begin(&mut self, ranges: usize, sound: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
         if self.sound != sound {
             self.sound = sound.to_vec();
@@ -33,7 +32,7 @@ impl Quiet {
         parking.for_each(|range| self.chains[range.0 as usize] = None);
     }
 
-    /// Whether this range, with this chain, is known to need nothing.
+    /// Whether the range is known to need no action with this chain.
     pub fn covers(&self, range: RangeId, chain: &Arc<Chain>) -> bool {
         self.chains[range.0 as usize].as_ref().is_some_and(|known| Arc::ptr_eq(known, chain))
     }

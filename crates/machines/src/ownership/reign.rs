@@ -1,9 +1,9 @@
-//! One reign: what this node does while it commands.
+//! The commander's state for one term, and its reconciliation loop.
 //!
-//! [`Reign::review`] looks at the roster and at each range, and does the next thing for each. It runs after changes and
-//! observations (many that come together are looked at once), and each beat for what must be said again. Proposals go down two lanes, one about nodes and one
-//! about chains, with one under way in each: the next is derived from what the last one made, so that nothing is proposed
-//! twice and a proposal of unknown outcome is simply looked at again.
+//! [`Reign::review`] takes the next step for the roster and for each range. It runs after dictionary changes and reports, batching
+//! those that arrive close together, and once per heartbeat to resend queries and orders. One roster proposal and one chain proposal
+//! may be in flight. Each is computed from the result of the previous one, so nothing is proposed twice, and a proposal with an
+//! unknown outcome needs no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,63 +27,80 @@ use super::steps::{Need, Urgency, View, Why};
 use super::watch::Watch;
 use super::wishes::Want;
 
-/// The most changes in one command: some tens of kilobytes of log, and few enough that the next command comes soon.
+/// The most chain changes in one command. This is some tens of kilobytes of log, and does not delay the next command for long.
 const BATCH: usize = 256;
 
 /// The most ranges that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
 const LOADING_ALL: usize = 256;
 
-/// The most heads that are parked at a time: their clients wait.
+/// The most heads that are parked at a time. Their clients are blocked meanwhile.
 const PARKED: usize = 160;
 
-/// For so many beats at most a round is put off while joiners are busy: one that is slow is not to hold up others.
+/// The most heartbeats for which busy joiners postpone a round, so that a slow joiner does not hold up the others.
 const PUT_OFF: u32 = 3;
 
-/// What a node knows and does as commander of one term.
+/// The state of the commander during one term.
 #[derive(Debug)]
 pub(super) struct Reign {
+    /// This node.
     pub me: NodeId,
+    /// The term in which this node is the commander.
     pub term: Term,
+    /// Which nodes are reachable and healthy.
     pub watch: Watch,
+    /// What replicas have reported about their ranges.
     pub evidence: Evidence,
+    /// Pending admissions and orders.
     pub desk: Desk,
+    /// The nodes that have announced a restart.
     pub resting: Resting,
     /// The highest pinned range that a router has asked for.
     pub wanted_range: Option<RangeId>,
+    /// The proposal in flight about anything other than existing chains.
     nodes: Lane,
+    /// The proposal in flight that changes chains.
     chains: Lane,
+    /// The placement plan.
     pub(super) target: Target,
+    /// The ranges that are known to need no action.
     pub(super) quiet: Quiet,
+    /// The rate limit on moves.
     pub(super) pace: Pace,
+    /// Spaces out the hand-overs of a rebalance.
     hand_overs: Rounds,
-    /// Steps that nobody waits for are taken together, from here on.
+    /// When the next round may start. A round is a batch of non-urgent steps.
     next_round: Instant,
+    /// When the last round started.
     last_round: Instant,
-    /// Since when there has always been something urgent.
+    /// Since when every review has found urgent work.
     urgent_since: Option<Instant>,
+    /// When the next periodic review is due.
     next_beat: Instant,
+    /// When the last review that an input triggered took place.
     last_review: Instant,
-    /// Something happened that has not been looked at; it is looked at then.
+    /// When the review that an input triggered is due.
     review_at: Option<Instant>,
-    /// Nothing was left to do, and nothing has happened since.
+    /// The last review found nothing to do for any range, and no input has arrived since.
     settled: bool,
-    /// Nobody waits for anything that is in hand: copies merely move, and need not be quick.
+    /// Only non-urgent moves are in progress, so follow-up reviews can wait for the next round.
     is_calm: bool,
-    /// What is waited for, and for how many ranges, as last told.
+    /// The number of waiting ranges for each reason, as of the last review.
     waiting: BTreeMap<Why, usize>,
+    /// The progress of the current moves.
     moving: Moving,
 }
 
-/// Which ranges do not lie as they should, as last told.
+/// The progress of a repair or rebalance, as last reported in `Effect::Moves`.
 #[derive(Debug, Default)]
 struct Moving {
+    /// The ranges that are still moving.
     left: BTreeSet<RangeId>,
-    /// How many have come to, since there were none.
+    /// The number of ranges that have finished moving since `left` was last empty.
     done: u32,
 }
 
 impl Moving {
-    /// `left`: what is in hand; `stuck`: what waits for somebody to come back, or for people.
+    /// Reports the progress if it changed. Ranges that are `stuck`, waiting for a node or an operator, count as neither done nor left.
     fn tell(&mut self, left: BTreeSet<RangeId>, stuck: &BTreeSet<RangeId>, effects: &mut Vec<Effect>) {
         if left == self.left {
             return;
@@ -97,49 +114,49 @@ impl Moving {
     }
 }
 
-/// What all ranges need, gathered.
+/// The next steps of all ranges, grouped by kind.
 #[derive(Default)]
 struct Needs {
     changes: Vec<(Urgency, SetChain)>,
     joins: Vec<Join>,
-    /// Whom to ask what, of which ranges.
+    /// The ranges to query each node about.
     ask: BTreeMap<(Question, NodeId), Vec<(RangeId, Epoch)>>,
-    /// Range, epoch, head, and who is to lead.
+    /// The heads to park: range, epoch, current head and next head.
     park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
     waiting: BTreeMap<Why, usize>,
-    /// Ranges for which something is done, or waited for that ends by itself.
+    /// Ranges that make progress without outside help.
     moving: BTreeSet<RangeId>,
-    /// Ranges that wait for somebody to come back, or for people.
+    /// Ranges that wait for a node to return, or for an operator.
     stuck: BTreeSet<RangeId>,
-    /// There is something urgent, be it that somebody has to vouch for it first.
+    /// Some range needs an urgent change, possibly after a replica has vouched for it.
     urgent: bool,
-    /// Something is in hand for a range that has fewer copies than it should.
+    /// Some moving range is under-replicated.
     short: bool,
 }
 
-/// What a commander asks members before it changes a chain.
+/// What the commander asks replicas before it changes a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Question {
-    /// Do you serve these? (G19)
+    /// Whether the replica serves the ranges (G19).
     Vouch,
-    /// What have you of these, which nobody serves any more?
+    /// Which copies the node has of ranges that have lost all serving replicas.
     Recollect,
 }
 
-/// A node is to join a range.
+/// A pending change that adds a replica to a range.
 struct Join {
-    /// Copies are lacking, or will be once those have left who are to.
+    /// The range is under-replicated, or will be once the draining nodes have left.
     lacks: bool,
-    /// How many serve it, and stay.
+    /// The number of serving replicas that are neither draining nor restarting.
     copies: usize,
     change: SetChain,
 }
 
-/// So many ranges a drone loads.
+/// The number of ranges that one drone is loading.
 #[derive(Default)]
 struct Loading {
     all: usize,
-    /// Of these, those that are never held back.
+    /// How many of them are exempt from pacing.
     exempt: usize,
 }
 
@@ -179,14 +196,14 @@ impl Reign {
         }
     }
 
-    /// Something happened: everything is looked at, at once or, if that was done just now, `pace` later.
+    /// Schedules a review: now, but no sooner than `pace` after the last one.
     pub fn stir(&mut self, now: Instant, pace: Duration) {
         self.settled = false;
         self.look_by(now.max(self.last_review + pace));
     }
 
-    /// Something happened that was to be expected: a step is done. Where copies merely move, the next one is not due before the next
-    /// round, and a look at all ranges for each would cost more than the moves.
+    /// Schedules a review after a step has completed. During a non-urgent rebalance the review waits for the next round, because
+    /// scanning all ranges after each step would cost more than the moves.
     pub fn follow(&mut self, now: Instant, pace: Duration) {
         self.stir(now, if self.is_calm { pace.max(self.next_round.since(self.last_review)) } else { pace });
     }
@@ -195,19 +212,19 @@ impl Reign {
         self.review_at = Some(self.review_at.map_or(at, |known| known.min(at)));
     }
 
-    /// When there is something to do, whatever else happens.
+    /// When the next review is due.
     pub fn deadline(&self) -> Instant {
         self.review_at.map_or(self.next_beat, |at| at.min(self.next_beat))
     }
 
-    /// What became of a proposal of this node.
+    /// Handles the outcome of one of this node's proposals.
     pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
         for lane in [&mut self.nodes, &mut self.chains] {
             lane.on_proposed(now, request, outcome, pause);
         }
     }
 
-    /// Does the next thing for the roster and for each range, if it is time to.
+    /// Takes the next step for the roster and for each range, if a review is due.
     pub fn review(&mut self, now: Instant, published: &Published, numbers: &mut u64, effects: &mut Vec<Effect>) {
         let dictionary = &*published.dictionary;
         let timing = &dictionary.settings.timing;
@@ -250,7 +267,7 @@ impl Reign {
         }
     }
 
-    /// An operator wants something of a node.
+    /// Queues an operator's change to a node.
     pub fn want(&mut self, asker: Asker, node: NodeId, want: Want, published: &Published) {
         self.desk.want(asker, (node, want), published, &self.watch);
     }
@@ -270,13 +287,12 @@ impl Reign {
         let leaving = dictionary.leavers().next().is_some() || !self.resting.is_empty();
         let is_busy = !leaving && self.put_off_round(now, &needs, beat);
         let is_round = is_free && now >= self.next_round;
-        // What can wait is put off until all who are lost are dropped, which takes several steps where they held much: or clients of
-        // their ranges would wait for it, and those of heads that were parked now for the loss. One that cannot be mended holds up
-        // nobody for long.
+        // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay the
+        // failover, and the failover would delay newly parked heads. The wait is bounded in case a failure cannot be repaired.
         self.urgent_since = needs.urgent.then(|| self.urgent_since.unwrap_or(now));
         let is_urgent = self.urgent_since.is_some_and(|since| now.since(since) < timing.failure_timeout);
         let mut goes_on = self.order_to_park(now, dictionary, &needs, is_round && !is_urgent, beat, effects);
-        // One command lets all heads go that were told together, and nothing that can wait delays it.
+        // Heads that were told to park together hand over in one command, which no non-urgent change may delay.
         let parked_by = self.evidence.parked_by(now, dictionary, beat / 32);
         let gathers = !is_urgent && parked_by.is_none() && (is_round || needs.is_pressing(dictionary));
         let proposes = is_free && (gathers || needs.has_urgent_change());
@@ -285,7 +301,7 @@ impl Reign {
             self.look_by(at);
         }
         let is_moving = !needs.urgent && !needs.short && self.evidence.parking_count() == 0 && self.nodes.is_idle();
-        // Where nothing holds moves back they are to be quick.
+        // Unpaced moves are reviewed promptly, unless the joiners are busy anyway.
         self.is_calm = is_moving && (self.pace.is_limited() || is_busy);
         if proposes {
             let changes = self.choose(now, dictionary, needs);
@@ -299,7 +315,7 @@ impl Reign {
         }
     }
 
-    /// A round that is due, and for which nobody waits, is put off while joiners are busy. Says whether they are.
+    /// Postpones a non-urgent round while the joiners are busy. Returns whether they are.
     fn put_off_round(&mut self, now: Instant, needs: &Needs, beat: Duration) -> bool {
         let streamed = needs.waiting.get(&Why::Loading).copied().unwrap_or(0);
         let is_busy = self.pace.is_busy(streamed, needs.changes.iter().filter(|(_, change)| promotes(change)).count());
@@ -360,13 +376,13 @@ impl Reign {
         needs
     }
 
-    /// Whether a node is neither to leave nor about to end.
+    /// Whether a node is neither draining nor restarting.
     fn stays(&self, dictionary: &Dictionary, node: NodeId) -> bool {
         !dictionary.drains(node) && !self.resting.contains(node)
     }
 
-    /// What goes into the next command: the most urgent, then joins, the most endangered ranges first, as far as there is
-    /// room among what loads.
+    /// Picks the changes for the next command in order of urgency. Joins come last, least replicated range first, up to the limits
+    /// on concurrent loading.
     fn choose(&mut self, now: Instant, dictionary: &Dictionary, needs: Needs) -> Vec<SetChain> {
         let Needs { mut changes, mut joins, .. } = needs;
         changes.sort_by_key(|(urgency, change)| (*urgency, change.range));
@@ -381,7 +397,7 @@ impl Reign {
                 break;
             }
             let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
-            // What merely moves takes no room from what is never held back.
+            // Paced moves do not count against the limit for exempt copies.
             let has_room = if is_exempt { its.exempt } else { its.all } < self.pace.at_a_time(is_exempt);
             if has_room && (is_exempt || self.pace.may_begin(now, lacks)) {
                 its.add(is_exempt);
@@ -392,7 +408,7 @@ impl Reign {
         chosen
     }
 
-    /// What each drone loads. What serves by these changes makes room in the same command.
+    /// Counts the ranges that each drone is loading, without those that `chosen` promotes.
     fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
         let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
         let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
@@ -404,14 +420,14 @@ impl Reign {
         loading
     }
 
-    /// Whether a copy of a range is never held back: it has too few, or nobody stays who serves it, so that what is not copied before they end
-    /// is lost with them.
+    /// Whether copying a range is exempt from pacing: it is under-replicated, or all its replicas are about to leave or restart and
+    /// would take its data with them.
     fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
         let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
         is_leaving || dictionary.is_short(chain)
     }
 
-    /// Each member is asked at once about all ranges in question, and again each beat.
+    /// Sends each node one query for all ranges concerned, and repeats it every heartbeat.
     fn ask_members(
         &mut self,
         now: Instant,
@@ -444,8 +460,8 @@ impl Reign {
         }
     }
 
-    /// G20. The order is repeated each beat until the head has parked, or is let go. Whether any was given: new ones are
-    /// given in a round, to many heads together.
+    /// Tells heads to park (G20), and repeats that every heartbeat until the hand-over is done or cancelled. New orders go out only
+    /// in a round, to many heads together. Returns whether any order was sent.
     fn order_to_park(
         &mut self,
         now: Instant,
@@ -482,7 +498,7 @@ impl Reign {
         given
     }
 
-    /// Says once that ranges wait for something that may not come.
+    /// Emits an event when ranges start to wait for something that may need an operator.
     fn tell_waiting(&mut self, dictionary: &Dictionary, needs: &Needs, effects: &mut Vec<Effect>) {
         for (why, ranges) in &needs.waiting {
             if self.waiting.contains_key(why) {
@@ -511,7 +527,7 @@ impl Reign {
         self.waiting.clone_from(&needs.waiting);
     }
 
-    /// What the commander is doing and waiting for, a line each.
+    /// What the commander is doing and waiting for, one line each.
     pub fn doing(&self, dictionary: &Dictionary) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
         for (why, ranges) in &self.waiting {
@@ -535,8 +551,8 @@ impl Needs {
         by.for_each(|node| self.ask.entry((question, node)).or_default().push(range));
     }
 
-    /// Whether somebody waits for one of these changes: for a copy, or for a head that has parked. Other steps wait for
-    /// the next round ([`Pace::round`]).
+    /// Whether a change repairs an under-replicated range or releases a parked head. Other changes wait for the next round
+    /// ([`Pace::round`]).
     fn is_pressing(&self, dictionary: &Dictionary) -> bool {
         let lacks = |change: &SetChain| dictionary.is_short(dictionary.chain(change.range));
         let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
@@ -562,7 +578,7 @@ fn promotes(change: &SetChain) -> bool {
     matches!(change.cause, Cause::CaughtUp(_))
 }
 
-/// What is waited for, in words; none for what ends by itself.
+/// Describes why ranges wait. None for waits that end without outside help.
 fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
     Some(match why {
         Why::Loading | Why::Busy => return None,

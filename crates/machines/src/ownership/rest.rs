@@ -1,8 +1,8 @@
-//! Nodes that are about to end and will be back, as when a mesh is started anew one node after the other.
+//! Planned restarts: prepares the mesh for a node that is about to exit and return, as in a rolling upgrade.
 //!
-//! Whoever says so is taken out of its chains first, where another holder serves: so nobody waits for it when it ends, neither
-//! clients nor heads that need its word. What nobody else has is copied before, if there is somebody to take it. Its place is kept for it for
-//! a few seconds. Nothing of this is agreed: a commander that does not know of it does what it does about any node that ends.
+//! The node is first removed from every chain that has another serving replica, so that its exit blocks neither clients nor heads
+//! that need its lease. Ranges that only it holds are copied first, if another drone can take them. Its share of ranges is reserved
+//! for a few seconds. None of this is replicated: a new commander treats the exit like any other failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::evidence::Life;
 use super::roster::{Asker, Reply};
 use super::watch::Watch;
 
-/// Who rests.
+/// The nodes that have announced a restart.
 #[derive(Debug, Default)]
 pub(super) struct Resting {
     list: BTreeMap<NodeId, Rest>,
@@ -29,8 +29,8 @@ struct Rest {
 }
 
 impl Resting {
-    /// A life of a node is about to end. Where clients' writes need all copies it is not done without before it has ended:
-    /// then another receives a copy at once.
+    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If writes need all
+    /// replicas, the node stays in its chains until it exits, and is then replaced at once.
     pub fn begin(&mut self, now: Instant, asker: Asker, who: Life, dictionary: &Dictionary) -> Option<Reply> {
         let Life { node, incarnation: life } = who;
         if dictionary.settings.min_copies >= dictionary.settings.factor.max(2) {
@@ -56,32 +56,32 @@ impl Resting {
         self.list.is_empty()
     }
 
-    /// Who rests.
+    /// The restarting nodes.
     pub fn nodes(&self) -> Vec<NodeId> {
         self.list.keys().copied().collect()
     }
 
-    /// Whether a node rests: it is given nothing, and keeps its place.
+    /// Whether a node is restarting. Such a node holds no ranges, but its share is reserved.
     pub fn contains(&self, node: NodeId) -> bool {
         self.list.contains_key(&node)
     }
 
-    /// Whether a drone can take what those who rest have alone: it can be given ranges, and stays.
+    /// Whether a drone can take over ranges that only restarting nodes hold.
     pub fn can_relieve(&self, member: &Member, dictionary: &Dictionary, watch: &Watch) -> bool {
         !member.drains && !self.contains(member.node.id) && watch.can_be_given(dictionary, member)
     }
 
-    /// Forgets those that are back, or have been away for too long, and answers those that nobody waits for any more.
+    /// Replies to the nodes that may now exit, and forgets those that are back or have been away for too long.
     pub fn settle(&mut self, now: Instant, dictionary: &Dictionary, watch: &Watch) -> Vec<Reply> {
         let resting: Vec<NodeId> = self.nodes();
-        // Where there should be one copy of each range, none is made for who rests.
+        // With a replication factor of 1, no copy is made for a restart.
         let is_relieved = dictionary.settings.factor > 1
             && dictionary.drones().any(|member| self.can_relieve(member, dictionary, watch));
         let mut answers: Vec<Reply> = Vec::new();
         for (node, rest) in self.list.iter_mut().filter(|(_, rest)| !rest.askers.is_empty()) {
             let (held, alone) = held_by(Life { node: *node, incarnation: rest.life }, dictionary, watch, &resting);
             if held > 0 && is_relieved && watch.hears(dictionary, *node, rest.life) {
-                // Its absence begins when it may end.
+                // The reservation counts from when the node may exit.
                 rest.since = now;
             }
             if held == alone && (alone == 0 || !is_relieved) {
@@ -92,7 +92,7 @@ impl Resting {
                 answers.extend(rest.askers.drain(..).map(|asker| (asker, Ok(vec![line.clone()]))));
             }
         }
-        // Starting anew takes a second or two; whoever is away for longer is missed.
+        // A restart takes a second or two. A node that is away for longer is treated as failed.
         let span = dictionary.settings.repair_after.min(dictionary.settings.timing.seat_timeout());
         let is_over = |node: &NodeId, rest: &mut Rest| {
             let is_same = dictionary.member(*node).is_some_and(|member| member.node.incarnation == rest.life);
@@ -105,7 +105,7 @@ impl Resting {
     }
 }
 
-/// How many ranges list a life, and how many of them nobody else holds, or is about to, who stays.
+/// How many chains list an incarnation, and how many of those have no reachable replica, serving or loading, that is not restarting.
 fn held_by(who: Life, dictionary: &Dictionary, watch: &Watch, resting: &[NodeId]) -> (usize, usize) {
     if !dictionary.lists(who.node, who.incarnation) {
         return (0, 0);

@@ -1,7 +1,7 @@
-//! Nodes: who asks to be admitted, who stands how, who is buried, who leaves the roster.
+//! The commander's decisions about nodes: admissions, status changes, deaths and removals. Also queues operators' orders.
 //!
-//! One command at a time, always derived from what is agreed and what is seen now: so a queue of any length is worked off
-//! in order, and the next commander goes on with it, because whoever was not served asks again.
+//! Commands are proposed one at a time, each computed from the current dictionary and liveness. The queues are not replicated: nodes
+//! repeat unanswered requests, so the next commander picks them up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,30 +25,40 @@ use super::users::UserOrders;
 use super::watch::Watch;
 use super::wishes::{Want, Wishes};
 
-/// For how long one who asks to join is kept before it is told to ask again.
+/// The minimum time that a join request waits before the node is told to retry.
 const VISIT: Duration = Duration::from_secs(2);
 
-/// How many may wait to be admitted at once. More are told to ask again.
+/// The most nodes that may wait for admission. Others are told to retry.
 const VISITORS: usize = 64;
 
-/// Who waits for what.
+/// The admissions and orders that the commander has accepted and not yet answered.
 #[derive(Debug, Default)]
 pub(super) struct Desk {
+    /// The nodes that wait to be admitted, or to have their roster entry updated.
     visitors: BTreeMap<NodeId, Visitor>,
+    /// The nodes that operators are dropping.
     drops: BTreeMap<NodeId, Drop>,
+    /// Changes to a node's drain state, vote, weight or zone.
     wishes: Wishes,
+    /// Changes to mesh-wide settings.
     settings: Settings,
+    /// Changes to scripts and function libraries.
     scripts: ScriptOrders,
+    /// `CONFIG SET` orders.
     config: ConfigOrders,
+    /// Changes to ACL users.
     users: UserOrders,
+    /// The drained nodes that await removal.
     drained: Drained,
-    /// Whether clients' writes shall be paused, where that is not so yet; and who waits to hear how it stands.
+    /// The requested pause state, until it is committed. `Some(None)` resumes client writes.
     wish: Option<Option<Pause>>,
+    /// The pause and resume orders to answer once `wish` is committed.
     wishers: Vec<Asker>,
-    /// A pause that ends by itself, and when it does.
+    /// The current pause and its end, if it has a timeout.
     brief: Option<(Pause, Instant)>,
+    /// Answers that are ready to be sent.
     replies: Vec<Reply>,
-    /// The latest askings that must be done once only.
+    /// The most recent orders that must not run twice, for detecting duplicates.
     done: Vec<Asker>,
     /// The committed level at the last review.
     feature_level: Option<FeatureLevel>,
@@ -56,17 +66,17 @@ pub(super) struct Desk {
     pub peer_key: Option<PeerKey>,
 }
 
-/// Who gave an order, and its name for it.
+/// Identifies an order: the node at which it was submitted, and that node's id for it.
 pub(super) type Asker = (NodeId, u64);
 
-/// What became of an order.
+/// The answer to an order.
 pub(super) type Reply = (Asker, Result<Vec<String>, String>);
 
-/// A node that an operator drops.
+/// A pending order to drop a node.
 #[derive(Debug)]
 struct Drop {
     askers: Vec<Asker>,
-    /// What nobody but it served when that was first asked for.
+    /// The ranges of which the node was the only replica when the order first arrived.
     alone: Vec<RangeId>,
 }
 
@@ -75,15 +85,15 @@ struct Visitor {
     candidate: Candidate,
     connections: Vec<u64>,
     since: Instant,
-    /// It presented itself, or asked, last at.
+    /// When the node last announced itself or asked to join.
     last: Instant,
 }
 
 impl Desk {
-    /// A node presents itself, or asks in a connection to be admitted.
+    /// Queues a node for admission. `connection` is set for a join request, which expects an answer there.
     pub fn visit(&mut self, now: Instant, candidate: Candidate, connection: Option<u64>) {
         let known = self.visitors.get(&candidate.id);
-        // Of two lives that present themselves the later counts.
+        // Ignore an older incarnation than the one that is waiting.
         if known.is_some_and(|known| known.candidate.incarnation > candidate.incarnation) {
             return;
         }
@@ -103,12 +113,12 @@ impl Desk {
         visitor.connections.extend(connection);
     }
 
-    /// Whether one more who asks in a connection can be kept waiting.
+    /// Whether another join request can be queued.
     pub fn has_room(&self) -> bool {
         self.visitors.len() < VISITORS
     }
 
-    /// An operator drops a node. Answered by [`Desk::take_replies`].
+    /// Queues an order to drop a node. Answered by [`Desk::take_replies`].
     pub fn drop_node(&mut self, asker: Asker, node: NodeId, dictionary: &Dictionary, watch: &Watch, me: NodeId) {
         let dropped: Vec<NodeId> = self.drops.keys().copied().filter(|other| *other != node).collect();
         match may_drop(node, &dropped, dictionary, watch, me) {
@@ -124,7 +134,7 @@ impl Desk {
         }
     }
 
-    /// An operator wants something of a node. Answered by [`Desk::take_replies`].
+    /// Queues an operator's change to a node. Answered by [`Desk::take_replies`].
     pub fn want(&mut self, asker: Asker, what: (NodeId, Want), published: &Published, watch: &Watch) {
         let is_first = self.is_first_asking(asker);
         let reply = self.wishes.hear(asker, is_first, what, published, watch);
@@ -153,9 +163,9 @@ impl Desk {
         self.replies.extend(self.users.receive(asker, change, dictionary));
     }
 
-    /// An operator pauses clients' writes, or lets them go on. The last word counts; an old one that comes again does not.
+    /// Pauses or resumes client writes. The latest order wins, and a duplicate of an earlier one has no effect.
     pub fn wish(&mut self, asker: Asker, pause: Option<Pause>) {
-        // One that ends by itself does not take the place of one that is to last.
+        // A timed pause does not replace an indefinite one.
         let is_less = |stands: Pause| stands.for_ms.is_none() && pause.is_some_and(|pause| pause.for_ms.is_some());
         if self.is_first_asking(asker) && !self.wish.flatten().is_some_and(is_less) {
             self.wish = Some(pause);
@@ -165,7 +175,7 @@ impl Desk {
         }
     }
 
-    /// Clients' writes go on if they were paused for a while, rather than until an operator says so.
+    /// Ends a timed pause. An indefinite pause stays.
     pub fn go_on(&mut self, asker: Asker, dictionary: &Dictionary) {
         let stands = self.wish.unwrap_or(dictionary.paused);
         if stands.is_none_or(|pause| pause.for_ms.is_some()) {
@@ -175,7 +185,7 @@ impl Desk {
         }
     }
 
-    /// How long a pause lasts is counted from when this commander first knows of it.
+    /// Tracks the end of a timed pause, counting from when this commander first saw it.
     fn note_pause(&mut self, now: Instant, dictionary: &Dictionary) {
         let known = self.brief.take();
         let brief = dictionary.paused.and_then(|pause| Some((pause, Duration::from_millis(pause.for_ms?))));
@@ -185,7 +195,7 @@ impl Desk {
         });
     }
 
-    /// Whether an order that must not be done twice comes for the first time.
+    /// Records an order that must not run twice. Returns false if it is a duplicate.
     pub fn is_first_asking(&mut self, asker: Asker) -> bool {
         if self.done.contains(&asker) {
             return false;
@@ -205,8 +215,7 @@ impl Desk {
         std::mem::take(&mut self.replies)
     }
 
-    /// Answers whoever can be answered by now.
-    /// `is_idle`: nothing about nodes is on its way into the log.
+    /// Answers the join requests and orders whose outcome is known. `is_idle` means that no roster proposal is in flight.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -248,7 +257,7 @@ impl Desk {
             self.replies.extend(self.wishers.drain(..).map(|asker| (asker, Ok(lines.clone()))));
         }
         self.drained.note(now, dictionary);
-        // What an operator has taken back may be on its way.
+        // Wait for the proposal in flight: it may carry a change that an operator has since reversed.
         if is_idle {
             self.replies.extend(self.wishes.settle(dictionary));
             self.replies.extend(self.settings.settle(dictionary));
@@ -269,7 +278,7 @@ impl Desk {
         }
     }
 
-    /// The reign is over: everybody is told to ask again.
+    /// Gives all waiting join requests this answer and forgets them.
     pub fn close(&mut self, answer: &JoinAnswer, effects: &mut Vec<Effect>) {
         let visitors = std::mem::take(&mut self.visitors);
         for connection in visitors.into_values().flat_map(|visitor| visitor.connections) {
@@ -277,7 +286,7 @@ impl Desk {
         }
     }
 
-    /// The next command about nodes, if any is due. Deaths first: ranges wait for them.
+    /// The next roster command, if any. Deaths come first, because ranges wait for them.
     pub fn next(&self, now: Instant, dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
         bury_expired(dictionary, watch)
             .or_else(|| self.next_drop(now, dictionary, watch))
@@ -304,8 +313,8 @@ impl Desk {
         dictionary.next_feature_level().filter(|_| self.visitors.is_empty()).map(Command::RaiseFeatureLevel)
     }
 
-    /// The operator vouches that the process has ended: first its life is over, then it leaves. Should it merely be cut off, it may
-    /// answer for ranges that it alone serves until its lease has ended: so long they are given to nobody else.
+    /// A drop is the operator's assertion that the process has exited: the incarnation is declared dead, then the node is removed.
+    /// A node that is only partitioned may still serve ranges of which it is the sole replica, so the drop waits until its lease ends.
     fn next_drop(&self, now: Instant, dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
         let timing = &dictionary.settings.timing;
         let has_lease = |member: &Member| {
@@ -336,7 +345,7 @@ impl Desk {
         Some(Command::Admit(first.candidate.clone()))
     }
 
-    /// What is under way, for people.
+    /// The admissions, drops and drains in progress, one line each.
     pub fn doing(&self, dictionary: &Dictionary) -> Vec<String> {
         let admitting = self.visitors.values().filter(|visitor| !dictionary.shows(&visitor.candidate));
         let admitting = admitting.map(|visitor| format!("{} is being admitted", visitor.candidate.name));
@@ -347,8 +356,8 @@ impl Desk {
     }
 }
 
-/// Whether the life on the roster is heard at this moment, so that the one that asks must be another process with the same
-/// identity. A node that was only quick to start again is heard in its former life no more, soon enough.
+/// Whether the incarnation on the roster is still reachable, which means that the candidate is a second process with the same id.
+/// After a quick restart this holds only briefly, until the old incarnation is suspected.
 fn lives_twice(candidate: &Candidate, dictionary: &Dictionary, watch: &Watch) -> bool {
     dictionary.member(candidate.id).is_some_and(|member| {
         let listed = member.node.incarnation;
@@ -356,7 +365,7 @@ fn lives_twice(candidate: &Candidate, dictionary: &Dictionary, watch: &Watch) ->
     })
 }
 
-/// G24. A life that was silent too long is buried where it still counts for something; elsewhere it may come back.
+/// Declares an incarnation dead after a long silence (G24), but only if ranges depend on it. Otherwise it may still return.
 fn bury_expired(dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
     dictionary.settings.give_up_after()?;
     let counts = |member: &&Member| {
@@ -368,7 +377,7 @@ fn bury_expired(dictionary: &Dictionary, watch: &Watch) -> Option<Command> {
     Some(Command::Bury { node, incarnation: member.node.incarnation, cause: Cause::Expired(node) })
 }
 
-/// Whether ranges may wait for this life: it is a member of them, or keeps a copy where all who serve have ended.
+/// Whether ranges may depend on an incarnation: a chain lists it, or it has a former copy of a range whose replicas are all dead.
 pub(super) fn is_waited_for(dictionary: &Dictionary, node: NodeId, life: Incarnation) -> bool {
     let keeps_copy = |chain: &Chain| {
         chain.former.iter().any(|copy| copy.node == node && copy.incarnation == life)
@@ -377,7 +386,7 @@ pub(super) fn is_waited_for(dictionary: &Dictionary, node: NodeId, life: Incarna
     dictionary.lists(node, life) || dictionary.chains.iter().any(|chain| keeps_copy(chain))
 }
 
-/// A node that should stand otherwise, by what is seen of it.
+/// The command that sets a node's status to `to`, if the failure detector calls for that and the roster differs.
 fn stand(dictionary: &Dictionary, watch: &Watch, to: Standing) -> Option<Command> {
     dictionary.roster.values().filter(|member| !member.is_over()).find_map(|member| {
         let (standing, evidence) = watch.standing(member)?;
@@ -432,15 +441,14 @@ fn is_expendable(member: &Member, dictionary: &Dictionary, watch: &Watch) -> boo
     !watch.ails(member) && !has_needed_archive && (member.is_over() || !holds)
 }
 
-/// Whether a range that nobody serves any more waits for this node's archive: then it stays on the roster until an operator drops it.
+/// Whether a range whose replicas are all dead needs this node's archive. The node then stays on the roster until it is dropped.
 fn is_awaited(dictionary: &Dictionary, node: NodeId) -> bool {
     let is_over = |holder: &Holder| dictionary.is_dead(holder.node, holder.incarnation);
     let awaits = |chain: &Chain| chain.serving().any(|holder| holder.node == node) && chain.serving().all(is_over);
     dictionary.chains.iter().any(|chain| awaits(chain))
 }
 
-/// Whether an operator's word that a node has ended can be taken; false if it is off the roster already. `dropped`: others that are about
-/// to leave it.
+/// Checks that an operator may drop a node. Returns false if it is already off the roster. `dropped` are the other pending drops.
 fn may_drop(
     node: NodeId,
     dropped: &[NodeId],
@@ -472,14 +480,14 @@ fn may_drop(
     Err(format!("{name} is alive and the only replica of {ranges}; stop its process first, then drop it"))
 }
 
-/// How many ranges these are, and the first of them.
+/// Formats the number of ranges and the first few ids.
 fn in_words(ranges: &[RangeId]) -> String {
     let shown: Vec<String> = ranges.iter().take(5).map(ToString::to_string).collect();
     let more = if ranges.len() > shown.len() { ", ..." } else { "" };
     format!("{} ranges ({}{more})", ranges.len(), shown.join(", "))
 }
 
-/// The ranges that nobody but this node serves, once these are gone, or that wait for what its archive has.
+/// The ranges that only this node serves once the `dropped` nodes are gone, and those that wait for its archive.
 fn only_holder_of(node: NodeId, dropped: &[NodeId], dictionary: &Dictionary) -> Vec<RangeId> {
     let keeps = dictionary.member(node).is_some_and(|member| member.node.archives && !member.node.shares);
     let is_over =

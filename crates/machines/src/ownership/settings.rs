@@ -1,4 +1,4 @@
-//! Operators change settings of the mesh: one after the other, each answered once it is agreed.
+//! Commits operators' changes to mesh-wide settings one at a time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use keyval_messages::ownership::Command;
 
 use super::roster::{Asker, Reply};
 
-/// What may be changed while a mesh runs. No chain and no lease rests on these.
+/// The settings that can change at runtime. No chain or lease depends on them for safety.
 const CHANGEABLE: [&str; 5] = [
     "archive.wait_for_members",
     "databases.pin_zero",
@@ -16,7 +16,7 @@ const CHANGEABLE: [&str; 5] = [
     "replication.repair_after",
 ];
 
-/// Changes that are not agreed yet, the oldest first.
+/// The changes that are not committed yet, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Settings(VecDeque<Change>);
 
@@ -28,7 +28,7 @@ struct Change {
 }
 
 impl Change {
-    /// What its operator is told, unless it is still to be agreed.
+    /// The answer to the order. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
         if !CHANGEABLE.contains(&key.as_str()) {
@@ -40,7 +40,7 @@ impl Change {
 }
 
 impl Settings {
-    /// An operator's word. One that comes again is not carried out again: another may have followed it.
+    /// Queues a change. A duplicate order is answered but not queued again, because it could undo a later change.
     pub fn hear(
         &mut self,
         asker: Asker,
@@ -58,7 +58,7 @@ impl Settings {
         None
     }
 
-    /// Answers those whose turn is over. Nothing of it may be on its way into the log.
+    /// Answers the orders that are done or refused. No proposal may be in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let over = |change: &Change| Some((change.asker, change.outcome(dictionary)?));
         let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
@@ -66,7 +66,7 @@ impl Settings {
         replies
     }
 
-    /// What is to be agreed next.
+    /// The command to propose next.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let Change { key, value, .. } = self.0.front().filter(|change| change.outcome(dictionary).is_none())?;
         Some(Command::Configure { key: key.clone(), value: value.clone() })

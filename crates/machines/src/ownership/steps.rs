@@ -1,8 +1,8 @@
-//! What one range needs next: a pure function of what is agreed and what is observed.
+//! Computes the next step for one range, as a pure function of the dictionary, the plan and what the commander has observed.
 //!
-//! Nothing is remembered from step to step, so a new commander goes on where the old one ended (docs/protocol.md, "Chains"): it
-//! looks at each range again and finds the same next step. What is lost is dropped first, then who has caught up is
-//! promoted, then who is missing joins, and last whoever is one too many leaves, by hand-over if it leads.
+//! No progress is kept between steps, so a new commander finds the same next step as the old one (docs/protocol.md, "Chains"). In
+//! order of priority: drop a failed replica, promote a joiner that has caught up, add a missing replica, and remove a surplus one,
+//! with a hand-over if it is the head.
 
 use crate::dictionary::Dictionary;
 use crate::placement::Drone;
@@ -13,103 +13,103 @@ use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId};
 use super::evidence::{Evidence, Life};
 use super::watch::Watch;
 
-/// What a range's next step is decided from.
+/// The inputs from which a range's next step is computed.
 pub(super) struct View<'a> {
     pub now: Instant,
     pub dictionary: &'a Dictionary,
     pub watch: &'a Watch,
     pub evidence: &'a Evidence,
-    /// Who should hold each range, head first.
+    /// Each range's target replicas, head first.
     pub target: &'a [Vec<NodeId>],
-    /// Who may be given ranges, those who may soon be back among them.
+    /// The drones eligible for ranges, including absent ones that may return soon.
     pub able: &'a [Drone],
-    /// The lives that are heard, in their order, if all of them reach each other: most ranges have no others, and need no closer look.
+    /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any partition was reported.
     pub sound: &'a [(NodeId, Incarnation)],
 }
 
 /// The next step of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
-    /// None: it is as it should be.
+    /// The range matches the plan.
     Nothing,
-    /// Something must happen first that is not in the commander's hand.
+    /// The range waits for something outside the commander's control.
     Wait(Why),
-    /// Put this into the log.
+    /// Propose this change.
     Change(Urgency, SetChain),
-    /// Put this into the log, as soon as not too many are loading: a node joins.
+    /// Propose this change, which adds a replica, once the limits on loading allow it.
     Join(SetChain),
-    /// One of these must say first that it serves the range (G19), for a change as urgent as this.
+    /// One of these replicas must confirm that it serves the range (G19) before a change of this urgency.
     Vouch(Urgency, Vec<Holder>),
-    /// Each of these must say first what its archive has of the range.
+    /// Each of these nodes must first report which copy of the range it has.
     Recollect(Vec<NodeId>),
-    /// The head must park first (G20), so that this node can lead.
+    /// The head must park (G20) before it hands over to this node.
     Park(Holder, NodeId),
-    /// The head did not park in time: let it go, and try again later.
+    /// The head did not park in time. Cancel the hand-over, and retry later.
     CallOff(SetChain),
 }
 
-/// How much a node may have of a range that nobody serves any more.
+/// How complete a node's copy of a lost range may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Keeps {
-    /// All that was acknowledged: it served last.
+    /// The node was in the last chain, so it received every acknowledged write.
     All,
-    /// What was acknowledged until this epoch: it served until then, and lives.
+    /// The node is a live former replica, and has the writes acknowledged up to this epoch.
     Until(Epoch),
-    /// An older copy, if any.
+    /// The node has an older copy, if any.
     Perhaps,
 }
 
-/// What was found of such a range.
+/// The result of searching for copies of a lost range.
 struct Found {
-    /// Who has the newest copy.
+    /// The node with the newest copy.
     newest: Option<NodeId>,
-    /// Whether anybody who served last has one, or may have one and is silent.
+    /// Whether a replica of the last chain has a copy, or is unreachable and may have one.
     may_be_whole: bool,
-    /// Who is silent and may have a newer one: for who served lately it is waited as long as it takes, for any other as long as
-    /// `archive.wait_for_members`.
+    /// An unreachable node that may have a newer copy. Recovery waits indefinitely for a recent replica, and for
+    /// `archive.wait_for_members` for any other node.
     awaited: Option<NodeId>,
 }
 
-/// What is waited for.
+/// Why a range is waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Why {
     /// A joiner has not caught up.
     Loading,
     /// A head did not park in time; it is told again later.
     Busy,
-    /// Two heard nodes do not reach each other, so that one cannot receive the range from the other.
+    /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
     Apart(NodeId, NodeId),
-    /// Nobody who serves the range is heard, and silence is no death.
+    /// No serving replica is reachable, but this one is not known to be dead.
     Silent(NodeId),
-    /// A holder that is merely silent may soon be back, and as many as must are left.
+    /// This planned replica is unreachable but may return soon, and the range can do without it meanwhile.
     Absent(NodeId),
-    /// All who served are dead, and a newer copy than any at hand may come back.
+    /// All serving replicas are dead, and this unreachable node may have the newest copy.
     Copy(NodeId),
-    /// All who served have lost it from memory, and this node's archive is out of reach.
+    /// All serving replicas have lost the range from memory, and this node's archive is unreachable.
     Archive(NodeId),
     /// The node that should receive a copy cannot archive it.
     ArchiveFailed(NodeId),
-    /// All who served are dead, and the operator's word is wanted.
+    /// All serving replicas are dead, and `replication.on_total_loss` leaves the decision to an operator.
     Operator,
-    /// All who served are dead, and there is no drone to begin anew.
+    /// All serving replicas are dead, and no drone is available to recreate the range.
     Drones,
 }
 
 /// Which changes go first when there are more than fit into one command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Urgency {
-    /// Nobody serves the range.
+    /// The range has no serving replica.
     Unserved,
-    /// A lost member holds up its chain.
+    /// A failed replica or a parked head blocks the chain.
     Lost,
     /// A step of a repair or a move is complete.
     Progress,
-    /// Only marks change.
+    /// The change only sets or clears `Leaving` marks.
     Marks,
 }
 
 impl Need {
-    /// Whether something is to be done, or ends by itself: not what waits for somebody to come back, or for people.
+    /// Whether the range is making progress, as opposed to being settled or waiting for a node or an operator.
     pub fn is_in_hand(&self) -> bool {
         match self {
             Self::Nothing => false,
@@ -123,7 +123,7 @@ impl Need {
         }
     }
 
-    /// Whether clients wait until it is done, and for nobody else.
+    /// Whether clients are blocked until the commander takes this step.
     pub fn is_urgent(&self) -> bool {
         matches!(self, Self::Change(urgency, _) | Self::Vouch(urgency, _) if *urgency < Urgency::Progress)
     }
@@ -142,7 +142,7 @@ impl View<'_> {
             _ => self.settle(range, chain),
         };
         match need {
-            // What a head was parked for has been overtaken by something that takes its time: clients need not wait for it.
+            // The planned hand-over now has to wait for a slow step, so release the parked head instead of blocking its clients.
             Need::Wait(_) | Need::Join(_) if self.is_parked(range, chain) => {
                 Need::Change(Urgency::Lost, self.let_go(range, chain))
             }
@@ -150,13 +150,13 @@ impl View<'_> {
         }
     }
 
-    /// Whether nothing is amiss with any holder, nor between them.
+    /// Whether the chain has a serving replica, and all its replicas are healthy and reach each other.
     pub fn is_sound(&self, chain: &Chain) -> bool {
         let is_sound = |holder: &Holder| self.sound.binary_search(&(holder.node, holder.incarnation)).is_ok();
         chain.serving().next().is_some() && chain.holders.iter().all(is_sound)
     }
 
-    /// What comes first where a holder is lost, silent, or out of reach of another.
+    /// The repair step for a chain with a replica that is dead, unreachable, partitioned from another, or unable to archive.
     fn mend(&self, range: RangeId, chain: &Chain) -> Option<Need> {
         let over = |holder: &Holder| self.is_dead(holder) || planted::is(Bug::SilentDeath) && !self.hears(holder);
         if chain.serving().all(over) {
@@ -188,12 +188,12 @@ impl View<'_> {
         self.dictionary.member(node).is_some_and(|member| self.watch.has_failed_archive(node, member.node.incarnation))
     }
 
-    /// Whether the head is parked in this epoch, or was told to be.
+    /// Whether the head is parked in this epoch, or was told to park.
     fn is_parked(&self, range: RangeId, chain: &Chain) -> bool {
         self.evidence.has_parked(range, chain) || self.evidence.parking_since(range, chain).is_some()
     }
 
-    /// G22, G23. The newest surviving copy begins the range anew, or an empty one if there is none.
+    /// Recreates a range whose serving replicas are all dead, from the newest surviving copy or else empty (G22, G23).
     fn begin_anew(&self, range: RangeId, chain: &Chain) -> Need {
         if self.dictionary.settings.on_total_loss == OnTotalLoss::Wait {
             return Need::Wait(Why::Operator);
@@ -222,9 +222,9 @@ impl View<'_> {
         Need::Change(Urgency::Unserved, change)
     }
 
-    /// Who has the newest write of a range that nobody serves: any node that served last has all that was acknowledged in its archive,
-    /// but for what was on its way there, and a former member may have more in memory. Where none of those who served last has a
-    /// copy, the archives of all others count as well.
+    /// Finds the node with the newest write of a lost range. A replica of the last chain has archived every acknowledged write except
+    /// those still being flushed, and a former replica may have more in memory. If no replica of the last chain has a copy, the
+    /// archives of all other nodes are searched too. The error is the step to take first.
     fn newest_archive(&self, range: RangeId, chain: &Chain) -> Result<Option<NodeId>, Need> {
         let archives = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.archives);
         let shares = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.shares);
@@ -234,7 +234,7 @@ impl View<'_> {
         let last = chain.serving().filter(|holder| archives(&holder.node)).map(|holder| (holder.node, Keeps::All));
         let former = chain.former.iter().filter(|copy| !self.dictionary.is_dead(copy.node, copy.incarnation));
         let former = former.map(|copy| (copy.node, Keeps::Until(copy.until)));
-        // What a silent one kept where all can read it needs no waiting for.
+        // There is no need to wait for an unreachable node that writes to a shared archive.
         let mut keepers: Vec<(NodeId, Keeps)> =
             last.chain(former).filter(|(node, _)| self.hears_node(*node) || !shares(node)).collect();
         let is_shared = self.dictionary.roster.keys().any(shares);
@@ -242,7 +242,7 @@ impl View<'_> {
         let is_enough = found.may_be_whole || found.newest.is_some() && is_shared;
         if !is_enough {
             if is_shared {
-                // One is enough to read what all share: who shall have the range, if it can.
+                // One node is enough to read the shared archive, preferably the range's planned replica.
                 let heard =
                     || self.dictionary.roster.keys().copied().find(|node| shares(node) && self.hears_node(*node));
                 let reader = self.newcomer(range, chain).filter(&shares).or_else(heard);
@@ -260,7 +260,7 @@ impl View<'_> {
         }
     }
 
-    /// What these have, once all who are heard have said so.
+    /// Compares these nodes' copies, once all reachable ones have reported.
     fn look(&self, range: RangeId, chain: &Chain, keepers: &[(NodeId, Keeps)]) -> Result<Found, Need> {
         let (mut newest, mut silent, mut asked) = (None, Vec::new(), Vec::new());
         let (mut has_all, mut reached) = (false, Epoch(0));
@@ -280,7 +280,7 @@ impl View<'_> {
                     if let Keeps::Until(epoch) = keeps {
                         reached = reached.max(epoch);
                     }
-                    // Of equal ones the first in the chain goes on, so that heads stay as even as they were.
+                    // Ties go to the earliest replica in the chain, which keeps heads as balanced as they were.
                     if newest.is_none_or(|(known, _)| known < until) {
                         newest = Some((until, node));
                     }
@@ -306,7 +306,7 @@ impl View<'_> {
         })
     }
 
-    /// The range goes on with what a node's archive has.
+    /// The step that recovers the range from a node's archive.
     fn recall(&self, range: RangeId, chain: &Chain, from: NodeId) -> Need {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
         let holder = Holder { node: from, incarnation, state: HolderState::Serving };
@@ -316,19 +316,19 @@ impl View<'_> {
         Need::Change(Urgency::Unserved, change)
     }
 
-    /// Who begins a range anew where no copy is left: who should hold it, or whoever is there.
+    /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.
     fn newcomer(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
         let wanted = self.target[range.0 as usize].iter().copied().find(|node| self.hears_node(*node));
         wanted.or_else(|| self.substitute(chain))
     }
 
-    /// A member that is dead or suspected is dropped, if somebody who serves is left and has said so since (G19).
+    /// Drops a dead or suspected replica, once a remaining replica has confirmed that it serves the range (G19).
     fn drop_lost(&self, range: RangeId, chain: &Chain) -> Option<Need> {
         let lost = chain.holders.iter().filter(|holder| !self.hears(holder) && self.may_go(chain, holder));
-        // The dead first: no word about them is taken back.
+        // Drop dead replicas first: unlike a suspicion, a death is final.
         let lost = lost.min_by_key(|holder| (!self.is_dead(holder), holder.state.serves()))?;
         let change = self.change(range, chain, without(chain, lost), self.cause_of_loss(lost));
-        // Who is loading has nothing that anybody was promised.
+        // No acknowledged write depends on a loading replica.
         if !lost.state.serves() {
             return Some(Need::Change(Urgency::Lost, change));
         }
@@ -336,15 +336,14 @@ impl View<'_> {
         Some(self.once_vouched(range, chain, lost, since, Need::Change(Urgency::Lost, change)))
     }
 
-    /// Whether a lost member can be dropped: this commander itself suspects it, or its death is known, and another who
-    /// serves is heard.
+    /// Whether a replica can be dropped: it is dead or suspected by this commander itself, and another serving replica is reachable.
     fn may_go(&self, chain: &Chain, lost: &Holder) -> bool {
         let certain = self.is_dead(lost) || self.watch.suspicion(lost.node, lost.incarnation).is_some();
         certain && self.vouchers(chain, lost).next().is_some()
     }
 
-    /// `need`, if one of those who stay has said, since the suspicion arose and not long ago, that it serves the range in
-    /// this epoch.
+    /// Returns `need` if a replica other than `lost` has confirmed that it serves the range in this epoch, after `since` and within
+    /// the last failure timeout. Otherwise returns the step that asks for that confirmation.
     fn once_vouched(&self, range: RangeId, chain: &Chain, lost: &Holder, since: Option<Instant>, need: Need) -> Need {
         let fresh = self.now - self.dictionary.settings.timing.failure_timeout;
         let since = since.map_or(fresh, |since| since.max(fresh));
@@ -362,8 +361,8 @@ impl View<'_> {
         chain.serving().filter(move |holder| holder.node != lost && self.hears(holder))
     }
 
-    /// Two heard members that do not reach each other stop their chain: the head needs a word of every other (G12). One of
-    /// them goes: whoever is loading, else the one further from the head.
+    /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
+    /// replica (G12). The one further from the head goes, so a loading replica goes first.
     fn part(&self, range: RangeId, chain: &Chain) -> Option<Need> {
         let timing = &self.dictionary.settings.timing;
         let apart = |a: &Holder, b: &Holder| self.watch.are_apart(self.now, a.node, b.node, timing);
@@ -379,7 +378,7 @@ impl View<'_> {
         Some(if out.state.serves() { self.once_vouched(range, chain, out, None, need) } else { need })
     }
 
-    /// A joiner that has all is promoted (G17); one that is not wanted any more goes.
+    /// Promotes a joiner that has caught up (G17), or drops one that is no longer needed.
     fn load(&self, range: RangeId, chain: &Chain, joiner: Holder) -> Need {
         if self.evidence.has_caught_up(range, chain) {
             let mut holders = self.marked(range, &chain.holders);
@@ -399,7 +398,7 @@ impl View<'_> {
         Need::Wait(Why::Loading)
     }
 
-    /// Nobody is loading and nobody is lost: who is missing joins, who is one too many leaves, the wanted one leads.
+    /// Moves a healthy chain without a joiner towards the plan: adds a missing replica, removes a surplus one, or changes the head.
     fn settle(&self, range: RangeId, chain: &Chain) -> Need {
         let target = &self.target[range.0 as usize];
         let Some(first) = target.first() else { return Need::Nothing };
@@ -418,8 +417,8 @@ impl View<'_> {
         }
     }
 
-    /// The joiner stands behind the tail (G18). Who is to leave for it is marked in the same step, so that placement, and
-    /// people, see the move for what it is.
+    /// Appends a joiner behind the tail (G18). The same change marks the replica that it replaces as `Leaving`, so that placement
+    /// and operators can tell that this is a move.
     fn join(&self, range: RangeId, chain: &Chain, wanted: NodeId) -> Need {
         let stranger = self.stranger(chain, wanted);
         let why = match stranger {
@@ -434,10 +433,10 @@ impl View<'_> {
                 if let Some(need) = self.see_off(range, chain, stranger) {
                     return need;
                 }
-                // Rather another one than a copy too few; but a move can wait.
+                // A repair takes a substitute if the planned drone is unavailable. A rebalance waits.
                 let settings = &self.dictionary.settings;
                 let pressing = match why {
-                    // It may be back soon. But clients' writes wait for these copies, and leavers do not wait.
+                    // The drone may return soon, so replace it only if writes are blocked for lack of replicas.
                     Why::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
                     _ => self.dictionary.lacks_copies(chain),
                 };
@@ -452,20 +451,20 @@ impl View<'_> {
         let mut holders = self.marked(range, &chain.holders);
         holders.push(joiner);
         let join = Need::Join(self.change(range, chain, holders, Cause::Placement));
-        // Whoever joins gives up the copy it was left with, which counts if those who serve are lost (G22). So one of them says
-        // first that it is there: a head may have died unseen, and this be all that is left of what it answered.
+        // A joiner discards its old copy, which recovery needs if the serving replicas are lost (G22). So one of them must vouch
+        // first: the head may have died unnoticed, leaving that copy as the only one with its acknowledged writes.
         let keeps = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));
         if keeps { self.once_vouched(range, chain, &joiner, None, join) } else { join }
     }
 
-    /// A member that a node did not reach when it was last tried.
+    /// A replica of the chain that was recently partitioned from `node`.
     fn stranger(&self, chain: &Chain, node: NodeId) -> Option<NodeId> {
         let timing = &self.dictionary.settings.timing;
         let apart = |holder: &&Holder| self.watch.were_apart(self.now, holder.node, node, timing);
         chain.holders.iter().find(apart).map(|holder| holder.node)
     }
 
-    /// The drone with the fewest ranges that is heard and reaches all members.
+    /// The reachable drone outside the chain that holds the fewest ranges and reaches all its replicas.
     fn substitute(&self, chain: &Chain) -> Option<NodeId> {
         let outside = |node: &NodeId| chain.holders.iter().all(|holder| holder.node != *node);
         let nodes =
@@ -474,7 +473,7 @@ impl View<'_> {
         reaching.min_by_key(|node| (self.dictionary.tally(*node).held, *node))
     }
 
-    /// Somebody who is to leave goes before the wanted one has come, where there are copies enough without it.
+    /// Removes a draining replica before its replacement has joined, if enough replicas remain without it.
     fn see_off(&self, range: RangeId, chain: &Chain, stranger: Option<NodeId>) -> Option<Need> {
         let is_able = |holder: &&Holder| self.hears(holder) && self.able.iter().any(|drone| drone.node == holder.node);
         let enough = usize::from(self.dictionary.settings.factor).min(self.able.len());
@@ -491,7 +490,7 @@ impl View<'_> {
         Some(self.hand_over(range, chain, next.node))
     }
 
-    /// Whether a node that is not in the plan has joined because the one that is cannot.
+    /// Whether an unplanned joiner substitutes for a planned replica that is unavailable.
     fn stands_in(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
         let is_member = |node: &NodeId| chain.holders.iter().any(|holder| holder.node == *node);
         let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
@@ -507,7 +506,7 @@ impl View<'_> {
         self.once_vouched(range, chain, extra, None, Need::Change(Urgency::Progress, change))
     }
 
-    /// Another head (G20). One that leaves is dropped at once where the wanted one is next in order.
+    /// Makes `to` the head (G20). An unplanned old head is dropped in the same change if `to` is next in the chain.
     fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> Need {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
@@ -521,7 +520,7 @@ impl View<'_> {
         };
         let parked = self.evidence.has_parked(range, chain);
         let late = self.evidence.parking_since(range, chain).is_some_and(|since| {
-            // A head with many dirty writes needs a while; clients are held only so long.
+            // A head with many dirty writes takes a while to park, but its clients must not be blocked for long.
             self.now.since(since) >= timing.failure_timeout * 2
         });
         let next = if parked { Need::Change(Urgency::Progress, change) } else { Need::Park(head, to) };
@@ -537,8 +536,7 @@ impl View<'_> {
         }
     }
 
-    /// Everything lies as it should. A head that was parked for nothing is let go, and marks of moves that were given up
-    /// are taken away.
+    /// Cleans up a chain that matches the plan: releases a head that was parked needlessly, and clears the marks of abandoned moves.
     fn tidy(&self, range: RangeId, chain: &Chain) -> Need {
         if self.is_parked(range, chain) {
             return Need::Change(Urgency::Lost, self.let_go(range, chain));
@@ -550,12 +548,12 @@ impl View<'_> {
         Need::Nothing
     }
 
-    /// A hand-over is called off by a new epoch with the same chain (G20).
+    /// Cancels a hand-over by starting a new epoch with the same replicas (G20).
     fn let_go(&self, range: RangeId, chain: &Chain) -> SetChain {
         self.change(range, chain, self.marked(range, &chain.holders), Cause::CalledOff)
     }
 
-    /// The members with the marks that the target asks for: who is not wanted is Leaving.
+    /// The replicas with their states updated: serving replicas that are not in the plan are marked `Leaving`.
     fn marked(&self, range: RangeId, holders: &[Holder]) -> Vec<Holder> {
         holders.iter().map(|holder| self.mark(range, holder)).collect()
     }
@@ -572,7 +570,7 @@ impl View<'_> {
         SetChain { range, expected: chain.epoch, holders, anew: false, cause }
     }
 
-    /// Why a lost member is dropped, as it is kept with the change.
+    /// The cause to record when a failed replica is dropped.
     fn cause_of_loss(&self, lost: &Holder) -> Cause {
         let node = lost.node;
         match self.dictionary.member(node) {
@@ -595,7 +593,7 @@ impl View<'_> {
         self.dictionary.is_dead(holder.node, holder.incarnation)
     }
 
-    /// Whether the present life of a node is heard.
+    /// Whether the node's current incarnation is reachable.
     fn hears_node(&self, node: NodeId) -> bool {
         let member = self.dictionary.member(node);
         member.is_some_and(|member| self.watch.hears(self.dictionary, node, member.node.incarnation))
@@ -610,7 +608,7 @@ fn without(chain: &Chain, lost: &Holder) -> Vec<Holder> {
     chain.holders.iter().filter(|holder| holder.node != lost.node).copied().collect()
 }
 
-/// Evidence is kept with every range it concerns, so it is kept short; the event of the suspicion tells it in full.
+/// Truncates the reason for a suspicion, because it is stored with every affected range. The suspicion's event has the full text.
 fn shortened(evidence: &str) -> String {
     const MOST: usize = 80;
     match evidence.char_indices().nth(MOST) {

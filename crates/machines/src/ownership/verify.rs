@@ -1,10 +1,11 @@
-//! Whether all holders of a range hold the same: an operator asks one node, which asks the heads.
+//! Checks that all replicas of a range hold the same data. The node at which an operator asks queries the heads and compares.
 //!
-//! A range is looked at interval by interval; the head says where each ends, and a mark goes down its chain so that all members
-//! look at one stamp (`chain::verify`). The asker compares. What did not come, because a link broke or a chain changed,
-//! is asked again for a while, from the start of the range where its chain is another one; what stays different
-//! or silent is reported. A few ranges are under way at a time, each with one interval, so no worker has more to do for this
-//! than a short step now and then between its clients' commands. What waits for somebody silent does not count: others go on.
+//! A range is compared one interval at a time. The head picks the end of the interval and sends a marker down the chain, so that all
+//! replicas compute their digests at the same write (`chain::verify`). A query that gets no complete answer is retried a few times,
+//! from the start of the range if the chain has changed. Replicas that still differ or do not answer are reported.
+//!
+//! Only a few ranges are compared at once, so a worker does no more than an occasional short step between client commands. Ranges
+//! that are being retried do not count towards that limit.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,30 +20,30 @@ use keyval_types::{Database, Instant, NodeId, RangeId};
 use super::Effect;
 use super::evidence::Life;
 
-/// How many ranges are looked at at once: few, so that a client's command has at most a step or two before it at any worker.
-/// More would not be faster by much, since somebody is always reading.
+/// The most ranges that are compared at once. With few, a client command waits behind at most a step or two on any worker. More
+/// would barely be faster, because some replica is always scanning already.
 const AT_ONCE: usize = 8;
 
-/// How many are open at once, those included that wait for somebody silent: they cost nothing.
+/// The most unfinished ranges, including those that wait for an unresponsive replica and so cause no load.
 const OPEN: usize = 1024;
 
-/// How often an interval is asked for in vain: with a pause of one failure timeout between, long enough for a lost member to
-/// be found out and dropped, and for whoever was slow.
+/// The most attempts for one interval. They are a failure timeout apart, which gives a slow replica time to answer and the
+/// commander time to drop a failed one.
 const TRIES: u32 = 8;
 
-/// How often members of one stamp must be seen to differ before it is believed.
+/// How often replicas must differ at the same write before the mismatch is reported.
 const LOOKS: u32 = 2;
 
-/// How many operators are served at once.
+/// The most comparisons that a node runs at once.
 const MOST: usize = 8;
 
-/// What is being compared for operators at this node.
+/// The comparisons that operators have requested at this node.
 #[derive(Debug, Default)]
 pub(super) struct Verifications {
     list: BTreeMap<u64, Comparing>,
 }
 
-/// One operator's question.
+/// One operator's comparison.
 #[derive(Debug)]
 struct Comparing {
     left: VecDeque<RangeId>,
@@ -50,36 +51,36 @@ struct Comparing {
     done: BTreeMap<RangeId, RangeCompared>,
 }
 
-/// One range.
+/// The comparison of one range.
 #[derive(Debug)]
 struct Inquiry {
     range: RangeId,
     chain: Arc<Chain>,
-    /// From which place on it is asked.
+    /// The scan position at which the current interval starts.
     from: u64,
-    /// The name of the last asking, and when that was; none when it is to be asked now.
+    /// The id and time of the outstanding query. None if a query is due now.
     asked: Option<(u64, Instant)>,
-    /// Askings for this interval that came to nothing.
+    /// The failed attempts for the current interval.
     tries: u32,
-    /// How often they were seen to differ in this interval.
+    /// How often the replicas have differed in the current interval.
     looks: u32,
-    /// What came to the last asking.
+    /// The replies to the latest query.
     answers: BTreeMap<NodeId, Counted>,
-    /// Of all intervals before.
+    /// Each replica's key count and digest over all finished intervals.
     totals: BTreeMap<NodeId, Contents>,
     differing: BTreeSet<NodeId>,
 }
 
-/// What an inquiry comes to.
+/// What to do after a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
-    /// Something is missing yet.
+    /// Wait for more replies.
     Wait,
-    /// It has to be asked again.
+    /// Query the same interval again.
     Again,
-    /// The next interval.
+    /// Continue with the next interval.
     Next,
-    /// All was seen.
+    /// The whole range has been compared.
     Done,
 }
 
@@ -88,7 +89,7 @@ impl Verifications {
         self.list.is_empty()
     }
 
-    /// An operator asks for these ranges.
+    /// Starts a comparison of these ranges.
     pub fn begin(&mut self, id: u64, ranges: impl Iterator<Item = RangeId>, effects: &mut Vec<Effect>) {
         if self.list.len() >= MOST {
             let why = format!("{MOST} comparisons are already in progress at this node; try again");
@@ -98,7 +99,7 @@ impl Verifications {
         self.list.insert(id, Comparing { left: ranges.collect(), under_way, done });
     }
 
-    /// A member says what it holds.
+    /// Handles a replica's digest of an interval.
     pub fn on_counted(&mut self, by: Life, asking: u64, counted: &Counted, dictionary: &Dictionary) {
         for comparing in self.list.values_mut() {
             let Some(inquiry) = comparing.under_way.get_mut(&counted.range) else { continue };
@@ -110,7 +111,7 @@ impl Verifications {
         }
     }
 
-    /// Asks what is to be asked now, and tells operators what came of it.
+    /// Sends the queries that are due, and reports finished comparisons.
     pub fn run(
         &mut self,
         now: Instant,
@@ -127,7 +128,7 @@ impl Verifications {
         }
     }
 
-    /// When something is asked again.
+    /// When the next query or retry is due.
     pub fn deadline(&self, pause: Duration) -> Option<Instant> {
         let inquiries = self.list.values().flat_map(|comparing| comparing.under_way.values());
         inquiries.map(|inquiry| inquiry.asked.map_or(Instant(0), |(_, at)| at + pause)).min()
@@ -198,7 +199,7 @@ impl Inquiry {
         }
     }
 
-    /// Where the chain is another one, everything is looked at anew.
+    /// Restarts the comparison if the chain has changed.
     fn follow(&mut self, chain: &Arc<Chain>) {
         if chain.epoch != self.chain.epoch {
             let tries = self.tries + 1;
@@ -225,7 +226,7 @@ impl Inquiry {
         self.tries += 1;
     }
 
-    /// A member answers. True when all of the range was seen.
+    /// Handles a replica's reply. Returns true once the whole range has been compared.
     fn hear(&mut self, by: Life, counted: &Counted) -> bool {
         let member = self.chain.holder(by.node, by.incarnation).is_some_and(|holder| holder.state.serves());
         if !member || counted.epoch != self.chain.epoch {
@@ -245,7 +246,7 @@ impl Inquiry {
         }
     }
 
-    /// What the answers to the last asking say.
+    /// Compares the replies to the latest query.
     fn compare(&mut self) -> Turn {
         let Some(head) = self.chain.head().and_then(|head| self.answers.get(&head.node)).copied() else {
             return Turn::Wait;
@@ -263,14 +264,14 @@ impl Inquiry {
             return Turn::Again;
         }
         self.differing.extend(odd);
-        // An interval that does not end behind its beginning is no answer of ours.
+        // An interval that does not advance is invalid, and ends the comparison so that it cannot loop.
         match head.to {
             Some(to) if to > self.from => Turn::Next,
             _ => Turn::Done,
         }
     }
 
-    /// Who does not hold what most hold; where there is no most, what the head holds.
+    /// The replicas whose digest differs from the most common one. Ties go to the replica nearest the head.
     fn odd(&self) -> Vec<NodeId> {
         let held = |holder: &Holder| self.answers[&holder.node].contents;
         let times = |contents: Contents| self.chain.serving().filter(|holder| held(holder) == contents).count();
@@ -285,7 +286,7 @@ impl Inquiry {
         self.chain.serving().filter(odd).map(|holder| holder.node).collect()
     }
 
-    /// On to the next interval.
+    /// Adds the current interval to the totals and advances to the next.
     fn accept(&mut self) {
         for (node, counted) in std::mem::take(&mut self.answers) {
             self.totals.entry(node).or_default().add(counted.contents);
@@ -294,8 +295,8 @@ impl Inquiry {
         (self.asked, self.tries, self.looks) = (None, 0, 0);
     }
 
-    /// What was seen. Where something is missing, the first who did not answer the last asking is the silent one: those
-    /// behind it hear of a mark through it.
+    /// The result for this range. Only the first replica that did not answer is reported as silent, because those behind it receive
+    /// the marker through it.
     fn report(&self, dictionary: &Dictionary) -> RangeCompared {
         let given_up = self.tries >= TRIES;
         let silent = self.chain.serving().find(|holder| !self.answers.contains_key(&holder.node));
@@ -365,7 +366,7 @@ mod tests {
         Life { node: NodeId(node), incarnation: Incarnation(1) }
     }
 
-    /// All members answer the next asking, in any order; true when the range was seen.
+    /// Sends the next query and delivers these replies. Returns true if that finishes the range.
     fn told(inquiry: &mut Inquiry, answers: &[(u64, Counted)]) -> bool {
         inquiry.ask((Instant(1), 2), NodeId(9), &mut Vec::new());
         answers.iter().fold(false, |_, (node, counted)| inquiry.hear(life(*node), counted))
@@ -386,7 +387,7 @@ mod tests {
         let mut inquiry = inquiry(2);
         assert!(!told(&mut inquiry, &[(1, counted(7, None, 1)), (2, counted(6, None, 2))]));
         assert_eq!((inquiry.asked, inquiry.tries), (None, 1));
-        // In another epoch, of a life that is not listed, of a stranger: not heard.
+        // Replies from another epoch, an unlisted incarnation or a node outside the chain are ignored.
         let (mut other, mut old) = (counted(7, None, 1), life(2));
         other.epoch = Epoch(3);
         old.incarnation = Incarnation(0);
@@ -404,7 +405,7 @@ mod tests {
             assert!(told(&mut inquiry, &answers(odd)));
             assert_eq!(inquiry.differing, BTreeSet::from([NodeId(odd)]));
         }
-        // Of two, nobody knows: the head is what clients read.
+        // Two replicas have no majority. The head wins, because clients read from it.
         let mut inquiry = inquiry(2);
         told(&mut inquiry, &answers(1)[..2]);
         told(&mut inquiry, &answers(1)[..2]);

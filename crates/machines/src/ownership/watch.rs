@@ -1,4 +1,4 @@
-//! Who is heard, as this commander knows it since its election: the heartbeat machine's verdicts, kept by node and life.
+//! The commander's view of which nodes are reachable and healthy, built from the failure detector's reports since its election.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,20 +10,22 @@ use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
 use super::evidence::Life;
 
-/// For how many failure_timeouts two nodes that did not reach each other are not put into one chain again. Each trial stops
-/// the ranges it is made with for about two.
+/// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
+/// ranges involved for about two failure timeouts.
 const APART_FOR: u32 = 120;
 
-/// The verdicts of one reign.
+/// The failure detector's reports during one term.
 #[derive(Debug)]
 pub(super) struct Watch {
+    /// The commander itself, which always counts as reachable.
     me: Life,
-    /// When this commander first saw each node on the roster: its absence is not counted from before that.
+    /// When this commander first saw each node on the roster. A node without a report counts as absent from then on.
     listed: BTreeMap<NodeId, Instant>,
+    /// The latest report about each node.
     sights: BTreeMap<NodeId, Sight>,
-    /// The newest life of each node that has been silent so long that it has ended by itself (G24). Never taken back.
+    /// The newest incarnation of each node that was silent for so long that it must have stopped serving (G24). This is final.
     expired: BTreeMap<NodeId, Incarnation>,
-    /// Pairs of heard nodes of which one missed the other, lower id first.
+    /// Pairs of reachable nodes of which one cannot reach the other, lower id first.
     apart: BTreeMap<(NodeId, NodeId), Apart>,
     /// The nodes that report problems of their own.
     unhealthy: BTreeMap<NodeId, Unhealthy>,
@@ -35,33 +37,34 @@ struct Unhealthy {
     archive_failed: bool,
 }
 
-/// That one heard node missed another. Once is no proof: whoever was paused missed everybody when it woke.
+/// Reports that one node cannot reach another. One report proves nothing: a node that wakes from a pause suspects all its peers.
 #[derive(Debug)]
 struct Apart {
     first: Instant,
     last: Instant,
+    /// The reports have continued for half a failure timeout.
     proven: bool,
-    /// When it was last said of nodes that had been heard for long.
+    /// When the partition was last confirmed while both nodes had been reachable for a while.
     lasting: Option<Instant>,
 }
 
-/// What is held against a node.
+/// Why a node is suspected.
 #[derive(Clone, Debug)]
 pub(super) struct Missed {
-    /// What was missed and probed, in words.
+    /// The missed heartbeats and failed probes, for operators.
     pub evidence: String,
-    /// Its process has ended, as far as can be seen: it will not come back as it was.
+    /// The process appears to have exited, so it will not return with its memory.
     pub gone: bool,
-    /// It is heard, but cannot do its part.
+    /// The node is reachable, but too unhealthy to do its work.
     pub heard: bool,
 }
 
-/// The latest verdict about one node.
+/// The failure detector's latest report about one node.
 #[derive(Debug)]
 struct Sight {
     incarnation: Incarnation,
     since: Instant,
-    /// None while it is heard.
+    /// None unless the node is suspected.
     missed: Option<Missed>,
 }
 
@@ -77,7 +80,7 @@ impl Watch {
         }
     }
 
-    /// Looks who is on the roster.
+    /// Records when each node first appeared on the roster.
     pub fn on_roster(&mut self, now: Instant, dictionary: &Dictionary) {
         self.listed.retain(|node, _| dictionary.roster.contains_key(node));
         for node in dictionary.roster.keys() {
@@ -122,12 +125,12 @@ impl Watch {
         *expired = incarnation.max(*expired);
     }
 
-    /// Of two heard nodes one missed the other. Said for half a failure_timeout it is believed.
+    /// Records that one reachable node cannot reach another. The partition counts once reports span half a failure timeout.
     pub fn on_apart(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
         let pair = (one.min(other), one.max(other));
         let begun = Apart { first: now, last: now, proven: false, lasting: None };
         let apart = self.apart.entry(pair).or_insert(begun);
-        // It is said each failure_timeout.
+        // Reports repeat every failure timeout, so a longer gap starts a new series.
         if now.since(apart.last) > timing.failure_timeout * 2 {
             *apart = Apart { first: now, last: now, proven: false, lasting: apart.lasting };
         }
@@ -138,46 +141,46 @@ impl Watch {
         }
     }
 
-    /// An operator knows that nodes reach each other again.
+    /// Forgets all partitions, because an operator has asked for a rebalance.
     pub fn forget_apart(&mut self) {
         self.apart.clear();
     }
 
-    /// Whether two nodes do not reach each other.
+    /// Whether two nodes are currently partitioned from each other.
     pub fn are_apart(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
         let fresh = |apart: &Apart| apart.proven && now.since(apart.last) < timing.failure_timeout * 3;
         self.apart.get(&(one.min(other), one.max(other))).is_some_and(fresh)
     }
 
-    /// Whether two nodes did not reach each other when that was last seen.
+    /// Whether two nodes are partitioned, or were within the last `APART_FOR` failure timeouts.
     pub fn were_apart(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
         let span = timing.failure_timeout * APART_FOR;
         let lately = |apart: &Apart| apart.lasting.is_some_and(|at| now.since(at) < span);
         self.are_apart(now, one, other, timing) || self.apart.get(&(one.min(other), one.max(other))).is_some_and(lately)
     }
 
-    /// A verdict about an older life than the one last seen tells nothing any more.
+    /// Records a report, unless a later incarnation of the node has been seen.
     fn judge(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, missed: Option<Missed>) {
         let known = self.sights.get(&node);
         if known.is_some_and(|sight| incarnation < sight.incarnation) {
             return;
         }
         let same = known.filter(|sight| sight.incarnation == incarnation);
-        // Since when it is silent counts, not when that was said again.
+        // A repeated suspicion keeps the time at which the silence began.
         let silent = |missed: &Option<Missed>| missed.as_ref().is_some_and(|missed| !missed.heard);
         let since = same.filter(|sight| silent(&sight.missed) && silent(&missed)).map_or(now, |sight| sight.since);
         self.sights.insert(node, Sight { incarnation, since, missed });
     }
 
-    /// Since when a life is suspected by this commander, and on what evidence. Where a later life of the node was seen and is
-    /// missed now, as one that died before it was admitted, the earlier one is missed all the more.
+    /// Since when this commander has suspected an incarnation, and why. A suspicion also covers the node's earlier incarnations,
+    /// which matters if the later one died before it was admitted.
     pub fn suspicion(&self, node: NodeId, incarnation: Incarnation) -> Option<(Instant, &str)> {
         let sight = self.sights.get(&node).filter(|sight| sight.incarnation >= incarnation)?;
         sight.missed.as_ref().map(|missed| (sight.since, &*missed.evidence))
     }
 
-    /// Whether a node that is not heard may soon come back as it was, with all it had: it is merely silent, paused or cut
-    /// off, and not for long. Where it has no verdict yet, its absence counts from when this commander first looked.
+    /// Whether an unreachable node may soon return with its data: it may only be paused or partitioned, and has been absent for less
+    /// than `replication.repair_after`.
     pub fn may_return(&self, now: Instant, dictionary: &Dictionary, node: NodeId) -> bool {
         let Some(member) = dictionary.member(node) else { return false };
         let life = member.node.incarnation;
@@ -187,14 +190,14 @@ impl Watch {
         !self.has_ended(node, life) && self.absent_for(now, member) < dictionary.settings.repair_after
     }
 
-    /// Whether this commander has heard this life, and still does.
+    /// Whether this commander's own failure detector currently reports the incarnation as alive.
     pub fn has_heard(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let me = Life { node, incarnation } == self.me;
         me || self.sight(node, incarnation).is_some_and(|sight| sight.missed.is_none())
     }
 
-    /// Whether this life may be counted on: not suspected by this commander, nor, before it has a verdict of its own, by
-    /// the one before.
+    /// Whether an incarnation counts as reachable: it is neither dead nor suspected. Until this commander has a report of its own,
+    /// the status that its predecessor put on the roster applies.
     pub fn hears(&self, dictionary: &Dictionary, node: NodeId, incarnation: Incarnation) -> bool {
         if dictionary.is_dead(node, incarnation) || self.suspicion(node, incarnation).is_some() {
             return false;
@@ -214,8 +217,8 @@ impl Watch {
         self.hears(dictionary, holder.node, holder.incarnation)
     }
 
-    /// Whether a node can be given ranges: a drone that is heard and can archive. What this commander hears itself counts before the roster
-    /// says so: ranges would else be moved away from a node in the moment it is back.
+    /// Whether a node can be assigned ranges: it is a reachable drone that can archive. This commander's own reports override the
+    /// roster, so that ranges are not moved off a node that has just returned.
     pub fn can_be_given(&self, dictionary: &Dictionary, member: &Member) -> bool {
         let node = &member.node;
         let stands = match member.standing {
@@ -226,12 +229,12 @@ impl Watch {
         node.role == Role::Drone && stands && can_archive && self.hears(dictionary, node.id, node.incarnation)
     }
 
-    /// Whether a life has been silent so long that it is given up (G24), whatever was seen of later ones.
+    /// Whether an incarnation was silent for long enough to be declared dead (G24), regardless of later incarnations.
     pub fn has_expired(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.expired.get(&node).is_some_and(|expired| *expired >= incarnation)
     }
 
-    /// How a member should stand by what is seen of its present life; none where nothing is.
+    /// The status that a member should have on the roster, and why. None without a report about its current incarnation.
     pub fn standing(&self, member: &Member) -> Option<(Standing, &str)> {
         let node = &member.node;
         if let Some((_, evidence)) = self.suspicion(node.id, node.incarnation) {
@@ -241,14 +244,14 @@ impl Watch {
         self.has_heard(node.id, node.incarnation).then_some(heard)
     }
 
-    /// Whether the process of this life has ended, as far as can be seen.
+    /// Whether the incarnation's process appears to have exited.
     pub fn has_ended(&self, node: NodeId, life: Incarnation) -> bool {
         let ended = |sight: &Sight| sight.incarnation > life || sight.missed.as_ref().is_some_and(|it| it.gone);
         self.sights.get(&node).filter(|sight| sight.incarnation >= life).is_some_and(ended)
     }
 
-    /// For how long nothing was heard of a member, whatever life it lives; counted from this commander's election, or from
-    /// when the member came on the roster.
+    /// How long a member has been unreachable, in any incarnation. Counts from this commander's election or the member's admission at
+    /// the earliest.
     pub fn absent_for(&self, now: Instant, member: &Member) -> Duration {
         let heard = member.node.id == self.me.node;
         let sight = self.sights.get(&member.node.id);
@@ -260,13 +263,13 @@ impl Watch {
         }
     }
 
-    /// Whether a member is suspected, and heard all the same.
+    /// Whether a member is suspected because it is unhealthy, although it is reachable.
     pub fn ails(&self, member: &Member) -> bool {
         let sight = self.sights.get(&member.node.id);
         sight.and_then(|sight| sight.missed.as_ref()).is_some_and(|missed| missed.heard)
     }
 
-    /// Who has left the roster is forgotten.
+    /// Forgets the nodes that have left the roster.
     pub fn forget_strangers(&mut self, dictionary: &Dictionary) {
         self.sights.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
@@ -303,17 +306,17 @@ mod tests {
         let mut dictionary = Dictionary::found(MeshId(1), MeshSettings::default(), candidate);
         dictionary.roster.get_mut(&node).expect("it founded the mesh").standing = Standing::Up;
         let mut watch = Watch::new(Life { node: NodeId(9), incarnation: Incarnation(1) });
-        // It was quick to start again, and is about to be admitted: nothing is known to be wrong.
+        // The node restarted quickly and is about to be admitted, so nothing is suspected.
         watch.on_alive(Instant(1), node, later);
         assert!(watch.hears(&dictionary, node, listed));
-        // It died before that. Nobody will ever hear the life on the roster again.
+        // It dies before its admission. The incarnation on the roster will never send a heartbeat again.
         watch.on_suspect(Instant(2), node, later, Missed { evidence: "no beacon".into(), gone: false, heard: false });
         assert!(!watch.hears(&dictionary, node, listed));
         assert_eq!(watch.suspicion(node, listed), Some((Instant(2), "no beacon")));
         assert_eq!(watch.standing(&dictionary.roster[&node]), Some((Standing::Suspect, "no beacon")));
-        // A word about an earlier life than the one on the roster is no word about that one.
+        // A suspicion does not cover later incarnations.
         assert_eq!(watch.suspicion(node, Incarnation(5)), None);
-        // The one on the roster is given up, and not the one that was seen after it, which may be back.
+        // Only the incarnation on the roster expires. The later one may return.
         watch.on_expired(Instant(3), node, listed, Duration::from_secs(2));
         assert!(watch.has_expired(node, listed) && !watch.has_expired(node, later));
         watch.on_alive(Instant(4), node, later);

@@ -1,6 +1,6 @@
-//! What operators want of nodes and the log is to say: that they leave or stay, that they vote or learn.
+//! Operators' changes to a node's roster entry: whether it drains, whether it votes, its weight and its zone.
 //!
-//! The last word about each counts. Whoever gave it is answered once it is agreed; what follows from it takes its time.
+//! The latest order for each attribute wins. An order is answered once it is committed; the moves that it causes follow later.
 
 use crate::dictionary::{Dictionary, may_assign, part_words};
 use crate::election::Published;
@@ -11,21 +11,21 @@ use super::drain;
 use super::roster::{Asker, Reply};
 use super::watch::Watch;
 
-/// What an operator wants of a node.
+/// A requested change to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Want {
-    /// That it gives away all it holds and leaves, or stays after all.
+    /// Start a drain (true) or cancel it (false).
     Leave(bool),
-    /// That it votes, or does not.
+    /// Promote the node to voter, or demote it.
     Vote(Franchise),
-    /// That it takes such a share, or what it says itself.
+    /// Override the node's weight. None restores its own setting.
     Weigh(Option<u32>),
-    /// That it is in this zone, or where it says itself.
+    /// Override the node's zone. None restores its own setting.
     Zone(Option<String>),
 }
 
 impl Want {
-    /// Whether the roster says so.
+    /// Whether the roster already reflects the change.
     fn is_so(&self, member: &Member) -> bool {
         match self {
             Self::Leave(leaves) => member.drains == *leaves,
@@ -49,7 +49,7 @@ impl Want {
         }
     }
 
-    /// Whether it may be wanted of a node that is otherwise.
+    /// Checks the preconditions of a change that is not applied yet.
     fn may_be(&self, member: &Member, published: &Published, watch: &Watch) -> Result<(), String> {
         match self {
             Self::Leave(true) => {
@@ -63,7 +63,7 @@ impl Want {
         }
     }
 
-    /// Whether the log can say so of a node as it is on the roster: it may have changed since that was wanted.
+    /// Checks that the dictionary would accept the change. The node's roster entry may have changed since the order arrived.
     fn can_be_agreed(&self, member: &Member) -> Result<(), String> {
         match self {
             Self::Weigh(weight) => may_assign(member, &Part { weight: *weight, ..Part::default() }),
@@ -72,7 +72,7 @@ impl Want {
         }
     }
 
-    /// What became of it, for people.
+    /// Describes the result for the operator.
     fn words(&self, dictionary: &Dictionary, node: NodeId) -> String {
         let name = dictionary.name_of(node);
         match (self, dictionary.member(node)) {
@@ -88,7 +88,7 @@ impl Want {
     }
 }
 
-/// Another that could rule must be left among the voters.
+/// Checks that a node may stop voting: another voter that can be the commander must remain.
 fn may_learn(member: &Member, published: &Published) -> Result<(), String> {
     let (node, name) = (member.node.id, &member.node.name);
     let can_rule = |other: &NodeId| {
@@ -101,7 +101,7 @@ fn may_learn(member: &Member, published: &Published) -> Result<(), String> {
     Err(format!("{name} is the only voter that can be the commander; promote another drone first"))
 }
 
-/// What is wanted and not agreed yet.
+/// The changes that are not committed yet.
 #[derive(Debug, Default)]
 pub(super) struct Wishes {
     list: Vec<Wish>,
@@ -115,7 +115,7 @@ struct Wish {
 }
 
 impl Wishes {
-    /// An operator wants something; `is_first` if this is not the same asking again. An answer, if there is one already.
+    /// Queues a change; `is_first` is false for a duplicate order. Returns the answer if it is known at once.
     pub fn hear(
         &mut self,
         asker: Asker,
@@ -137,7 +137,7 @@ impl Wishes {
         }
         let known = self.list.iter().position(|wish| wish.node == node && wish.want.is_about_the_same(&want));
         if known.is_none() && !is_first {
-            // The answer was lost, and another word may have been given since.
+            // The answer was lost. Do not queue the order again, because it could undo a later one.
             return Some((asker, Ok(vec![want.words(dictionary, node)])));
         }
         let place = known.unwrap_or_else(|| {
@@ -154,7 +154,7 @@ impl Wishes {
         None
     }
 
-    /// Takes what is agreed by now off the list, with the answers to it.
+    /// Removes the changes that are committed or have become impossible, and returns their answers.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let is_settled = |wish: &mut Wish| {
             let member = dictionary.member(wish.node);
@@ -170,7 +170,7 @@ impl Wishes {
         answers.collect()
     }
 
-    /// The next command that says what is wanted.
+    /// The command to propose next.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         self.list.iter().find_map(|wish| {
             let member = dictionary.member(wish.node).filter(|member| !wish.want.is_so(member))?;

@@ -1,11 +1,11 @@
-//! Who else holds each range: whoever does now, unless it holds more than its share, or copies would lie together.
+//! Chooses each range's replicas besides the head. A current replica stays unless its drone is over quota or its zone has too many.
 
 use std::collections::VecDeque;
 
 use super::{Draft, Range};
 
 impl Draft {
-    /// Gives every range as many holders as there should be, apart from each other, and every drone its share.
+    /// Gives every range its full number of replicas, spread over zones, and brings every drone to its quota.
     pub(super) fn settle_copies(&mut self) {
         for range in 0..self.ranges.len() {
             self.part_zones(range);
@@ -21,7 +21,7 @@ impl Draft {
         }
     }
 
-    /// Where more copies lie in a zone than should, the fuller drones give theirs up; never the head.
+    /// Removes replicas from zones that have too many of this range, fullest drone first. Never removes the head.
     fn part_zones(&mut self, range: usize) {
         loop {
             let crowded = |drone: &usize| self.in_zone_of(range, *drone) > self.zones.copies;
@@ -37,14 +37,14 @@ impl Draft {
         }
     }
 
-    /// Of the holders that do not lead, the one that holds most above its share.
+    /// The non-head replica that satisfies `suits` and is furthest above its quota.
     fn fullest(&self, range: usize, suits: impl Fn(&usize) -> bool) -> Option<usize> {
         let Some(head) = self.ranges[range].head else { unreachable!("heads were settled first") };
         let others = self.ranges[range].holders.iter().copied().filter(|drone| *drone != head && suits(drone));
         others.max_by_key(|drone| (self.held[*drone] as i64 - self.quotas.held[*drone] as i64, *drone))
     }
 
-    /// A drone above its share gives up ranges it does not lead, here and there, so that many others take part.
+    /// Brings a drone down to its quota by removing non-head replicas. They are picked pseudo-randomly, to spread the transfers.
     fn release_copies(&mut self, drone: usize) {
         if self.held[drone] <= self.quotas.held[drone] {
             return;
@@ -70,12 +70,12 @@ impl Draft {
         if let Some(drone) = proposed {
             return self.add_holder(range, drone);
         }
-        // A copy that is yet to be made costs nothing to move.
+        // Prefer reassigning a replica that is only planned: that moves no data.
         let is_unmade = |range: &Range, drone| !range.had.contains(&drone);
         if let Some(drone) = self.make_room(range, is_unmade).or_else(|| self.make_room(range, |_, _| true)) {
             return self.add_holder(range, drone);
         }
-        // Shares cannot be kept here: then rather one drone with a range too many than a range with a copy too few.
+        // The quotas cannot be met. Exceeding one is better than leaving the range under-replicated.
         let candidates = (0..self.drones.len()).filter(|drone| self.may_hold(range, *drone));
         let emptiest = candidates.min_by_key(|drone| self.held[*drone] as i64 - self.quotas.held[*drone] as i64);
         let anyone = (0..self.drones.len()).find(|drone| !self.ranges[range].holders.contains(drone));
@@ -83,19 +83,19 @@ impl Draft {
         self.add_holder(range, drone);
     }
 
-    /// Whether a drone could hold a range beside those who do.
+    /// Whether a drone can be added to a range without breaking the zone limit or appearing twice.
     fn may_hold(&self, range: usize, drone: usize) -> bool {
         !self.ranges[range].holders.contains(&drone) && self.in_zone_of(range, drone) < self.zones.copies
     }
 
-    /// How many copies of a range lie in the zone of a drone.
+    /// The number of the range's replicas in the drone's zone.
     fn in_zone_of(&self, range: usize, drone: usize) -> usize {
         let zone = self.zones.of[drone];
         self.ranges[range].holders.iter().filter(|holder| self.zones.of[**holder] == zone).count()
     }
 
-    /// Finds a drone that could hold the range but has its share already, and moves one of its other copies on, over as few
-    /// drones as it takes, to one that has room. The drone, if there is such a path.
+    /// Frees a slot on a drone that could hold the range but is at its quota, by shifting replicas along a shortest path of drones to
+    /// one below its quota. Returns the freed drone, if there is such a path.
     fn make_room(&mut self, range: usize, may_move: fn(&Range, usize) -> bool) -> Option<usize> {
         let followed = self.followed(may_move);
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
@@ -133,7 +133,7 @@ impl Draft {
         to
     }
 
-    /// The ranges that each drone holds and does not lead, as far as these copies may move.
+    /// For each drone, the ranges of which it is a non-head replica that `may_move` allows to move.
     fn followed(&self, may_move: fn(&Range, usize) -> bool) -> Vec<Vec<usize>> {
         let mut followed = vec![Vec::new(); self.drones.len()];
         for (place, range) in self.ranges.iter().enumerate() {
@@ -144,7 +144,7 @@ impl Draft {
     }
 }
 
-/// An order that has nothing to do with the order of ranges (the finaliser of splitmix64, Steele and others, 2014).
+/// A pseudo-random sort key (the finalizer of SplitMix64; Steele et al., 2014).
 fn scatter(range: usize, node: u64) -> u64 {
     let mut mixed = node ^ (range as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,11 +1,11 @@
-//! Who heads each range: whoever does now, unless it heads more than its share.
+//! Chooses each range's head. The current head stays unless its drone is over quota.
 
 use std::collections::VecDeque;
 
 use super::Draft;
 
 impl Draft {
-    /// Gives every range a head, and every drone its share of them.
+    /// Gives every range a head, and every drone its quota of heads.
     pub(super) fn settle_heads(&mut self) {
         self.hand_over_surplus();
         for drone in 0..self.drones.len() {
@@ -18,7 +18,7 @@ impl Draft {
         }
     }
 
-    /// First by hand-over alone, which moves no data: from a drone with too many, over others, to one with too few.
+    /// Balances heads as far as possible with hand-overs alone, which move no data.
     fn hand_over_surplus(&mut self) {
         if self.factor == 1 {
             return;
@@ -28,8 +28,8 @@ impl Draft {
         }
     }
 
-    /// What is left of a drone's surplus loses its head: short runs first, then the end of the longest, so that what stays
-    /// and what goes are long runs both.
+    /// Unassigns the heads that a drone still has above its quota. Short runs of adjacent ranges go first, then the end of a longer
+    /// one, so that both the kept and the released ranges form long runs.
     fn release_surplus(&mut self, drone: usize) {
         let mut surplus = self.headed[drone].saturating_sub(self.quotas.headed[drone]);
         if surplus == 0 {
@@ -42,7 +42,7 @@ impl Draft {
             for range in run.end - taken..run.end {
                 self.ranges[range].head = None;
                 self.headed[drone] -= 1;
-                // Whoever gave a range away as its only holder has no reason to keep it.
+                // With a single replica, giving up the head means giving up the range.
                 if self.factor == 1 {
                     self.remove_holder(range, drone);
                 }
@@ -80,7 +80,7 @@ impl Draft {
         if let Some(holder) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
             return *holder;
         }
-        // A holder that has its share may head this range if it can hand another one over.
+        // A replica at its quota may still head this range if it can hand over another.
         for holder in self.ranges[range].holders.clone() {
             if self.factor > 1 && self.shift_head(holder) {
                 return holder;
@@ -98,8 +98,8 @@ impl Draft {
             .expect("shares add up to all ranges, so while one has no head some drone lacks one")
     }
 
-    /// Hands heads along a shortest path of drones, each step from a head to another holder of the same range, so that
-    /// `drone` heads one range fewer and one that heads too few heads one more. False if there is no such path.
+    /// Shifts one head from `drone` to a drone below its quota, along a shortest path of hand-overs between replicas of the same range.
+    /// Returns false if there is no such path.
     fn shift_head(&mut self, drone: usize) -> bool {
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
         let mut headed: Vec<Vec<usize>> = vec![Vec::new(); self.drones.len()];

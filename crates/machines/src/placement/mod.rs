@@ -1,12 +1,12 @@
-//! Placement: which drones should hold what, and the fewest moves to get there.
+//! Computes which drones should replicate each range, with as few moves as possible.
 //!
-//! A consistent hash ring (Karger and others, STOC 1997; bounded loads after Mirrokni and others, 2016) *proposes* an order
-//! of drones for each range. The shares decide: each drone holds and heads what its weight asks for, to within one range,
-//! as far as copies must lie in different zones. Whatever lies well stays where it is; what must move goes, if it can, to
-//! the drone that heads the neighbouring range, because map replies to clients list runs of slots.
+//! Each drone gets a quota of replicas and of heads in proportion to its weight, to within one range, unless spreading replicas over
+//! zones requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of an adjacent
+//! range if possible, because the slot maps sent to clients list runs of slots. Otherwise a consistent hash ring orders the
+//! candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
 //!
-//! [`plan`] is a pure function of who may hold what and where things lie now. Planned again after each step it goes on to
-//! the same end, so a new commander needs no notes of the old one's. Not here: when a move is safe (`ownership`).
+//! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
+//! result, so a new commander needs no state from the old one. The `ownership` machine decides when each move is safe.
 
 mod copies;
 mod heads;
@@ -20,38 +20,38 @@ use keyval_types::NodeId;
 use ring::Ring;
 use share::{Quotas, Zones};
 
-/// A drone that may hold ranges: heard, and not about to leave.
+/// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drone {
-    /// Which node.
+    /// The drone's id.
     pub node: NodeId,
-    /// Its share, relative to others' weights.
+    /// The drone's share of the ranges, relative to the other weights.
     pub weight: u32,
-    /// Its zone; a drone without one is a zone of its own.
+    /// The drone's zone. If empty, the drone counts as a zone of its own.
     pub zone: String,
 }
 
-/// Where one range lies now.
+/// The current replicas of one range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Present {
-    /// Who holds it and is to go on holding it, head first. Drones that are not offered to [`plan`] are passed over.
+    /// The replicas that are not leaving, head first. Drones that are missing from [`PlacementInput::drones`] are ignored.
     pub holders: Vec<NodeId>,
-    /// Who has a copy of it but was to give it up: preferred where somebody new is needed.
+    /// Leaving and former replicas. They still have a copy, so they are preferred when the range needs a new replica.
     pub traces: Vec<NodeId>,
 }
 
-/// What a plan follows from.
+/// The input of [`plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementInput {
-    /// Who may hold ranges.
+    /// The drones that are eligible to hold ranges.
     pub drones: Vec<Drone>,
-    /// How many holders a range should have; fewer drones than this hold everything.
+    /// The replication factor. If there are fewer drones than this, each holds every range.
     pub factor: usize,
-    /// Range by range.
+    /// The current replicas, indexed by range.
     pub present: Vec<Present>,
 }
 
-/// Who should hold each range, head first. Empty where there is no drone at all.
+/// Returns the target replicas of each range, head first. The lists are empty if there are no drones.
 pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     let mut drones = input.drones.clone();
     drones.sort_by_key(|drone| drone.node);
@@ -65,14 +65,19 @@ pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     draft.finished()
 }
 
-/// A plan in the making. Drones are named by their place in `drones`.
+/// A plan under construction. Drones are identified by their index in `drones`.
 struct Draft {
+    /// The eligible drones, sorted by id.
     drones: Vec<Drone>,
+    /// The drones grouped by zone.
     zones: Zones,
+    /// How many ranges each drone should hold and head.
     quotas: Quotas,
+    /// Orders the candidates for each range.
     ring: Ring,
-    /// Holders a range gets: the factor, or all drones if there are fewer.
+    /// The replicas per range: the replication factor, or the number of drones if that is less.
     factor: usize,
+    /// The assignment so far, indexed by range.
     ranges: Vec<Range>,
     /// How many ranges each drone heads, as planned so far.
     headed: Vec<usize>,
@@ -80,12 +85,12 @@ struct Draft {
     held: Vec<usize>,
 }
 
-/// One range of a plan in the making.
+/// The assignment of one range in a [`Draft`].
 struct Range {
     head: Option<usize>,
-    /// All holders, the head among them.
+    /// All replicas, including the head.
     holders: Vec<usize>,
-    /// Who held it before this plan.
+    /// The replicas before this plan.
     had: Vec<usize>,
     traces: Vec<usize>,
 }

@@ -1,20 +1,20 @@
-//! The hash ring: for each range an order of drones that changes little when drones come and go.
+//! The consistent hash ring. It gives each range an order of drones that changes little when drones join or leave.
 //!
-//! A drone stands at many points of the ring (in proportion to its weight), because with one point each all ranges of a
-//! lost drone would go to the one behind it. From the ring itself only the entry point of a range is asked; the walk from
-//! there is ours, since the crate's own list of replicas names drones twice and copies the ring at each call.
+//! Each drone has many points on the ring, in proportion to its weight. With a single point, all ranges of a failed drone would go to
+//! its successor. The `hashring` crate only finds a range's starting point. The walk from there is implemented here, because the
+//! crate's replica list repeats drones and copies the ring on every call.
 
 use hashring::HashRing;
 
 use super::Drone;
 
-/// Points of a drone of average weight.
+/// The number of points for a drone of average weight.
 const POINTS: u64 = 64;
 
 /// The most points of one drone, so that one heavy drone does not make the ring slow.
 const MOST_POINTS: u64 = 16 * POINTS;
 
-/// One point: the node's id, so that its points are the same whoever else is there; which of them; and the drone's place.
+/// A point on the ring. Only the node id and the point's number are hashed, so its position does not depend on the other drones.
 #[derive(Clone, Copy)]
 struct Point {
     id: u64,
@@ -32,7 +32,7 @@ pub(super) struct Ring {
     ring: HashRing<Point>,
     /// The drones in the order of the points.
     walk: Vec<u32>,
-    /// Where in the walk each point of each drone stands.
+    /// For each drone and point number, the point's index in `walk`.
     places: Vec<Vec<u32>>,
 }
 
@@ -58,7 +58,7 @@ impl Ring {
         Self { ring, walk, places }
     }
 
-    /// The drones in the order proposed for a range. A drone may be named again: whoever walks takes the first that suits.
+    /// The drones in order of preference for a range. A drone may appear more than once; callers take the first suitable one.
     pub fn walk(&self, range: usize) -> impl Iterator<Item = usize> {
         let entry = self.ring.get(&(range as u64)).expect("a ring of at least one drone");
         let start = self.places[entry.drone as usize][entry.number as usize] as usize;

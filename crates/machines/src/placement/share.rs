@@ -1,22 +1,22 @@
-//! Shares: how many ranges each drone should hold and head.
+//! Quotas: how many ranges each drone should hold and head.
 //!
-//! By weight, unless that would put two copies of a range into one drone or, where there are zones enough, into one zone:
-//! keeping copies apart comes first, and what a full drone or zone cannot take is shared by the others.
+//! Quotas follow the weights, but a range never has two replicas on one drone or, given enough zones, in one zone. What a full drone
+//! or zone cannot take is divided among the others.
 
 use std::collections::BTreeMap;
 
 use super::Drone;
 
-/// Which drones stand together.
+/// The drones grouped by zone.
 pub(super) struct Zones {
-    /// The zone of each drone, by number.
+    /// The zone index of each drone.
     pub of: Vec<usize>,
-    /// How many copies of a range may lie in one zone: one, where there are zones enough.
+    /// The most replicas of a range in one zone. It is 1 if there are enough zones.
     pub copies: usize,
     members: Vec<Vec<usize>>,
 }
 
-/// What each drone should have.
+/// How many ranges each drone should hold and head.
 pub(super) struct Quotas {
     pub held: Vec<usize>,
     pub headed: Vec<usize>,
@@ -46,7 +46,7 @@ impl Zones {
 }
 
 impl Quotas {
-    /// `held` and `headed` are what the drones have now: where shares are no whole numbers, who has more keeps more.
+    /// `held` and `headed` are the current counts. Fractional quotas are rounded in favour of them, to avoid moves.
     pub fn new(
         drones: &[Drone],
         zones: &Zones,
@@ -79,19 +79,19 @@ impl Quotas {
     }
 }
 
-/// One who takes part in an apportionment.
+/// A drone or zone among which ranges are divided.
 struct Part {
     weight: u64,
     most: usize,
     present: usize,
 }
 
-/// Divides `total` by weight into whole parts, none above its most, each within one of its exact share. Of two that could
-/// have the odd one, who has it already keeps it.
+/// Divides `total` by weight into integers that respect each part's maximum and are within one of the exact share. Parts that
+/// already have more than their rounded-down share are rounded up first.
 fn apportion(total: usize, parts: &[Part]) -> Vec<usize> {
     assert!(parts.iter().map(|part| part.most).sum::<usize>() >= total, "there is no room for all");
     let mut shares: Vec<Option<usize>> = vec![None; parts.len()];
-    // Whoever is full by weight alone gets its most; what it cannot take raises the others' shares, which may fill more.
+    // Cap the parts whose share reaches their maximum. That raises the other shares, so repeat until none does.
     let (rest, weight) = loop {
         let open = || (0..parts.len()).filter(|place| shares[*place].is_none());
         let rest = total - shares.iter().flatten().sum::<usize>();
@@ -112,7 +112,7 @@ fn apportion(total: usize, parts: &[Part]) -> Vec<usize> {
         let has_it = parts[*place].present > floor(*place);
         (!has_it, std::cmp::Reverse(exact(*place) % weight), *place)
     });
-    // Who divides evenly takes no odd one, or it would end further than one from its share.
+    // A part whose share is an integer is never rounded up.
     let (uneven, even): (Vec<usize>, Vec<usize>) = open.into_iter().partition(|place| exact(*place) % weight != 0);
     for (rank, place) in uneven.into_iter().enumerate() {
         shares[place] = Some(floor(place) + usize::from(rank < odd));

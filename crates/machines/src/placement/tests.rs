@@ -1,4 +1,4 @@
-//! The bounds of a plan: shares, distance, movement, speed.
+//! Tests that plans meet quotas, spread replicas over zones, move little data, and are computed quickly.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ fn drones(nodes: impl IntoIterator<Item = u64>) -> Vec<Drone> {
     nodes.into_iter().map(drone).collect()
 }
 
-/// What a new mesh looks like: the founder holds everything.
+/// The ranges of a new mesh, all held by the founder.
 fn founded(ranges: usize) -> Vec<Present> {
     vec![Present { holders: vec![NodeId(1)], traces: Vec::new() }; ranges]
 }
@@ -33,7 +33,7 @@ fn headed(plan: &[Vec<NodeId>], node: NodeId) -> usize {
     plan.iter().filter(|holders| holders.first() == Some(&node)).count()
 }
 
-/// Copies that somebody must receive to get from one plan to the next.
+/// The number of copies that must be transferred to get from one plan to the next.
 fn received(before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> usize {
     let news = |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| new.iter().filter(|node| !old.contains(node)).count();
     before.iter().zip(after).map(news).sum()
@@ -92,7 +92,7 @@ fn only_what_was_lost_is_made_anew_whatever_the_ids_are() {
 #[test]
 fn what_is_on_its_way_out_is_not_counted_and_preferred_when_it_must_stay() {
     let mut now = present(&planned(&drones(1..=2), 1, founded(64)));
-    // Range 63 is node 2's, on its way in from node 3, and node 2 has vanished.
+    // Range 63 was moving from node 3 to node 2, which has failed.
     now[63] = Present { holders: vec![NodeId(2)], traces: vec![NodeId(3)] };
     let plan = planned(&drones([1, 3]), 1, now);
     assert_eq!(plan[63], [NodeId(3)]);
@@ -112,11 +112,11 @@ fn two_hundred_drones_are_planned_in_an_instant() {
     let after = planned(&drones((1..=200).filter(|node| *node != 77)), 3, present(&before));
     let took = started.elapsed();
     assert!(received(&before, &after) <= held(&before, NodeId(77)) + 8);
-    // In a release build 2 ms (`benches/placement.rs`); here the machine may be busy with other tests.
+    // A release build takes 2 ms (`benches/placement.rs`). The bound is loose because other tests may load the machine.
     assert!(took.as_secs() < 10, "{took:?}");
 }
 
-/// Drones of some weights and zones, and which of them are there before and after.
+/// Random drones, a replication factor, and which drones are present before and after a change.
 fn any_mesh() -> impl Strategy<Value = (Vec<Drone>, usize, Vec<bool>, Vec<bool>)> {
     let drone = (1..1_000_000u64, prop_oneof![Just(100u32), Just(50), Just(200)], 0..4u8);
     (prop::collection::btree_map(any::<u16>(), drone, 1..12), 1..4usize, any::<bool>()).prop_flat_map(
@@ -190,7 +190,7 @@ proptest! {
         prop_assume!(others.len() >= factor);
         let with = planned(&all, factor, founded(256));
         let without = planned(&others, factor, present(&with));
-        // With one copy exactly the share moves; with more, now and then another copy must make room.
+        // With one replica, only the drone's share moves. With more, another replica sometimes has to move to make room.
         let share = held(&with, one.node);
         let bound = if factor == 1 { share + 1 } else { share + share / 4 + 2 };
         prop_assert!(received(&with, &without) <= bound, "{} for {share}", received(&with, &without));

@@ -1,4 +1,4 @@
-//! Nodes that are told to leave.
+//! Drains and planned restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn a_drained_node_gives_away_all_it_holds_and_leaves() {
         let order = world.order(2, drain(4));
         world.run(Duration::from_millis(50));
         assert!(lines(&world, order)[0].starts_with("n4 is draining: "), "{:?}", world.ordered);
-        // Once more does no harm, while it goes on and when it is over.
+        // Repeating the order is harmless, both during the drain and after it.
         let again = world.order(3, drain(4));
         world.run(Duration::from_millis(50));
         assert!(lines(&world, again)[0].starts_with("n4 is draining: "));
@@ -70,7 +70,7 @@ fn a_preview_names_what_the_drain_then_does() {
             }
         }
         let sorted = |all: BTreeMap<u16, Vec<u64>>| -> Vec<(u64, Vec<u64>)> {
-            // Head first; the order of the others is of no account.
+            // Only the head's position matters.
             let order = |mut nodes: Vec<u64>| {
                 nodes[1..].sort_unstable();
                 (nodes[0], nodes)
@@ -99,7 +99,7 @@ fn a_drain_that_is_called_off_ends_where_it_stands() {
     assert_eq!(world.dictionary.roster[&NodeId(4)].standing, Standing::Up);
 }
 
-/// Whoever commands goes on with it: it is agreed, and each step is derived from what is.
+/// A drain is committed and each step is derived from the dictionary, so any commander can continue it.
 #[test]
 fn a_drain_outlives_its_commanders_and_the_node_itself() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
@@ -153,7 +153,7 @@ fn who_rests_is_waited_for_by_nobody_and_gets_its_place_back() {
     world.settle();
     world.assert_balanced(&[1, 2, 3, 4, 5]);
     assert_eq!(world.lost(), 0);
-    // It is to head its share again, and may be given ranges for that which it did not hold; no more than that.
+    // The node regains its share of heads, which may take ranges that it did not hold. Nothing else moves.
     let sorted = |nodes: &Vec<u64>| nodes.iter().copied().collect::<BTreeSet<u64>>();
     let moved = holders(&world).into_iter().filter(|(range, nodes)| sorted(nodes) != sorted(&before[range]));
     let moved: Vec<u16> = moved.map(|(range, _)| range).collect();
@@ -177,13 +177,13 @@ fn who_rests_for_long_is_missed() {
 #[test]
 fn who_rests_alone_with_ranges_may_end_when_others_have_them() {
     let mut world = World::grown(4, 2);
-    // The ranges that both had are one process away from being lost.
+    // The ranges that nodes 2 and 3 shared will be left with one replica.
     world.kill(2);
     let order = world.order(3, rest(&world, 3));
     until_answered(&mut world, order);
     assert_eq!(world.held(3), 0);
     world.kill(3);
-    world.run(Duration::from_secs(20)); // its place is kept for a while
+    world.run(Duration::from_secs(20)); // outlasts the reservation of the node's ranges
     world.assert_balanced(&[1, 4]);
     assert_eq!(world.lost(), 0);
 }
@@ -203,7 +203,7 @@ fn two_that_rest_together_leave_what_they_shared_to_others() {
         assert_eq!((world.held(2), world.held(3)), (0, 0));
         world.kill(2);
         world.kill(3);
-        world.run(Duration::from_secs(20)); // their places are kept for a while
+        world.run(Duration::from_secs(20)); // outlasts the reservation of the nodes' ranges
         world.assert_balanced(&[1, 4]);
         assert_eq!(world.lost(), 0);
     }

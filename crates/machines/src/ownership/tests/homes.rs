@@ -27,7 +27,7 @@ fn copies(world: &World) -> BTreeSet<(RangeId, NodeId)> {
     chains.flat_map(|(range, chain)| chain.holders.iter().map(move |holder| (range, holder.node))).collect()
 }
 
-/// Where ranges lie depends on the ids of drones, so many are tried.
+/// Placement depends on the drones' ids, so the test tries many.
 #[test]
 fn when_a_killed_drone_is_back_all_lies_where_it_lay() {
     for seed in 0..12 {

@@ -1,4 +1,4 @@
-//! What a lost drone costs a large mesh: bytes of the log, which every node receives, and the time in which a plan is made.
+//! Repairs and rebalances in large meshes: their pacing, and the size of the log entries that every node receives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use keyval_types::{Incarnation, MeshId, NodeId, RangeId};
 
 use super::world::{World, candidate};
 
-/// Ids and lives as long as real ones are.
+/// A node id that encodes to as many bytes as a real one.
 fn long(place: u64) -> u64 {
     place << 50 | place
 }
@@ -27,7 +27,7 @@ fn apply(dictionary: &mut Dictionary, command: &Command) {
     assert!(matches!(dictionary.apply(command).0, Applied::Changed(_)), "{command:?}");
 }
 
-/// A mesh of so many drones in which everything lies as it should.
+/// The dictionary of a balanced mesh.
 fn spread(drones: u64, ranges: u16) -> Dictionary {
     let settings = MeshSettings { ranges, ..MeshSettings::default() };
     let factor = usize::from(settings.factor);
@@ -36,7 +36,7 @@ fn spread(drones: u64, ranges: u16) -> Dictionary {
     let offered = |place| Drone { node: NodeId(long(place)), weight: 100, zone: String::new() };
     let present = vec![Present::default(); usize::from(ranges)];
     let plan = placement::plan(&PlacementInput { drones: (1..=drones).map(offered).collect(), factor, present });
-    // A chain changes by one step at a time: each wanted one comes and serves, then the founder goes.
+    // A chain changes one step at a time: each planned replica joins and is promoted, then the founder leaves.
     for place in 0..factor + 1 {
         for state in [HolderState::Loading, HolderState::Serving] {
             let step = |range: u16| {
@@ -69,7 +69,7 @@ fn spread(drones: u64, ranges: u16) -> Dictionary {
     dictionary
 }
 
-/// How many ranges a drone held that was lost, and the bytes of all that was changed until everything had its copies again.
+/// Kills a drone. Returns how many ranges it held, and the bytes of log that the repair took.
 fn repaired(drones: u64, ranges: u16) -> (usize, usize) {
     let mut world = World::of(spread(drones, ranges));
     world.settle();
@@ -81,7 +81,7 @@ fn repaired(drones: u64, ranges: u16) -> (usize, usize) {
     (lost, world.bytes - before)
 }
 
-/// More ranges are lost than fit into one command, and others get new heads meanwhile.
+/// The failure affects more ranges than fit into one command, while other ranges get new heads.
 #[test]
 fn a_loss_waits_for_nothing_and_a_head_that_has_parked_waits_for_no_loss() {
     let mut world = World::of(spread(5, 1024));
@@ -96,7 +96,7 @@ fn a_loss_waits_for_nothing_and_a_head_that_has_parked_waits_for_no_loss() {
     assert_eq!(world.passed_over - passed_over, 0, "of {handed_over} times that heads were parked");
 }
 
-/// Two nodes leave at once: whatever is copied too late would be lost with them.
+/// Two nodes drain at once, so any range that only they hold must be copied before they exit.
 #[test]
 fn what_leavers_alone_hold_is_not_held_back() {
     let mut world = World::of(spread(5, 1024));
@@ -133,12 +133,12 @@ fn an_empty_mesh_is_even_within_three_seconds() {
     }
 }
 
-/// What each of three drones holds of 1,024 ranges with two copies, at least.
+/// The minimum share of each of three drones, with 1,024 ranges and two replicas.
 const SHARE: usize = 682;
 
 const JOINER: u64 = 99;
 
-/// So many drones without a budget, and one more that has just joined. All take in so many ranges a beat.
+/// An unpaced mesh of `drones` drones that one more has just joined. At most `copies_a_beat` ranges are copied per heartbeat.
 fn joining(drones: u64, copies_a_beat: usize) -> World {
     let mut world = World::of(spread(drones, 1024));
     world.set_budget(long(1), None);
@@ -149,7 +149,7 @@ fn joining(drones: u64, copies_a_beat: usize) -> World {
     world
 }
 
-/// Beats and commands until a third drone serves its share.
+/// The number of heartbeats and commands until a third drone serves its share.
 fn joined(copies_a_beat: usize) -> (usize, usize) {
     let mut world = joining(2, copies_a_beat);
     let (before, mut beats) = (world.applied, 0);
@@ -171,7 +171,7 @@ fn without_a_budget_a_joiner_is_never_idle_and_rounds_are_no_more_than_that_take
     }
 }
 
-/// One more that loads all that it may, and gets on with none of it.
+/// A mesh with a joiner that is at its loading limit and makes no progress.
 fn with_a_slow_joiner(drones: u64) -> World {
     let mut world = joining(drones, 0);
     world.run(Duration::from_secs(1));
@@ -201,7 +201,7 @@ fn no_round_is_put_off_while_a_node_is_to_leave() {
     assert!(world.applied - before >= 30, "{} commands in 30 beats", world.applied - before);
 }
 
-/// `KEYVAL_DRONES=1000 KEYVAL_RANGES=4096` asks for more.
+/// Set `KEYVAL_DRONES=1000 KEYVAL_RANGES=4096` to test a larger mesh.
 #[test]
 fn a_lost_drone_of_two_hundred_costs_each_node_two_kilobytes() {
     let asked = |name: &str, usual: u64| std::env::var(name).ok().and_then(|it| it.parse().ok()).unwrap_or(usual);

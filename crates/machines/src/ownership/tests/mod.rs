@@ -1,4 +1,4 @@
-//! What the commander does, told in a small world.
+//! Tests the commander's decisions in a small simulated mesh.
 
 mod drain;
 mod failed_archives;
@@ -67,7 +67,7 @@ fn a_weight_that_cannot_be_agreed_any_more_is_refused_and_holds_up_nobody() {
     let mut world = World::grown(3, 1);
     let witness =
         Candidate { role: Role::Witness, weight: 0, incarnation: keyval_types::Incarnation(2), ..candidate(3, 1) };
-    // The first proposal comes to nothing, and before the next the node has become what cannot have a weight.
+    // The first proposal is lost. Before the retry, the node becomes a witness, which cannot have a weight.
     world.unknown = 2;
     let ordered = world.order(1, Order::Weigh { node: NodeId(3), weight: Some(200) });
     assert!(!world.ordered.contains_key(&ordered), "it could be agreed when it was wanted");
@@ -118,7 +118,7 @@ fn with_more_copies_a_lost_drone_costs_nothing() {
     }
 }
 
-/// Which ranges a node is a member of, and the other members.
+/// The ranges of which a node is a replica, each with its other replicas.
 fn ranges_of(world: &World, id: u64) -> Vec<(RangeId, Vec<NodeId>)> {
     let with = |chain: &Chain| chain.holders.iter().any(|holder| holder.node == NodeId(id));
     let others =
@@ -151,7 +151,7 @@ fn a_silent_holder_keeps_its_place_for_a_while() {
         let again = ranges_of(&world, 2).into_iter().map(|(range, _)| range).collect::<Vec<_>>();
         assert_eq!(again, its.into_iter().map(|(range, _)| range).collect::<Vec<_>>());
         world.assert_balanced(&[1, 2, 3, 4, 5]);
-        // Another commander knows nothing of the first one's waiting, and waits itself.
+        // A new commander does not know how long the old one has waited, and starts the wait again.
         world.pause(2);
         world.run(Duration::from_secs(10));
         world.elect(3);
@@ -167,7 +167,7 @@ fn a_parked_head_is_let_go_when_what_it_waits_for_takes_its_time() {
     let mut world = World::grown(5, 2);
     world.pause(2);
     world.run(Duration::from_secs(2));
-    // A commander before this one told the head of a range to park, and now a member of it is waited for.
+    // An earlier commander told the head to park, and now the range is waiting for an absent replica.
     let waits = |chain: &Chain| chain.holders.len() == 1 && chain.former.iter().any(|copy| copy.node == NodeId(2));
     let (range, chain) = world.dictionary.ranges().find(|(_, chain)| waits(chain)).expect("one waits for n2");
     let (head, epoch) = (chain.holders[0].node, chain.epoch);
@@ -230,7 +230,7 @@ fn survivors_keep_their_order() {
         let kept: Vec<NodeId> = old.iter().copied().filter(|node| *node != NodeId(2)).collect();
         let mut now: Vec<NodeId> = chain.holders.iter().map(|holder| holder.node).collect();
         if old[0] == NodeId(2) {
-            // The load of heading was evened out by hand-over since, which is the only other change of order.
+            // Heads were rebalanced since by hand-overs, which may reorder the chain.
             now.sort();
             let mut kept = kept.clone();
             kept.sort();
@@ -310,7 +310,7 @@ fn a_commander_that_started_anew_admits_itself() {
     world.assert_balanced(&[1]);
 }
 
-/// Random kills, pauses, restarts, elections and lost answers; then all is healed, and it must come to rest.
+/// After random kills, pauses, restarts, elections and lost replies, all nodes come back and the mesh must converge.
 #[test]
 fn whatever_happens_it_comes_to_rest() {
     for seed in 0..60u64 {
@@ -353,7 +353,7 @@ fn whatever_happens_it_comes_to_rest() {
 #[test]
 fn whoever_commands_next_goes_on_in_the_middle() {
     for factor in 1..=2 {
-        // Count the steps of the whole change once, then let the commander change after each of them.
+        // Count the steps of the whole change, then repeat it with an election after each step.
         let mut world = World::grown(3, factor);
         let before = world.applied;
         world.join(4);

@@ -1,5 +1,5 @@
-//! A small world for the ownership machine: a log that applies at once, stores that catch up, park and vouch, a heartbeat
-//! that notices who is down. After each change it is checked that whoever serves has the data.
+//! A simulated mesh for the ownership machine, with a Raft log that commits at once, fake stores and a fake failure detector.
+//! After each change it checks that every serving replica has the data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use keyval_wire::codec;
 
 pub const RANGES: u16 = 64;
 
-/// After so long a silence the heartbeat machine speaks.
+/// The failure detector suspects a node after this much silence.
 const SUSPECTED: Duration = Duration::from_millis(600);
 
 pub fn candidate(id: u64, life: u64) -> Candidate {
@@ -38,12 +38,12 @@ pub fn candidate(id: u64, life: u64) -> Candidate {
     }
 }
 
-/// One node: its machine, and what its fake stores remember.
+/// One node: its ownership machine and the state of its fake stores.
 pub struct Fake {
     machine: Ownership,
     pub life: Incarnation,
     pub up: bool,
-    /// What it has complete, and of which generation.
+    /// The ranges of which the node has a complete copy, with their generations.
     data: BTreeMap<RangeId, Generation>,
     parked: BTreeMap<RangeId, Epoch>,
     silent_since: Instant,
@@ -52,7 +52,7 @@ pub struct Fake {
 }
 
 impl Fake {
-    /// A process that was paused and not killed.
+    /// Whether the process still has its data, because it was not killed.
     pub fn has_memory(&self) -> bool {
         !self.killed
     }
@@ -72,23 +72,23 @@ pub struct World {
     pub answers: BTreeMap<u64, JoinAnswer>,
     pub ordered: BTreeMap<u64, Result<Vec<String>, String>>,
     pub stepped_down: Vec<(NodeId, Option<NodeId>)>,
-    /// Commands that changed something.
+    /// The number of commands that changed the dictionary.
     pub applied: usize,
-    /// As the log has them.
+    /// The encoded size of those commands.
     pub bytes: usize,
-    /// How far moves have come, as told.
+    /// Each `Effect::Moves` so far, as (done, left).
     pub moves: Vec<(u32, u32)>,
-    /// So many of the next proposals have an unknown outcome; every other one is applied nevertheless.
+    /// The number of upcoming proposals whose outcome is reported as unknown. Every second one is still applied.
     pub unknown: usize,
     pub deaf_stores: bool,
     pub never_park: bool,
-    /// For so many ranges at most a joiner catches up in one beat.
+    /// The most ranges that are copied per heartbeat.
     pub copies_a_beat: usize,
     /// The size that stores report for every range.
     pub range_bytes: u64,
-    /// How often a command about chains left a head parked that was so before it.
+    /// How often a chain command left an already parked head waiting.
     pub passed_over: usize,
-    /// Two nodes that do not reach each other, lower id first.
+    /// Pairs of nodes that cannot reach each other, lower id first.
     pub cut: BTreeSet<(u64, u64)>,
     orders: u64,
 }
@@ -99,7 +99,7 @@ impl World {
         Self::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)))
     }
 
-    /// A mesh in which all on the roster are up and have what the dictionary says, commanded by the first of them.
+    /// A mesh whose nodes are all up and hold the ranges that the dictionary lists. The lowest id is the commander.
     pub fn of(dictionary: Dictionary) -> Self {
         let first = *dictionary.roster.keys().next().expect("a mesh has a node");
         let mut world = Self {
@@ -140,7 +140,7 @@ impl World {
         world
     }
 
-    /// A mesh of so many nodes that has come to rest.
+    /// A balanced mesh of `nodes` nodes.
     pub fn grown(nodes: u64, factor: u8) -> Self {
         let mut world = Self::found(factor);
         (2..=nodes).for_each(|id| world.join(id));
@@ -152,7 +152,7 @@ impl World {
         self.nodes.get_mut(&NodeId(id)).expect("a node")
     }
 
-    /// From when it is elected next, this node has this `placement.budget`.
+    /// Sets a node's `placement.budget`. It takes effect when the node is next elected.
     pub fn set_budget(&mut self, id: u64, budget: Option<u64>) {
         let mut fake = self.nodes.remove(&NodeId(id)).expect("a node");
         fake.machine = fake.machine.within(budget);
@@ -196,7 +196,7 @@ impl World {
         fake.killed = true;
     }
 
-    /// Cut off or paused: its memory stays.
+    /// Makes a node unreachable without losing its memory.
     pub fn pause(&mut self, id: u64) {
         let now = self.now;
         let fake = self.fake(id);
@@ -250,8 +250,7 @@ impl World {
         self.drain();
     }
 
-    /// Goes on until nothing has changed for three seconds, and nobody is waited for who is merely silent; at most for a
-    /// minute.
+    /// Runs until nothing has changed for three seconds and no paused node is still expected back. Panics after a minute.
     pub fn settle(&mut self) {
         let mut quiet = 0;
         for _ in 0..600 {
@@ -275,7 +274,7 @@ impl World {
         }
     }
 
-    /// A tenth of a second: heartbeats, stores, timers.
+    /// Runs one heartbeat interval of 100 ms: the failure detector, the stores and the timers.
     pub fn beat(&mut self) {
         let end = self.now + Duration::from_millis(100);
         self.judge();
@@ -297,7 +296,7 @@ impl World {
         up.filter_map(|(node, fake)| Some((fake.machine.deadline()?, *node))).min()
     }
 
-    /// What the commander's heartbeat machine says.
+    /// Delivers the failure detector's reports to the commander.
     fn judge(&mut self) {
         let settings = self.dictionary.settings.clone();
         for member in self.dictionary.clone().roster.values() {
@@ -328,7 +327,7 @@ impl World {
         }
     }
 
-    /// Neighbours in chains that do not reach each other report it.
+    /// Reports the partitions between nodes that share a chain.
     fn report_cuts(&mut self) {
         for (one, other) in self.cut.clone() {
             let (by, about) = (NodeId(one), NodeId(other));
@@ -344,7 +343,7 @@ impl World {
         self.cut.contains(&(one.0.min(other.0), one.0.max(other.0)))
     }
 
-    /// What stores repeat each beat.
+    /// Delivers the reports that stores repeat every heartbeat.
     fn stores_speak(&mut self) {
         for (node, fake) in self.nodes.iter().filter(|(_, fake)| fake.up) {
             let parked = fake.parked.iter().filter(|(range, epoch)| self.dictionary.chain(**range).epoch == **epoch);
@@ -356,7 +355,7 @@ impl World {
         }
     }
 
-    /// The last member that serves sends all it has to the joiner, and says so; it makes one of so many `copies` for that.
+    /// Copies the range from the last serving replica to the joiner and reports that. A new copy uses up one of `copies`.
     fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
         let Some(joiner) = chain.holders.last().filter(|holder| holder.state == HolderState::Loading) else { return };
         let Some(source) = chain.serving().last() else { return };
@@ -423,7 +422,7 @@ impl World {
             Effect::Park { range, epoch } => self.park(node, range, epoch),
             Effect::Vouch { id, ranges } => self.vouch(node, id, &ranges),
             Effect::Note(event) => self.notes.push(event.text),
-            // No operator compares copies here.
+            // These tests neither compare replicas nor read archives.
             Effect::Count { .. } | Effect::Verified { .. } | Effect::Recollect { .. } => {}
             Effect::Moves { done, left } => self.moves.push((done, left)),
             Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("it spoke").begun_again = true,
@@ -450,7 +449,7 @@ impl World {
             let serves = chain.holder(node, life).is_some_and(|holder| holder.state.serves());
             (chain.epoch == *epoch && serves).then_some(*range)
         };
-        // Two stores, each for its half.
+        // Reply as two stores would, each for half of the ranges.
         let (even, odd): (Vec<RangeId>, Vec<RangeId>) =
             ranges.iter().filter_map(serves).partition(|range| range.0 % 2 == 0);
         self.queue.push_back((node, Input::Vouched { id, ranges: even }));
@@ -480,7 +479,7 @@ impl World {
         applied
     }
 
-    /// A range begun anew has what its holder kept, or is empty.
+    /// Gives the first replica of each recreated range its data: the copy that it kept, or an empty one.
     fn begin_generations(&mut self, before: &Dictionary) {
         for (range, chain) in self.dictionary.clone().ranges() {
             let old = before.chain(range).generation;
@@ -497,7 +496,7 @@ impl World {
         }
     }
 
-    /// Whoever is listed as serving and lives in its listed life has the data.
+    /// Asserts that every live serving replica has the data.
     fn check(&self) {
         for (range, chain) in self.dictionary.ranges() {
             for holder in chain.serving() {
@@ -527,7 +526,7 @@ impl World {
         self.queue.push_back((node, Input::Adopt(Arc::new(adoption))));
     }
 
-    // What tests look at.
+    // Queries for tests.
 
     pub fn headed(&self, id: u64) -> usize {
         self.dictionary.tally(NodeId(id)).headed
@@ -537,12 +536,12 @@ impl World {
         self.dictionary.tally(NodeId(id)).held
     }
 
-    /// Ranges that were begun anew at least once.
+    /// The number of ranges that were recreated at least once.
     pub fn lost(&self) -> usize {
         self.dictionary.chains.iter().filter(|chain| chain.generation > Generation(1)).count()
     }
 
-    /// Every range has its holders, all alive and heard, nobody on the way, and each node its share.
+    /// Asserts that every range is fully replicated and served, that no move is in progress, and that each node has its share.
     pub fn assert_balanced(&self, ids: &[u64]) {
         let factor = usize::from(self.dictionary.settings.factor).min(ids.len());
         for (range, chain) in self.dictionary.ranges() {
