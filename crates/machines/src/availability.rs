@@ -65,12 +65,12 @@ impl<'a> Availability<'a> {
     }
 
     fn reachable_replicas(&self, chain: &Chain) -> usize {
-        chain.serving().filter(|holder| self.is_reachable(holder)).count()
+        chain.serving().filter(|replica| self.is_reachable(replica)).count()
     }
 
     /// Whether this node and the commander are in contact with a replica.
-    pub fn is_reachable(&self, holder: &Holder) -> bool {
-        let member = self.dictionary.member(holder.node);
-        member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(holder.node, holder.incarnation)
+    pub fn is_reachable(&self, replica: &Holder) -> bool {
+        let member = self.dictionary.member(replica.node);
+        member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(replica.node, replica.incarnation)
     }
 }

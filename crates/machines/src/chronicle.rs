@@ -69,7 +69,7 @@ impl Default for Chronicle {
 impl Chronicle {
     /// Creates an empty log that keeps the newest `capacity` events until it follows the shared history.
     pub fn new(capacity: usize) -> Self {
-        assert!(capacity > 0, "a chronicle keeps something");
+        assert!(capacity > 0, "the capacity must be positive");
         Self { capacity, last: 0, events: VecDeque::new(), history: None, unrecorded: Vec::new() }
     }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_are_kept_and_the_missed_are_counted() {
+    fn the_newest_events_are_kept_and_dropped_ones_are_counted() {
         let mut chronicle = Chronicle::new(3);
         assert_eq!((chronicle.last(), chronicle.missed_after(0)), (0, 0));
         for number in 1..=5 {

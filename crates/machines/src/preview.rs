@@ -8,7 +8,7 @@ use keyval_types::NodeId;
 
 use crate::dictionary::{Dictionary, may_assign};
 use crate::election::Published;
-use crate::ownership::{may_step_down, moves, place, present};
+use crate::ownership::{current_replicas, describe_moves, may_step_down, place};
 use crate::placement::Drone;
 
 /// The moves that follow if a node gets this weight. None is the node's own setting.
@@ -57,6 +57,6 @@ fn moves_with(dictionary: &Dictionary, changed: &Member) -> Vec<String> {
         .filter(|member| member.serves() && !member.drains)
         .map(|member| Drone { node: member.node.id, weight: member.weight(), zone: member.zone().to_owned() })
         .collect();
-    let ranges = dictionary.ranges().map(|(_, chain)| present(dictionary, chain)).collect();
-    moves(dictionary, &place(dictionary, &drones, ranges))
+    let ranges = dictionary.ranges().map(|(_, chain)| current_replicas(dictionary, chain)).collect();
+    describe_moves(dictionary, &place(dictionary, &drones, ranges))
 }

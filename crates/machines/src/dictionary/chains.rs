@@ -23,7 +23,7 @@ use keyval_types::{NodeId, RangeId, Version};
 pub const MAX_FORMER: usize = 8;
 
 /// The longest chain: the largest replication factor, plus room for replicas that are joining or leaving.
-const MAX_HOLDERS: usize = MAX_FACTOR as usize + 3;
+const MAX_REPLICAS: usize = MAX_FACTOR as usize + 3;
 
 /// A legal step from one chain to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ enum Step {
     /// Another replica becomes the head.
     HandOver,
     /// The replicas and their order are unchanged. Only `Leaving` marks may differ.
-    Renew,
+    Relabel,
     /// All serving replicas are dead, and a single replica starts a new generation.
-    Anew,
+    Recreate,
 }
 
 impl Dictionary {
@@ -48,9 +48,9 @@ impl Dictionary {
         let mut done = Vec::new();
         let mut refusal = None;
         for change in changes {
-            match self.step_of(change) {
+            match self.classify(change) {
                 Ok(step) => {
-                    let chain = self.follow(change, step, version);
+                    let chain = self.next_chain(change, step, version);
                     self.put_chain(change.range, chain);
                     done.push((change.range, &change.cause));
                 }
@@ -60,11 +60,11 @@ impl Dictionary {
         if done.is_empty() {
             return Err(refusal.unwrap_or_else(|| "no chain was named".into()));
         }
-        Ok(self.tell(&done))
+        Ok(self.events_for(&done))
     }
 
     /// Classifies a change as a legal step, or explains why it is not one.
-    fn step_of(&self, change: &SetChain) -> Result<Step, String> {
+    fn classify(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
         // G2: a change that was computed for another epoch has no effect.
         if chain.epoch != change.expected {
@@ -72,12 +72,12 @@ impl Dictionary {
         }
         well_formed(&change.holders)?;
         if change.anew {
-            return self.anew(chain, change);
+            return self.recreate(chain, change);
         }
         let old = &chain.holders;
         let new = &change.holders;
-        let (kept, came): (Vec<Holder>, Vec<Holder>) = new.iter().partition(|holder| is_in(old, holder));
-        let left: Vec<Holder> = old.iter().filter(|holder| !is_in(new, holder)).copied().collect();
+        let (kept, came): (Vec<Holder>, Vec<Holder>) = new.iter().partition(|replica| is_in(old, replica));
+        let left: Vec<Holder> = old.iter().filter(|replica| !is_in(new, replica)).copied().collect();
         match (came.as_slice(), left.as_slice()) {
             ([joiner], []) => self.join(old, &kept, *joiner),
             ([], [lost]) => self.drop(&kept, old, *lost),
@@ -94,7 +94,7 @@ impl Dictionary {
         if joiner.state != HolderState::Loading {
             return Err(format!("node {node} has nothing of the range, so it joins as Loading"));
         }
-        if old.iter().any(|holder| !holder.state.serves()) {
+        if old.iter().any(|replica| !replica.state.serves()) {
             return Err("another node is loading the range".into());
         }
         self.can_hold(&joiner)?;
@@ -102,7 +102,7 @@ impl Dictionary {
     }
 
     fn drop(&self, kept: &[Holder], old: &[Holder], lost: Holder) -> Result<Step, String> {
-        let before: Vec<Holder> = old.iter().filter(|holder| **holder != lost).copied().collect();
+        let before: Vec<Holder> = old.iter().filter(|replica| **replica != lost).copied().collect();
         if !same_roles(&before, kept) {
             return Err("the remaining members must keep their order and their states".into());
         }
@@ -116,7 +116,7 @@ impl Dictionary {
     /// Classifies a change that keeps the same replicas: a promotion, a hand-over, or a change of `Leaving` marks.
     fn reorder(&self, old: &[Holder], new: &[Holder]) -> Result<Step, String> {
         if same_roles(old, new) {
-            return Ok(Step::Renew);
+            return Ok(Step::Relabel);
         }
         if same_order(old, new) {
             // Both are well formed, so only the last can differ in whether it serves.
@@ -131,7 +131,7 @@ impl Dictionary {
             };
         }
         let head = new[0];
-        let rest: Vec<Holder> = old.iter().filter(|holder| holder.node != head.node).copied().collect();
+        let rest: Vec<Holder> = old.iter().filter(|replica| replica.node != head.node).copied().collect();
         if !is_serving_in(old, &head) || !same_roles(&rest, &new[1..]) {
             return Err("a hand-over moves one serving member to the front and changes nothing else".into());
         }
@@ -141,22 +141,22 @@ impl Dictionary {
         Ok(Step::HandOver)
     }
 
-    fn anew(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
+    fn recreate(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
         let alive = chain.serving().find(|h| !self.is_dead(h.node, h.incarnation));
         if let Some(alive) = alive.filter(|_| !planted::is(Bug::SilentDeath)) {
             return Err(format!("node {} is silent but not known to have exited", alive.node));
         }
-        let [holder] = change.holders.as_slice() else {
+        let [replica] = change.holders.as_slice() else {
             return Err("a new generation must start with one replica".into());
         };
-        if holder.state != HolderState::Serving {
+        if replica.state != HolderState::Serving {
             return Err("the first replica of a new generation must be serving".into());
         }
-        self.can_hold(holder)?;
+        self.can_hold(replica)?;
         let from = match &change.cause {
             Cause::BegunAnew { from, .. } => from,
             // Only the commander can know which archive is the newest.
-            Cause::Recalled { from, .. } if *from == holder.node => return Ok(Step::Anew),
+            Cause::Recalled { from, .. } if *from == replica.node => return Ok(Step::Recreate),
             Cause::Recalled { .. } => return Err("the archive belongs to another node".into()),
             _ => return Err("a new generation must be recorded in the cause of the change".into()),
         };
@@ -167,10 +167,10 @@ impl Dictionary {
                 None => "no copy of it is left".into(),
             });
         }
-        if from.is_some_and(|node| node != holder.node) {
+        if from.is_some_and(|node| node != replica.node) {
             return Err("another node has the newest copy".into());
         }
-        Ok(Step::Anew)
+        Ok(Step::Recreate)
     }
 
     /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
@@ -180,20 +180,20 @@ impl Dictionary {
     }
 
     /// Checks that this incarnation of a node may become a replica.
-    pub(super) fn can_hold(&self, holder: &Holder) -> Result<(), String> {
-        let node = holder.node;
+    pub(super) fn can_hold(&self, replica: &Holder) -> Result<(), String> {
+        let node = replica.node;
         let member = self.roster.get(&node).ok_or_else(|| format!("node {node} is not on the roster"))?;
         if member.node.role != Role::Drone {
             return Err(format!("node {node} is a {:?}, and only drones hold data", member.node.role));
         }
-        if member.node.incarnation != holder.incarnation || member.is_over() {
-            return Err(format!("node {node} is not running as incarnation {}", holder.incarnation));
+        if member.node.incarnation != replica.incarnation || member.is_over() {
+            return Err(format!("node {node} is not running as incarnation {}", replica.incarnation));
         }
         Ok(())
     }
 
     /// Builds the chain that results from a legal step.
-    fn follow(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
+    fn next_chain(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
         let old = self.chain(change.range);
         let mut former = old.former.clone();
         match step {
@@ -203,23 +203,23 @@ impl Dictionary {
                 former.insert(0, Former { node: lost.node, incarnation: lost.incarnation, until: old.epoch });
                 former.truncate(MAX_FORMER);
             }
-            Step::Anew => former.clear(),
-            Step::Drop(_) | Step::Promote | Step::HandOver | Step::Renew => {}
+            Step::Recreate => former.clear(),
+            Step::Drop(_) | Step::Promote | Step::HandOver | Step::Relabel => {}
         }
         if change.holders.iter().filter(|h| h.state.serves()).count() >= self.settings.factor as usize {
             former.clear();
         }
         former.retain(|copy| !self.is_dead(copy.node, copy.incarnation));
         let (generation, revived) = match (&change.cause, step) {
-            (Cause::BegunAnew { from, .. }, Step::Anew) => (old.generation.next(), *from),
-            (Cause::Recalled { from, .. }, Step::Anew) => (old.generation.next(), Some(*from)),
+            (Cause::BegunAnew { from, .. }, Step::Recreate) => (old.generation.next(), *from),
+            (Cause::Recalled { from, .. }, Step::Recreate) => (old.generation.next(), Some(*from)),
             _ => (old.generation, old.revived),
         };
-        let began_empty = step == Step::Anew && revived.is_none();
+        let began_empty = step == Step::Recreate && revived.is_none();
         let begun = if began_empty { old.epoch.next() } else { old.begun };
         let mut holders = change.holders.clone();
         if planted::is(Bug::OrderChanged) && matches!(step, Step::Drop(_)) {
-            let serving = holders.iter().filter(|holder| holder.state.serves()).count();
+            let serving = holders.iter().filter(|replica| replica.state.serves()).count();
             holders[..serving].rotate_right(1);
         }
         Chain {
@@ -235,15 +235,15 @@ impl Dictionary {
     }
 
     /// Builds one event per cause, listing the affected ranges.
-    fn tell(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
-        let mut told: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
+    fn events_for(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
+        let mut by_cause: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
         for (range, cause) in done {
             let kind = match cause {
                 Cause::BegunAnew { .. } => EventKind::RangesLost,
                 Cause::Recalled { from, lost } if !lost.contains(from) => EventKind::RangesLost,
                 _ => EventKind::ChainsChanged,
             };
-            let entry = told.entry(self.words(cause)).or_insert((kind, concerned(cause), Vec::new()));
+            let entry = by_cause.entry(self.words(cause)).or_insert((kind, subject_of(cause), Vec::new()));
             entry.2.push(*range);
         }
         let event = |(text, (kind, node, ranges)): (String, (EventKind, Option<NodeId>, Vec<RangeId>))| {
@@ -253,7 +253,7 @@ impl Dictionary {
             };
             self.event(kind, node, ranges, text)
         };
-        told.into_iter().map(event).collect()
+        by_cause.into_iter().map(event).collect()
     }
 
     /// Describes a cause for operators, using node names from the roster.
@@ -297,7 +297,7 @@ impl Dictionary {
 }
 
 /// The node that a cause's event is attributed to.
-fn concerned(cause: &Cause) -> Option<NodeId> {
+fn subject_of(cause: &Cause) -> Option<NodeId> {
     match cause {
         Cause::Lost { node, .. }
         | Cause::Restarted(node)
@@ -316,21 +316,21 @@ fn concerned(cause: &Cause) -> Option<NodeId> {
 /// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (G18).
 pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
     let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
-    if holders.len() > MAX_HOLDERS {
-        return Err(format!("a chain has at most {MAX_HOLDERS} members"));
+    if holders.len() > MAX_REPLICAS {
+        return Err(format!("a chain has at most {MAX_REPLICAS} members"));
     }
     if !holders[0].state.serves() {
         return Err("the first member of a chain must be serving".into());
     }
-    if holders[..before_last].iter().any(|holder| !holder.state.serves()) {
+    if holders[..before_last].iter().any(|replica| !replica.state.serves()) {
         return Err("only the last member may be loading".into());
     }
-    let twice = holders.iter().enumerate().any(|(place, h)| holders[..place].iter().any(|o| o.node == h.node));
+    let twice = holders.iter().enumerate().any(|(index, h)| holders[..index].iter().any(|o| o.node == h.node));
     if twice { Err("a node is named twice".into()) } else { Ok(()) }
 }
 
 fn is_in(holders: &[Holder], one: &Holder) -> bool {
-    holders.iter().any(|holder| holder.node == one.node && holder.incarnation == one.incarnation)
+    holders.iter().any(|replica| replica.node == one.node && replica.incarnation == one.incarnation)
 }
 
 fn is_serving_in(holders: &[Holder], one: &Holder) -> bool {

@@ -78,7 +78,7 @@ impl Dictionary {
         }
         for holders in chains {
             well_formed(holders)?;
-            holders.iter().try_for_each(|holder| self.can_hold(holder))?;
+            holders.iter().try_for_each(|replica| self.can_hold(replica))?;
         }
         let mut events = Vec::new();
         for (range, holders) in ranges.into_iter().zip(chains) {
@@ -131,8 +131,8 @@ mod tests {
     }
 
     fn creates(dictionary: &mut Dictionary, first: u16, count: usize, node: u64) -> bool {
-        let holder = Holder { node: NodeId(node), incarnation: Incarnation(1), state: HolderState::Serving };
-        let command = Command::CreateRanges { first: RangeId(first), chains: vec![vec![holder]; count] };
+        let replica = Holder { node: NodeId(node), incarnation: Incarnation(1), state: HolderState::Serving };
+        let command = Command::CreateRanges { first: RangeId(first), chains: vec![vec![replica]; count] };
         matches!(dictionary.apply(&command).0, Applied::Changed(_))
     }
 

@@ -5,19 +5,19 @@
 //! ([`Applied::Nothing`]). A proposal from a deposed commander, or one computed from an outdated chain, is therefore harmless. The
 //! design follows the configuration manager of PacificA (Microsoft, 2008).
 //!
-//! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23, as far as replicated
-//! state can check them), `settings` those for mesh-wide settings, and `snapshot` the encoding. The `ownership` machine decides what to
-//! change and when, and `placement` decides where ranges belong.
+//! `roster` has the rules for nodes, `chains` those for chain changes (guards G1, G2, G5, G18, G19, G22 and G23, as far as
+//! replicated state can check them), `settings` those for mesh-wide settings, and `snapshot` the encoding. The `ownership`
+//! machine decides what to change and when, and `placement` decides where ranges belong.
 
 mod chains;
 mod config;
 mod databases;
 mod feature_level;
-mod form;
 mod peer_key;
 mod roster;
 pub mod scripts;
 mod settings;
+mod snapshot;
 mod successor;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -25,8 +25,8 @@ mod users;
 
 pub use feature_level::FeatureLevelTooLow;
 pub(crate) use feature_level::{ReportedLevels, check_supported};
-pub use form::{decode_snapshot, encode_snapshot};
 pub use roster::{may_assign, part_words};
+pub use snapshot::{decode_snapshot, encode_snapshot};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ use keyval_types::{Epoch, FeatureLevel, Generation, Incarnation, MeshId, NodeId,
 
 /// The mesh's replicated metadata. It is identical on all nodes at the same version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "form::Form", try_from = "form::Form")]
+#[serde(into = "snapshot::Snapshot", try_from = "snapshot::Snapshot")]
 pub struct Dictionary {
     /// The id of the mesh.
     pub mesh: MeshId,
@@ -83,7 +83,8 @@ pub struct Dictionary {
 /// node, but not by this much.
 pub const LEAP: u64 = 1 << 32;
 
-/// Whether a take-over happened between two epochs. If so, changes that only the lost nodes knew of are void, including new generations.
+/// Whether a take-over happened between two epochs. If so, changes that only the lost nodes knew of are void, including new
+/// generations.
 pub fn is_leap(from: Epoch, to: Epoch) -> bool {
     to.0 / LEAP > from.0 / LEAP
 }
@@ -138,12 +139,12 @@ impl Dictionary {
             "{} ranges",
             settings.ranges
         );
-        let holder = Holder { node: founder.id, incarnation: founder.incarnation, state: HolderState::Serving };
+        let replica = Holder { node: founder.id, incarnation: founder.incarnation, state: HolderState::Serving };
         let chain = Chain {
             epoch: Epoch(1),
             generation: Generation(1),
             changed: Version(1),
-            holders: vec![holder],
+            holders: vec![replica],
             former: Vec::new(),
             revived: None,
             begun: Epoch(0),
@@ -210,15 +211,15 @@ impl Dictionary {
         let outcome = match command {
             Command::Admit(candidate) => self.admit(candidate),
             Command::Stand { node, incarnation, standing, evidence } => {
-                self.stand(*node, *incarnation, *standing, evidence)
+                self.set_standing(*node, *incarnation, *standing, evidence)
             }
-            Command::Bury { node, incarnation, cause } => self.bury(*node, *incarnation, cause),
+            Command::Bury { node, incarnation, cause } => self.declare_dead(*node, *incarnation, cause),
             Command::Remove { node, cause } => self.remove(*node, cause),
             Command::SetChains(changes) => self.set_chains(changes),
             Command::Configure { key, value } => self.configure(key, value),
             Command::Pause(pause) => self.pause(*pause),
             Command::Drain { node, drains } => self.drain(*node, *drains),
-            Command::Enfranchise { node, franchise } => self.enfranchise(*node, *franchise),
+            Command::Enfranchise { node, franchise } => self.set_franchise(*node, *franchise),
             Command::Assign { node, part } => self.assign(*node, part),
             Command::RaiseFeatureLevel(level) => self.raise_feature_level(*level),
             Command::CreateRanges { first, chains } => self.create_ranges(*first, chains),
@@ -229,7 +230,7 @@ impl Dictionary {
             Command::Timed { command: Some(command), .. } => return self.apply(command),
             Command::Timed { command: None, .. } => Err("the entry only records observations".into()),
         };
-        assert!(self.version == version, "the version is raised here alone");
+        assert!(self.version == version, "only apply raises the version");
         match outcome {
             Ok(events) => {
                 self.version = version.next();
@@ -246,7 +247,7 @@ impl Dictionary {
 
     /// All ranges with their chains.
     pub fn ranges(&self) -> impl Iterator<Item = (RangeId, &Arc<Chain>)> {
-        self.chains.iter().enumerate().map(|(place, chain)| (RangeId(place as u16), chain))
+        self.chains.iter().enumerate().map(|(index, chain)| (RangeId(index as u16), chain))
     }
 
     /// The ranges whose chains differ from those in `known`, or all ranges if `known` is None. Chains are compared by pointer,
@@ -315,7 +316,7 @@ impl Dictionary {
 
     /// Whether a range is under-replicated, or will be once its draining replicas have left although enough drones remain.
     pub fn lacks_copies(&self, chain: &Chain) -> bool {
-        let leave = chain.serving().filter(|holder| self.drains(holder.node)).count();
+        let leave = chain.serving().filter(|replica| self.drains(replica.node)).count();
         if leave == 0 || self.is_short(chain) {
             return self.is_short(chain);
         }
@@ -331,7 +332,7 @@ impl Dictionary {
     /// The range counts of a node's current incarnation.
     pub fn tally(&self, node: NodeId) -> Tally {
         let incarnation = self.roster.get(&node).map(|member| member.node.incarnation);
-        incarnation.and_then(|life| self.counts.tallies.get(&(node, life))).copied().unwrap_or_default()
+        incarnation.and_then(|incarnation| self.counts.tallies.get(&(node, incarnation))).copied().unwrap_or_default()
     }
 
     /// Whether any chain lists this incarnation of a node.
@@ -370,7 +371,10 @@ impl Dictionary {
     /// Replaces a range's chain and updates the counts.
     fn put_chain(&mut self, range: RangeId, chain: Chain) {
         let slot = &mut self.chains[range.0 as usize];
-        assert!(chain.epoch > slot.epoch && chain.generation >= slot.generation, "taken back: {slot:?} -> {chain:?}");
+        assert!(
+            chain.epoch > slot.epoch && chain.generation >= slot.generation,
+            "the chain went backwards: {slot:?} -> {chain:?}"
+        );
         self.counts.subtract(slot);
         self.counts.add(&chain);
         *slot = Arc::new(chain);
@@ -400,7 +404,7 @@ impl Counts {
 
     fn subtract(&mut self, chain: &Chain) {
         for (key, tally) in contributions(chain) {
-            let entry = self.tallies.get_mut(&key).expect("what is listed was counted");
+            let entry = self.tallies.get_mut(&key).expect("every replica was counted");
             entry.headed -= tally.headed;
             entry.held -= tally.held;
             entry.loading -= tally.loading;
@@ -419,9 +423,9 @@ impl Counts {
 
 /// What one chain adds to the tallies of its members.
 fn contributions(chain: &Chain) -> impl Iterator<Item = ((NodeId, Incarnation), Tally)> {
-    chain.holders.iter().enumerate().map(|(place, holder)| {
-        let serves = holder.state.serves();
-        let tally = Tally { headed: (place == 0 && serves).into(), held: serves.into(), loading: (!serves).into() };
-        ((holder.node, holder.incarnation), tally)
+    chain.holders.iter().enumerate().map(|(index, replica)| {
+        let serves = replica.state.serves();
+        let tally = Tally { headed: (index == 0 && serves).into(), held: serves.into(), loading: (!serves).into() };
+        ((replica.node, replica.incarnation), tally)
     })
 }

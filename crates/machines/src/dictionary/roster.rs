@@ -64,18 +64,20 @@ impl Dictionary {
 
     /// Whether the node's roster entry matches the details that it announces.
     pub fn shows(&self, candidate: &Candidate) -> bool {
-        self.roster.get(&candidate.id).is_some_and(|member| member.node == self.named(candidate))
+        self.roster.get(&candidate.id).is_some_and(|member| member.node == self.with_unique_name(candidate))
     }
 
     pub(super) fn admit(&mut self, candidate: &Candidate) -> Outcome {
         self.admissible(candidate)?;
-        let node = self.named(candidate);
+        let node = self.with_unique_name(candidate);
         let known = self.roster.get(&node.id);
         if known.is_some_and(|member| member.node == node) {
             return Err(format!("{} is already on the roster with these details", node.name));
         }
         let text = match known {
-            None => format!("{} admitted as {}; peers reach it at {}", node.name, word(node.role), node.addresses.peer),
+            None => {
+                format!("{} admitted as {}; peers reach it at {}", node.name, role_name(node.role), node.addresses.peer)
+            }
             Some(member) if member.node.incarnation == node.incarnation => {
                 format!("{} changed its announced details; peers reach it at {}", node.name, node.addresses.peer)
             }
@@ -99,11 +101,17 @@ impl Dictionary {
         Ok(vec![event])
     }
 
-    pub(super) fn stand(&mut self, id: NodeId, life: Incarnation, standing: Standing, evidence: &str) -> Outcome {
+    pub(super) fn set_standing(
+        &mut self,
+        id: NodeId,
+        incarnation: Incarnation,
+        standing: Standing,
+        evidence: &str,
+    ) -> Outcome {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
-        if member.node.incarnation != life {
-            return Err(format!("{name} is running as incarnation {} now, not {life}", member.node.incarnation));
+        if member.node.incarnation != incarnation {
+            return Err(format!("{name} is running as incarnation {} now, not {incarnation}", member.node.incarnation));
         }
         if member.is_over() && standing == Standing::Up {
             return Err(format!("this incarnation of {name} was given up"));
@@ -121,14 +129,14 @@ impl Dictionary {
         Ok(vec![event])
     }
 
-    pub(super) fn bury(&mut self, id: NodeId, life: Incarnation, cause: &Cause) -> Outcome {
+    pub(super) fn declare_dead(&mut self, id: NodeId, incarnation: Incarnation, cause: &Cause) -> Outcome {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
-        if life > member.node.incarnation {
-            return Err(format!("{name} has no incarnation {life}, only {}", member.node.incarnation));
+        if incarnation > member.node.incarnation {
+            return Err(format!("{name} has no incarnation {incarnation}, only {}", member.node.incarnation));
         }
-        if member.dead >= Some(life) {
-            return Err(format!("{name} in incarnation {life} is already known to have exited"));
+        if member.dead >= Some(incarnation) {
+            return Err(format!("{name} in incarnation {incarnation} is already known to have exited"));
         }
         let text = match cause {
             Cause::Expired(_) => {
@@ -141,7 +149,7 @@ impl Dictionary {
         };
         let event = self.event(EventKind::NodeLost, Some(id), Vec::new(), text);
         let member = self.roster.get_mut(&id).expect("looked up above");
-        member.dead = Some(life);
+        member.dead = Some(incarnation);
         // A dead node stays suspect until it returns with a new incarnation.
         if member.is_over() {
             member.standing = Standing::Suspect;
@@ -152,8 +160,8 @@ impl Dictionary {
     pub(super) fn remove(&mut self, id: NodeId, cause: &Cause) -> Outcome {
         let member = self.roster.get(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
-        let life = member.node.incarnation;
-        if !member.is_over() && self.lists(id, life) {
+        let incarnation = member.node.incarnation;
+        if !member.is_over() && self.lists(id, incarnation) {
             let tally = self.tally(id);
             return Err(format!(
                 "{name} still holds {} ranges and is not known to have exited",
@@ -175,9 +183,10 @@ impl Dictionary {
         if matches!(cause, Cause::Expired(_) | Cause::Restarted(_)) {
             self.expired.insert(id);
         }
-        self.gone.insert(id, Gone { incarnation: life, version: self.version.next() });
+        self.gone.insert(id, Gone { incarnation, version: self.version.next() });
         if self.gone.len() > MAX_GONE {
-            let (&oldest, _) = self.gone.iter().min_by_key(|(_, gone)| gone.version).expect("there are many");
+            let (&oldest, _) =
+                self.gone.iter().min_by_key(|(_, gone)| gone.version).expect("the map is over its limit");
             self.gone.remove(&oldest);
             self.expired.remove(&oldest);
         }
@@ -216,7 +225,7 @@ impl Dictionary {
         Ok(vec![self.event(EventKind::SettingChanged, Some(id), Vec::new(), text)])
     }
 
-    pub(super) fn enfranchise(&mut self, id: NodeId, franchise: Franchise) -> Outcome {
+    pub(super) fn set_franchise(&mut self, id: NodeId, franchise: Franchise) -> Outcome {
         let member = self.roster.get_mut(&id).ok_or_else(|| format!("node {id} is not on the roster"))?;
         let name = member.node.name.clone();
         if member.franchise == franchise {
@@ -232,7 +241,7 @@ impl Dictionary {
     }
 
     /// The candidate with a name that is unique on the roster, so that operators can tell nodes apart.
-    fn named(&self, candidate: &Candidate) -> Candidate {
+    fn with_unique_name(&self, candidate: &Candidate) -> Candidate {
         let mut node = candidate.clone();
         let taken = |name: &str| self.roster.values().any(|m| m.node.id != candidate.id && m.node.name == name);
         let longer = name_suffixes(candidate.id).map(|suffix| format!("{}{suffix}", candidate.name));
@@ -253,12 +262,12 @@ impl Dictionary {
     fn free_index(&self) -> u16 {
         let mut taken: Vec<u16> = self.roster.values().map(|member| member.index).collect();
         taken.sort_unstable();
-        let free = taken.iter().enumerate().find(|(place, index)| *place != **index as usize);
-        free.map_or(taken.len(), |(place, _)| place) as u16
+        let free = taken.iter().enumerate().find(|(position, index)| *position != **index as usize);
+        free.map_or(taken.len(), |(position, _)| position) as u16
     }
 }
 
-fn word(role: Role) -> &'static str {
+fn role_name(role: Role) -> &'static str {
     match role {
         Role::Drone => "drone",
         Role::Witness => "witness",
@@ -317,12 +326,12 @@ pub fn may_assign(member: &Member, part: &Part) -> Result<(), String> {
 
 /// Describes a node's weight and zone, and where each was set.
 pub fn part_words(member: &Member) -> String {
-    let whose = |said: bool| if said { "set by an operator" } else { "from its own settings" };
+    let source = |is_override: bool| if is_override { "set by an operator" } else { "from its own settings" };
     let zone = if member.zone().is_empty() { "no zone".to_owned() } else { format!("zone {}", member.zone()) };
     format!(
         "has weight {} ({}) and is in {zone} ({}); ranges move accordingly",
         member.weight(),
-        whose(member.part.weight.is_some()),
-        whose(member.part.zone.is_some())
+        source(member.part.weight.is_some()),
+        source(member.part.zone.is_some())
     )
 }

@@ -1,6 +1,7 @@
 //! Applies changes to mesh-wide settings, and pauses of client writes.
 //!
-//! The number of ranges and the timing are fixed when the mesh is founded, because the mapping of keys and running leases depend on them.
+//! The number of ranges and the timing are fixed when the mesh is founded, because the mapping of keys and running leases depend
+//! on them.
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ pub const MAX_FACTOR: u8 = 9;
 pub const MAX_VOTERS: u8 = 15;
 
 /// The longest duration setting. Small multiples of it must not overflow when added to an instant.
-const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
+const MAX_DURATION: Duration = Duration::from_secs(10 * 366 * 86_400);
 
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
-        let changed = with(&self.settings, self.version.next(), key, value)?;
+        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed == self.settings {
             return Err(format!("{key} is {value} already"));
         }
@@ -34,11 +35,11 @@ impl Dictionary {
     /// # Errors
     /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
-        let changed = with(&self.settings, self.version.next(), key, value)?;
+        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed.pin_zero {
             self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("{key} {why}"))?;
         }
-        // Refused here and not in `with`, because a command that is already in the log must apply as it did on every node.
+        // Refused here and not in `with_setting`, because a command that is already in the log must apply as it did on every node.
         if value.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
             let (minutes, months) = (value.replace('M', "m"), value.replace('M', "month"));
             return Err(format!("{key}: the unit M is ambiguous: write {minutes} for minutes or {months} for months"));
@@ -76,7 +77,7 @@ impl Dictionary {
 }
 
 /// The settings after `key` is set to `value` in dictionary version `version`. Fails if the result is inconsistent.
-fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
+fn with_setting(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
     let mut new = settings.clone();
     match key {
         "replication.factor" => new.factor = number(key, value, 1..=MAX_FACTOR)?,
@@ -120,11 +121,11 @@ fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Re
         }
         _ => return Err(format!("{key} is not a mesh-wide setting")),
     }
-    consistent(&new)?;
+    check_consistent(&new)?;
     Ok(new)
 }
 
-fn consistent(settings: &MeshSettings) -> Result<(), String> {
+fn check_consistent(settings: &MeshSettings) -> Result<(), String> {
     let timing = &settings.timing;
     if settings.min_copies > settings.factor {
         return Err(format!(
@@ -152,6 +153,6 @@ fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Resu
 }
 
 fn span(key: &str, value: &str) -> Result<Duration, String> {
-    let span = humantime::parse_duration(value).ok().filter(|span| *span <= LONGEST);
+    let span = humantime::parse_duration(value).ok().filter(|span| *span <= MAX_DURATION);
     span.ok_or_else(|| format!("{key} must be a duration like 90s or 15m, ten years at most, not {value}"))
 }

@@ -6,10 +6,10 @@ use super::*;
 use keyval_messages::ownership::{Addresses, SetChain};
 use keyval_wire::codec;
 
-pub(crate) fn candidate(id: u64, life: u64) -> Candidate {
+pub(crate) fn candidate(id: u64, incarnation: u64) -> Candidate {
     Candidate {
         id: NodeId(id),
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
         addresses: Addresses {
             peer: format!("10.0.0.{id}:16234"),
@@ -39,7 +39,7 @@ pub(super) fn changed(dictionary: &mut Dictionary, command: Command) -> Vec<Even
     let before = dictionary.version;
     let (applied, events) = dictionary.apply(&command);
     assert_eq!(applied, Applied::Changed(before.next()), "{command:?}");
-    assert!(!events.is_empty(), "every change is told");
+    assert!(!events.is_empty(), "every change emits an event");
     events
 }
 
@@ -59,8 +59,8 @@ pub(super) fn stand(id: u64, standing: Standing) -> Command {
     Command::Stand { node: NodeId(id), incarnation: Incarnation(1), standing, evidence: "heard".into() }
 }
 
-fn bury(id: u64, life: u64) -> Command {
-    Command::Bury { node: NodeId(id), incarnation: Incarnation(life), cause: Cause::Expired(NodeId(id)) }
+fn bury(id: u64, incarnation: u64) -> Command {
+    Command::Bury { node: NodeId(id), incarnation: Incarnation(incarnation), cause: Cause::Expired(NodeId(id)) }
 }
 
 fn remove(id: u64) -> Command {
@@ -69,7 +69,7 @@ fn remove(id: u64) -> Command {
 
 /// Parses a chain. In `"1 2l 3x"`, node 1 serves, 2 is loading and 3 is leaving. `"1'"` is the second incarnation of node 1.
 fn holders(text: &str) -> Vec<Holder> {
-    let holder = |word: &str| {
+    let replica = |word: &str| {
         let state = match word.chars().last() {
             Some('l') => HolderState::Loading,
             Some('x') => HolderState::Leaving,
@@ -79,7 +79,7 @@ fn holders(text: &str) -> Vec<Holder> {
         let node = NodeId(word.trim_end_matches(['l', 'x', '\'']).parse().expect("a number"));
         Holder { node, incarnation, state }
     };
-    text.split_whitespace().map(holder).collect()
+    text.split_whitespace().map(replica).collect()
 }
 
 fn set(dictionary: &Dictionary, range: u16, to: &str) -> SetChain {
@@ -99,12 +99,12 @@ fn chain(dictionary: &mut Dictionary, to: &str) {
     assert_eq!(dictionary.chain(RangeId(0)).changed, dictionary.version);
 }
 
-fn no_chain(dictionary: &mut Dictionary, to: &str) -> String {
+fn refuse_chain(dictionary: &mut Dictionary, to: &str) -> String {
     let change = set(dictionary, 0, to);
     refused(dictionary, Command::SetChains(vec![change]))
 }
 
-fn anew(dictionary: &Dictionary, to: &str, from: Option<u64>) -> Command {
+fn recreate(dictionary: &Dictionary, to: &str, from: Option<u64>) -> Command {
     let mut change = set(dictionary, 0, to);
     change.anew = true;
     change.cause = Cause::BegunAnew { from: from.map(NodeId), lost: vec![NodeId(1)] };
@@ -122,7 +122,7 @@ fn a_founder_holds_everything() {
 }
 
 #[test]
-fn admission_gives_the_lowest_free_index_and_a_name_of_its_own() {
+fn admission_assigns_the_lowest_free_index_and_a_unique_name() {
     let mut dictionary = mesh(3, 1);
     changed(&mut dictionary, remove(2));
     let twin = Candidate { name: "n1".into(), ..candidate(0xabcdef, 1) };
@@ -130,25 +130,25 @@ fn admission_gives_the_lowest_free_index_and_a_name_of_its_own() {
     let member = dictionary.member(NodeId(0xabcdef)).expect("just admitted");
     assert_eq!((member.index, member.node.name.as_str()), (1, "n1-cdef"));
     assert_eq!(member.standing, Standing::Joining);
-    assert!(dictionary.shows(&twin), "it presents itself by its own name, and need not be told again");
+    assert!(dictionary.shows(&twin), "the suffixed entry still matches the announced name");
     refused(&mut dictionary, Command::Admit(twin));
 }
 
 #[test]
-fn a_node_that_is_back_proves_that_its_former_life_is_over() {
+fn admitting_a_new_incarnation_marks_the_previous_one_dead() {
     let mut dictionary = mesh(2, 1);
     assert!(!dictionary.is_dead(NodeId(1), Incarnation(1)));
     changed(&mut dictionary, Command::Admit(candidate(1, 2)));
     assert!(dictionary.is_dead(NodeId(1), Incarnation(1)));
     assert!(!dictionary.is_dead(NodeId(1), Incarnation(2)));
-    assert_eq!(dictionary.unserved(), 16, "the new life holds nothing");
+    assert_eq!(dictionary.unserved(), 16, "the new incarnation holds nothing");
     assert_eq!(dictionary.head_of(RangeId(0)), None);
     assert_eq!(dictionary.unserved_ranges().count(), 16);
     assert!(refused(&mut dictionary, Command::Admit(candidate(1, 1))).contains("another process"));
 }
 
 #[test]
-fn who_was_removed_or_given_up_does_not_come_back_as_it_was() {
+fn removed_nodes_and_dead_incarnations_are_not_readmitted() {
     let mut dictionary = mesh(3, 1);
     changed(&mut dictionary, remove(3));
     assert!(refused(&mut dictionary, Command::Admit(candidate(3, 9))).contains("empty data directory"));
@@ -161,7 +161,7 @@ fn who_was_removed_or_given_up_does_not_come_back_as_it_was() {
 }
 
 #[test]
-fn what_strangers_say_of_themselves_is_bounded() {
+fn candidates_with_invalid_details_are_refused() {
     let mut dictionary = mesh(1, 1);
     let nameless = Candidate { name: String::new(), ..candidate(2, 1) };
     let endless = Candidate { zone: "z".repeat(5_000), ..candidate(2, 1) };
@@ -177,7 +177,7 @@ fn what_strangers_say_of_themselves_is_bounded() {
 }
 
 #[test]
-fn the_gone_are_remembered_up_to_a_thousand() {
+fn the_last_thousand_removed_nodes_are_remembered() {
     let mut dictionary = mesh(1, 1);
     for id in 2..=1_102 {
         changed(&mut dictionary, Command::Admit(Candidate { name: format!("x{id}"), ..candidate(id, 1) }));
@@ -188,7 +188,7 @@ fn the_gone_are_remembered_up_to_a_thousand() {
 }
 
 #[test]
-fn a_node_with_ranges_leaves_only_once_it_is_known_to_have_ended() {
+fn a_node_with_ranges_is_removed_only_once_it_is_dead() {
     let mut dictionary = mesh(2, 1);
     assert!(refused(&mut dictionary, remove(1)).contains("16 ranges"));
     changed(&mut dictionary, bury(1, 1));
@@ -198,30 +198,30 @@ fn a_node_with_ranges_leaves_only_once_it_is_known_to_have_ended() {
 }
 
 #[test]
-fn a_chain_changes_one_lawful_step_at_a_time() {
+fn a_chain_changes_one_legal_step_at_a_time() {
     let mut dictionary = mesh(4, 2);
     chain(&mut dictionary, "1 2l");
-    no_chain(&mut dictionary, "1 2l 3l");
-    no_chain(&mut dictionary, "2l");
-    no_chain(&mut dictionary, "2");
-    no_chain(&mut dictionary, "3 1 2");
+    refuse_chain(&mut dictionary, "1 2l 3l");
+    refuse_chain(&mut dictionary, "2l");
+    refuse_chain(&mut dictionary, "2");
+    refuse_chain(&mut dictionary, "3 1 2");
     chain(&mut dictionary, "1 2");
-    no_chain(&mut dictionary, "1 2l");
+    refuse_chain(&mut dictionary, "1 2l");
     chain(&mut dictionary, "1 2 3l");
-    no_chain(&mut dictionary, "1 3l 2");
-    no_chain(&mut dictionary, "3 1 2");
-    no_chain(&mut dictionary, "1");
+    refuse_chain(&mut dictionary, "1 3l 2");
+    refuse_chain(&mut dictionary, "3 1 2");
+    refuse_chain(&mut dictionary, "1");
     chain(&mut dictionary, "1x 2 3");
-    no_chain(&mut dictionary, "3 2 1x");
-    no_chain(&mut dictionary, "3 2");
+    refuse_chain(&mut dictionary, "3 2 1x");
+    refuse_chain(&mut dictionary, "3 2");
     chain(&mut dictionary, "3 1x 2");
     chain(&mut dictionary, "3 1x 2");
     chain(&mut dictionary, "3 2");
     assert_eq!(dictionary.chain(RangeId(0)).epoch, Epoch(8));
-    no_chain(&mut dictionary, "3 4");
-    no_chain(&mut dictionary, "3 2 4'l");
-    no_chain(&mut dictionary, "3 2 9l");
-    no_chain(&mut dictionary, "");
+    refuse_chain(&mut dictionary, "3 4");
+    refuse_chain(&mut dictionary, "3 2 4'l");
+    refuse_chain(&mut dictionary, "3 2 9l");
+    refuse_chain(&mut dictionary, "");
 }
 
 #[test]
@@ -237,12 +237,12 @@ fn a_change_computed_from_another_epoch_does_nothing() {
 }
 
 #[test]
-fn the_last_living_member_is_never_dropped() {
+fn the_last_live_replica_is_never_dropped() {
     let mut dictionary = mesh(3, 2);
     chain(&mut dictionary, "1 2l");
     chain(&mut dictionary, "1 2");
     changed(&mut dictionary, bury(2, 1));
-    assert!(no_chain(&mut dictionary, "2").contains("no live node"));
+    assert!(refuse_chain(&mut dictionary, "2").contains("no live node"));
     chain(&mut dictionary, "1");
 }
 
@@ -250,16 +250,16 @@ fn the_last_living_member_is_never_dropped() {
 fn witnesses_hold_nothing() {
     let mut dictionary = mesh(2, 2);
     changed(&mut dictionary, Command::Admit(Candidate { role: Role::Witness, ..candidate(3, 1) }));
-    assert!(no_chain(&mut dictionary, "1 3l").contains("only drones"));
+    assert!(refuse_chain(&mut dictionary, "1 3l").contains("only drones"));
     assert_eq!(dictionary.drones().count(), 2);
 }
 
 #[test]
-fn silence_is_no_death() {
+fn a_range_is_not_recreated_while_its_replica_is_only_suspected() {
     let mut dictionary = mesh(3, 1);
     changed(&mut dictionary, stand(1, Standing::Suspect));
     assert_eq!(dictionary.unserved(), 16);
-    let command = anew(&dictionary, "2", None);
+    let command = recreate(&dictionary, "2", None);
     assert!(refused(&mut dictionary, command.clone()).contains("is silent"));
     changed(&mut dictionary, bury(1, 1));
     let events = changed(&mut dictionary, command);
@@ -270,7 +270,7 @@ fn silence_is_no_death() {
 }
 
 #[test]
-fn the_newest_surviving_copy_begins_a_range_anew() {
+fn a_lost_range_is_recreated_from_the_newest_surviving_copy() {
     let mut dictionary = mesh(4, 3);
     for to in ["1 2l", "1 2", "1 2 3l", "1 2 3", "1 3", "3"] {
         chain(&mut dictionary, to);
@@ -279,18 +279,18 @@ fn the_newest_surviving_copy_begins_a_range_anew() {
     assert_eq!(former, [(1, 6), (2, 5)], "newest first");
     changed(&mut dictionary, bury(3, 1));
     for (to, from) in [("4", None), ("2", Some(2)), ("4", Some(1))] {
-        let command = anew(&dictionary, to, from);
+        let command = recreate(&dictionary, to, from);
         refused(&mut dictionary, command);
     }
     changed(&mut dictionary, Command::Admit(candidate(1, 2)));
-    let command = anew(&dictionary, "2", Some(2));
+    let command = recreate(&dictionary, "2", Some(2));
     changed(&mut dictionary, command);
     let chain = dictionary.chain(RangeId(0));
     assert_eq!((chain.revived, chain.former.len()), (Some(NodeId(2)), 0));
 }
 
 #[test]
-fn former_copies_are_forgotten_when_the_range_is_whole() {
+fn former_replicas_are_forgotten_once_the_range_is_fully_replicated() {
     let mut dictionary = mesh(3, 2);
     for to in ["1 2l", "1 2", "2"] {
         chain(&mut dictionary, to);
@@ -303,7 +303,7 @@ fn former_copies_are_forgotten_when_the_range_is_whole() {
 }
 
 #[test]
-fn settings_change_within_reason() {
+fn valid_settings_are_applied_and_invalid_ones_refused() {
     let mut dictionary = mesh(1, 2);
     let set = |key: &str, value: &str| Command::Configure { key: key.into(), value: value.into() };
     changed(&mut dictionary, set("replication.factor", "3"));
@@ -331,25 +331,25 @@ fn settings_change_within_reason() {
 fn changes_and_snapshots_are_small() {
     let settings = MeshSettings { factor: 3, ..MeshSettings::default() };
     let mut dictionary = Dictionary::found(MeshId(u128::MAX), settings, candidate(1, 1 << 40));
-    let life = Incarnation(1 << 40);
+    let incarnation = Incarnation(1 << 40);
     for id in 2..=50u64 {
         let id = id << 50 | id;
-        changed(&mut dictionary, Command::Admit(candidate(id, life.0)));
+        changed(&mut dictionary, Command::Admit(candidate(id, incarnation.0)));
     }
     let nodes: Vec<NodeId> = dictionary.roster.keys().copied().collect();
-    let lost = |place: usize| Cause::Lost { node: nodes[place % 50], evidence: "no beacon for 512 ms".into() };
+    let lost = |index: usize| Cause::Lost { node: nodes[index % 50], evidence: "no beacon for 512 ms".into() };
     for round in 1..5u64 {
-        let change = |place: usize| {
-            let mut holders = dictionary.chains[place].holders.clone();
+        let change = |index: usize| {
+            let mut holders = dictionary.chains[index].holders.clone();
             if round % 2 == 1 {
-                let node = nodes[1 + (place + round as usize) % 49];
-                holders.push(Holder { node, incarnation: life, state: HolderState::Loading });
+                let node = nodes[1 + (index + round as usize) % 49];
+                holders.push(Holder { node, incarnation, state: HolderState::Loading });
             } else {
                 holders.last_mut().expect("never empty").state = HolderState::Serving;
             }
-            let range = RangeId(place as u16);
+            let range = RangeId(index as u16);
             let expected = dictionary.chain(range).epoch;
-            SetChain { range, expected, holders, anew: false, cause: lost(place) }
+            SetChain { range, expected, holders, anew: false, cause: lost(index) }
         };
         let changes: Vec<SetChain> = (0..1024).map(change).collect();
         let size = codec::encode(&Command::SetChains(changes[..1].to_vec())).len();
@@ -359,18 +359,18 @@ fn changes_and_snapshots_are_small() {
     assert_eq!(dictionary.short_of_copies(), 0);
     let bytes = codec::encode(&dictionary);
     assert!(bytes.len() < 64 * 1024, "{} bytes", bytes.len());
-    assert_eq!(codec::decode::<Dictionary>(&bytes).expect("it is one"), dictionary);
+    assert_eq!(codec::decode::<Dictionary>(&bytes).expect("a valid snapshot"), dictionary);
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
     let node = 1..6u64;
-    let life = 1..4u64;
-    let holder = (1..6u64, 1..3u64, 0..3u8).prop_map(|(node, life, state)| Holder {
+    let incarnation = 1..4u64;
+    let replica = (1..6u64, 1..3u64, 0..3u8).prop_map(|(node, incarnation, state)| Holder {
         node: NodeId(node),
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(incarnation),
         state: [HolderState::Serving, HolderState::Loading, HolderState::Leaving][state as usize],
     });
-    let change = (0..16u16, 1..6u64, prop::collection::vec(holder, 1..4), any::<bool>()).prop_map(
+    let change = (0..16u16, 1..6u64, prop::collection::vec(replica, 1..4), any::<bool>()).prop_map(
         |(range, epoch, holders, anew)| SetChain {
             range: RangeId(range),
             expected: Epoch(epoch),
@@ -380,10 +380,10 @@ fn any_command() -> impl Strategy<Value = Command> {
         },
     );
     prop_oneof![
-        2 => (node.clone(), life.clone()).prop_map(|(node, life)| Command::Admit(candidate(node, life))),
+        2 => (node.clone(), incarnation.clone()).prop_map(|(node, incarnation)| Command::Admit(candidate(node, incarnation))),
         1 => node.clone().prop_map(|node| stand(node, Standing::Suspect)),
         1 => node.clone().prop_map(|node| stand(node, Standing::Up)),
-        1 => (node.clone(), life).prop_map(|(node, life)| bury(node, life)),
+        1 => (node.clone(), incarnation).prop_map(|(node, incarnation)| bury(node, incarnation)),
         1 => node.prop_map(remove),
         20 => prop::collection::vec(change, 1..12).prop_map(Command::SetChains),
     ]

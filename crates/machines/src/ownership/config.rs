@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use keyval_messages::config::ConfigChange;
 use keyval_messages::ownership::Command;
 
-use super::roster::{Asker, Reply};
+use super::roster::{Reply, Requester};
 use crate::dictionary::Dictionary;
 
 const MAX_WAITING: usize = 256;
@@ -16,21 +16,21 @@ const MAX_ANSWERS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct ConfigOrders {
     /// Oldest first.
-    waiting: VecDeque<(Asker, Vec<ConfigChange>)>,
+    waiting: VecDeque<(Requester, Vec<ConfigChange>)>,
     answers: VecDeque<Reply>,
 }
 
 impl ConfigOrders {
     /// Takes an order. Returns its answer if that is known at once.
-    pub fn receive(&mut self, asker: Asker, changes: Vec<ConfigChange>) -> Option<Reply> {
-        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == asker) {
+    pub fn receive(&mut self, requester: Requester, changes: Vec<ConfigChange>) -> Option<Reply> {
+        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == requester) {
             return Some(answer.clone());
         }
-        if self.waiting.iter().all(|(waiting, _)| *waiting != asker) {
+        if self.waiting.iter().all(|(waiting, _)| *waiting != requester) {
             if self.waiting.len() == MAX_WAITING {
-                return Some((asker, Err("TRYAGAIN too many parameters are being set; nothing was done".into())));
+                return Some((requester, Err("TRYAGAIN too many parameters are being set; nothing was done".into())));
             }
-            self.waiting.push_back((asker, changes));
+            self.waiting.push_back((requester, changes));
         }
         None
     }
@@ -38,10 +38,10 @@ impl ConfigOrders {
     /// Answers the orders that are done or refused. No proposal may be under way.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
-        while let Some((asker, changes)) = self.waiting.front() {
+        while let Some((requester, changes)) = self.waiting.front() {
             match dictionary.changed_config(changes) {
                 Ok(Some(_)) => break,
-                outcome => replies.push((*asker, outcome.map(|_| vec![dictionary.version.0.to_string()]))),
+                outcome => replies.push((*requester, outcome.map(|_| vec![dictionary.version.0.to_string()]))),
             }
             self.waiting.pop_front();
         }
@@ -87,13 +87,16 @@ mod tests {
     #[test]
     fn orders_apply_in_turn_and_a_late_copy_undoes_nothing() {
         let (mut orders, mut dictionary) = (ConfigOrders::default(), founded(FeatureLevel::TRANSACTIONS));
-        let askers = [(NodeId(1), 1), (NodeId(2), 1)];
-        assert_eq!([orders.receive(askers[0], timeout(1)), orders.receive(askers[1], timeout(2))], [None, None]);
-        for (asker, version) in askers.into_iter().zip(["2", "3"]) {
+        let requesters = [(NodeId(1), 1), (NodeId(2), 1)];
+        assert_eq!(
+            [orders.receive(requesters[0], timeout(1)), orders.receive(requesters[1], timeout(2))],
+            [None, None]
+        );
+        for (requester, version) in requesters.into_iter().zip(["2", "3"]) {
             dictionary.apply(&orders.next(&dictionary).expect("an order waits"));
-            assert_eq!(orders.settle(&dictionary), [(asker, Ok(vec![version.to_owned()]))]);
+            assert_eq!(orders.settle(&dictionary), [(requester, Ok(vec![version.to_owned()]))]);
         }
-        assert_eq!(orders.receive(askers[0], timeout(1)), Some((askers[0], Ok(vec!["2".to_owned()]))));
+        assert_eq!(orders.receive(requesters[0], timeout(1)), Some((requesters[0], Ok(vec!["2".to_owned()]))));
         assert_eq!((orders.next(&dictionary), dictionary.config.idle_timeout_s), (None, Some(2)));
         assert_eq!(codec::decode::<Dictionary>(&codec::encode(&dictionary)).expect("a valid snapshot"), dictionary);
     }

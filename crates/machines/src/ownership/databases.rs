@@ -6,8 +6,8 @@
 use keyval_messages::ownership::{Command, Holder, HolderState, OwnershipMessage};
 use keyval_types::{Instant, NodeId, RangeId};
 
-use super::plan::present;
-use super::reign::Reign;
+use super::leader::LeaderState;
+use super::plan::current_replicas;
 use super::{Effect, Ownership};
 use crate::dictionary::Dictionary;
 use crate::placement::{self, Drone, PlacementInput, Present};
@@ -18,35 +18,35 @@ impl Ownership {
         if !self.published.as_ref().is_some_and(|published| published.dictionary.can_create(range)) {
             return;
         }
-        if self.reign.is_some() {
-            self.on_verdict(now, |reign| reign.wanted_range = reign.wanted_range.max(Some(range)));
+        if self.leader.is_some() {
+            self.update_and_review(now, |leader| leader.wanted_range = leader.wanted_range.max(Some(range)));
         } else if is_local {
-            self.tell_commander(OwnershipMessage::CreateRange(range), effects);
+            self.send_to_commander(OwnershipMessage::CreateRange(range), effects);
         }
     }
 }
 
-impl Reign {
+impl LeaderState {
     /// The command that creates the wanted range and the missing ones before it, on drones that are up.
     pub(super) fn create_ranges(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
         let last = self.wanted_range.filter(|range| dictionary.can_create(*range))?;
         let is_up = |drone: &Drone| {
-            !self.resting.contains(drone.node)
-                && dictionary.member(drone.node).is_some_and(|member| self.watch.can_be_given(dictionary, member))
+            !self.restarting.contains(drone.node)
+                && dictionary.member(drone.node).is_some_and(|member| self.liveness.can_take_ranges(dictionary, member))
         };
-        let drones: Vec<Drone> = self.able(now, dictionary, None).into_iter().filter(is_up).collect();
+        let drones: Vec<Drone> = self.eligible(now, dictionary, None).into_iter().filter(is_up).collect();
         if drones.is_empty() {
             return None;
         }
-        let present = dictionary.pinned().map(|(.., chain)| present(dictionary, chain)).collect();
+        let present = dictionary.pinned().map(|(.., chain)| current_replicas(dictionary, chain)).collect();
         let mut input = PlacementInput { drones, factor: dictionary.settings.factor.into(), present };
-        let holder = |node: NodeId| Holder {
+        let replica = |node: NodeId| Holder {
             node,
             incarnation: dictionary.roster[&node].node.incarnation,
             state: HolderState::Serving,
         };
         let first = dictionary.chains.len() as u16;
-        let chains = (first..=last.0).map(|_| place_next(&mut input).into_iter().map(holder).collect()).collect();
+        let chains = (first..=last.0).map(|_| place_next(&mut input).into_iter().map(replica).collect()).collect();
         Some(Command::CreateRanges { first: RangeId(first), chains })
     }
 }

@@ -11,17 +11,18 @@ use crate::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Command, Member, Role};
 use keyval_types::{Instant, NodeId};
 
-use super::roster::is_waited_for;
-use super::watch::Watch;
+use super::liveness::Liveness;
+use super::roster::is_needed_by_ranges;
 
 /// Checks that enough other drones are up to take over a node's ranges.
-pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch) -> Result<(), String> {
+pub(super) fn may_drain(member: &Member, dictionary: &Dictionary, liveness: &Liveness) -> Result<(), String> {
     if member.node.role == Role::Witness {
         return Ok(());
     }
-    let takes =
-        |other: &&Member| other.node.id != member.node.id && !other.drains && watch.can_be_given(dictionary, other);
-    let others = dictionary.drones().filter(takes).count();
+    let can_take = |other: &&Member| {
+        other.node.id != member.node.id && !other.drains && liveness.can_take_ranges(dictionary, other)
+    };
+    let others = dictionary.drones().filter(can_take).count();
     let least = usize::from(dictionary.settings.min_copies).max(1);
     if others >= least {
         return Ok(());
@@ -33,7 +34,7 @@ pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch)
 }
 
 /// How many failure timeouts a drained node stays on the roster, so that it can redirect clients that have an outdated slot map.
-const LINGERING: u32 = 2;
+const GRACE_TIMEOUTS: u32 = 2;
 
 /// When each draining node was first seen to hold no more ranges.
 #[derive(Debug, Default)]
@@ -42,7 +43,7 @@ pub(super) struct Drained {
 }
 
 impl Drained {
-    pub fn note(&mut self, now: Instant, dictionary: &Dictionary) {
+    pub fn update(&mut self, now: Instant, dictionary: &Dictionary) {
         let is_done = |node: &NodeId| dictionary.member(*node).is_some_and(|member| is_drained(member, dictionary));
         self.since.retain(|node, _| is_done(node));
         for node in dictionary.roster.keys().filter(|node| is_done(node)) {
@@ -52,7 +53,7 @@ impl Drained {
 
     /// The command that removes a drained node whose grace period is over.
     pub fn next(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
-        let span = dictionary.settings.timing.failure_timeout * LINGERING;
+        let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;
         let (node, _) = self.since.iter().filter(|_| dictionary.roster.len() > 1).find(is_due)?;
         Some(Command::Remove { node: *node, cause: Cause::Drained(*node) })
@@ -62,11 +63,11 @@ impl Drained {
 /// Whether a draining node has handed over all its ranges, and no range waits for its copy.
 pub(super) fn is_drained(member: &Member, dictionary: &Dictionary) -> bool {
     let node = &member.node;
-    member.drains && !dictionary.needs(member) && !is_waited_for(dictionary, node.id, node.incarnation)
+    member.drains && !dictionary.needs(member) && !is_needed_by_ranges(dictionary, node.id, node.incarnation)
 }
 
 /// Describes the progress of a node's drain, or that it is not draining.
-pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
+pub(super) fn describe_progress(dictionary: &Dictionary, node: NodeId) -> String {
     let Some(member) = dictionary.member(node) else { return format!("node {node} is off the roster") };
     let name = &member.node.name;
     let tally = dictionary.tally(node);
@@ -83,15 +84,15 @@ pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
 }
 
 /// Describes the moves from the current chains to `target`: a summary, then a line per run of ranges with the same change.
-pub(crate) fn moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
+pub(crate) fn describe_moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| dictionary.name_of(*node)).collect::<Vec<_>>().join(", ");
     let (mut copies, mut heads, mut changed) = (0, 0, 0);
     let mut runs: Vec<(u16, u16, Vec<NodeId>, &Vec<NodeId>)> = Vec::new();
     for ((range, chain), wanted) in dictionary.ranges().zip(target) {
-        let holders: Vec<NodeId> = chain.holders.iter().map(|holder| holder.node).collect();
-        let is_so = holders.first() == wanted.first() && holders.len() == wanted.len();
+        let holders: Vec<NodeId> = chain.holders.iter().map(|replica| replica.node).collect();
+        let same_head_and_length = holders.first() == wanted.first() && holders.len() == wanted.len();
         let missing = wanted.iter().filter(|node| !holders.contains(node)).count();
-        if is_so && missing == 0 {
+        if same_head_and_length && missing == 0 {
             continue;
         }
         changed += 1;

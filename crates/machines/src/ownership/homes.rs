@@ -11,31 +11,38 @@ use keyval_types::{NodeId, RangeId};
 
 /// For each range, the absent drones that should get it back.
 #[derive(Debug, Default)]
-pub(super) struct Homes(BTreeMap<RangeId, Vec<Home>>);
+pub(super) struct HomeRanges(BTreeMap<RangeId, Vec<AbsentReplica>>);
 
 #[derive(Debug)]
-struct Home {
+struct AbsentReplica {
     /// The absent drone.
     node: NodeId,
     /// The range's replicas when the drone left, head first.
     holders: Vec<NodeId>,
 }
 
-impl Homes {
+impl HomeRanges {
     /// Before planning: records the drones that left since the plan `last`, and forgets those that rejoined or are gone for good.
-    pub fn note(&mut self, dictionary: &Dictionary, last: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
-        let keeps = |node| dictionary.member(node).is_some_and(|member| member.node.archives && !member.drains);
+    pub fn record_absences(&mut self, dictionary: &Dictionary, last: &[Vec<NodeId>], is_here: impl Fn(NodeId) -> bool) {
+        let has_archive = |node| dictionary.member(node).is_some_and(|member| member.node.archives && !member.drains);
         for (range, chain) in dictionary.ranges() {
-            let life = |node| chain.holders.iter().find(|holder| holder.node == node).map(|holder| holder.incarnation);
-            let is_away = |node| !is_here(node) || life(node).is_some_and(|life| dictionary.is_dead(node, life));
-            let serving = || chain.serving().map(|holder| holder.node).collect();
+            let listed_incarnation =
+                |node| chain.holders.iter().find(|replica| replica.node == node).map(|replica| replica.incarnation);
+            let is_away = |node| {
+                !is_here(node)
+                    || listed_incarnation(node)
+                        .is_some_and(|listed_incarnation| dictionary.is_dead(node, listed_incarnation))
+            };
+            let serving = || chain.serving().map(|replica| replica.node).collect();
             let holders: Vec<NodeId> = last.get(usize::from(range.0)).cloned().unwrap_or_else(serving);
             let mut homes = self.0.remove(&range).unwrap_or_default();
-            homes.retain(|home| keeps(home.node) && (is_away(home.node) || life(home.node).is_none()));
-            for node in holders.iter().copied().filter(|node| keeps(*node) && is_away(*node)) {
+            homes.retain(|home| {
+                has_archive(home.node) && (is_away(home.node) || listed_incarnation(home.node).is_none())
+            });
+            for node in holders.iter().copied().filter(|node| has_archive(*node) && is_away(*node)) {
                 // A temporary substitute must not displace the drone that it replaced.
                 if homes.iter().all(|home| home.node != node && home.holders.contains(&node)) {
-                    homes.push(Home { node, holders: holders.clone() });
+                    homes.push(AbsentReplica { node, holders: holders.clone() });
                 }
             }
             if !homes.is_empty() {
@@ -76,16 +83,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_stood_in_gives_way_unless_it_is_needed() {
-        let [back, partner, stand_in, other] = [1, 2, 3, 4].map(NodeId);
-        let homes = Homes([(RangeId(0), vec![Home { node: back, holders: vec![back, partner] }])].into());
+    fn a_returning_drone_replaces_its_substitute_unless_that_is_still_needed() {
+        let [back, partner, substitute, other] = [1, 2, 3, 4].map(NodeId);
+        let homes = HomeRanges([(RangeId(0), vec![AbsentReplica { node: back, holders: vec![back, partner] }])].into());
         let without = |absent| {
-            let mut present = Present { holders: vec![partner, stand_in], traces: Vec::new() };
+            let mut present = Present { holders: vec![partner, substitute], traces: Vec::new() };
             homes.restore(RangeId(0), &mut present, 2, |node| node != absent);
             (present.holders, present.traces)
         };
-        assert_eq!(without(other), (vec![back, partner], vec![stand_in]));
-        assert_eq!(without(back), (vec![partner, stand_in], vec![]));
-        assert_eq!(without(partner), (vec![partner, stand_in], vec![back]));
+        assert_eq!(without(other), (vec![back, partner], vec![substitute]));
+        assert_eq!(without(back), (vec![partner, substitute], vec![]));
+        assert_eq!(without(partner), (vec![partner, substitute], vec![back]));
     }
 }

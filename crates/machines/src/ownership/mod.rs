@@ -32,26 +32,26 @@ mod config;
 mod contract;
 mod databases;
 mod drain;
-mod errands;
-mod evidence;
+mod forwarding;
 mod homes;
-mod lane;
+mod leader;
+mod liveness;
+mod node_changes;
 mod orders;
-mod pace;
+mod pacing;
 mod plan;
-mod quiet;
-mod reign;
-mod rest;
+mod proposals;
+mod reports;
+mod restarts;
 mod roster;
 mod scripts;
 mod settings;
+mod settled;
 mod steps;
 #[cfg(test)]
 mod tests;
 mod users;
 mod verify;
-mod watch;
-mod wishes;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -72,18 +72,18 @@ use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
 pub use contract::{Effect, Input};
-pub(crate) use drain::moves;
-use errands::Errands;
-use evidence::Life;
+pub(crate) use drain::describe_moves;
+use forwarding::OrderForwarder;
+use leader::LeaderState;
+use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
-use pace::Pace;
-pub(crate) use plan::{place, present};
-use reign::Reign;
+use pacing::Pacer;
+pub(crate) use plan::{current_replicas, place};
+use reports::NodeIncarnation;
 use verify::Verifications;
-use watch::Missed;
 
 /// The most queries from commanders that are remembered so that the stores' replies can be relayed.
-const QUESTIONS: usize = 256;
+const MAX_RELAYED_QUERIES: usize = 256;
 
 /// The ownership machine of one node.
 #[derive(Debug)]
@@ -97,47 +97,47 @@ pub struct Ownership {
     /// The latest dictionary, term and commander that this node has adopted.
     published: Option<Arc<Published>>,
     /// This node's roster entry is missing or outdated, and the node is admissible. Cached per dictionary version.
-    is_unknown: bool,
+    needs_announce: bool,
     /// The last id given to a proposal, query or order. Starts at random, to avoid the ids of earlier incarnations.
-    numbers: u64,
+    last_id: u64,
     /// Present while this node is the commander.
-    reign: Option<Reign>,
+    leader: Option<LeaderState>,
     /// The rate limit on moves with which this node starts a term as commander.
-    moving: Pace,
+    pacer: Pacer,
     /// The key that this node proposes as commander if the mesh has none.
     peer_key: Option<PeerKey>,
     /// Orders submitted at this node that the commander has not answered yet.
-    errands: Errands,
+    forwarder: OrderForwarder,
     /// Replica comparisons requested at this node.
     verifications: Verifications,
     /// Queries that were passed to the local stores, by local id: the commander that asked, and its id for the query.
-    questions: BTreeMap<u64, (NodeId, u64)>,
+    relayed_queries: BTreeMap<u64, (NodeId, u64)>,
     /// When this node next announces itself, if its roster entry is outdated.
-    present_at: Instant,
+    announce_at: Instant,
     /// Whether this node has already reported that its incarnation was declared dead, or that another process has its id.
-    said: bool,
+    reported_dead: bool,
 }
 
 impl Ownership {
     /// Creates the machine for the node `me`.
     pub fn new(me: Candidate, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let numbers = rng.r#gen::<u64>() >> 16;
+        let last_id = rng.r#gen::<u64>() >> 16;
         Self {
             me,
             mesh: None,
             rng,
             published: None,
-            is_unknown: false,
-            numbers,
-            reign: None,
-            moving: Pace::default(),
+            needs_announce: false,
+            last_id,
+            leader: None,
+            pacer: Pacer::default(),
             peer_key: None,
-            errands: Errands::default(),
+            forwarder: OrderForwarder::default(),
             verifications: Verifications::default(),
-            questions: BTreeMap::new(),
-            present_at: Instant(0),
-            said: false,
+            relayed_queries: BTreeMap::new(),
+            announce_at: Instant(0),
+            reported_dead: false,
         }
     }
 
@@ -151,7 +151,7 @@ impl Ownership {
     /// Limits rebalancing to this many bytes per second while this node is the commander. None is unlimited.
     #[must_use]
     pub fn within(mut self, budget: Option<u64>) -> Self {
-        self.moving = Pace::of(budget);
+        self.pacer = Pacer::new(budget);
         self
     }
 
@@ -164,8 +164,8 @@ impl Ownership {
 
     /// The repairs, moves and roster changes in progress, one line each. Empty unless this node is the commander.
     pub fn doing(&self) -> Vec<String> {
-        match (&self.reign, &self.published) {
-            (Some(reign), Some(published)) => reign.doing(&published.dictionary),
+        match (&self.leader, &self.published) {
+            (Some(leader), Some(published)) => leader.activity(&published.dictionary),
             _ => Vec::new(),
         }
     }
@@ -174,40 +174,42 @@ impl Ownership {
         let published = Arc::clone(&adoption.published);
         self.published = Some(Arc::clone(&published));
         let dictionary = &published.dictionary;
-        self.is_unknown = !dictionary.shows(&self.me) && dictionary.admissible(&self.me).is_ok();
+        self.needs_announce = !dictionary.shows(&self.me) && dictionary.admissible(&self.me).is_ok();
         self.mesh = Some(published.dictionary.mesh);
-        let pace = self.pace();
-        match &mut self.reign {
-            Some(reign) if published.commanding && reign.term == published.term => reign.follow(now, pace),
-            _ if published.commanding => {
-                self.end_reign(effects);
-                let life = self.own_life();
-                let reign = self.reign.insert(Reign::new(life, published.term, self.moving, now));
-                reign.desk.peer_key = self.peer_key;
-                self.present_at = now;
+        let review_delay = self.review_delay();
+        match &mut self.leader {
+            Some(leader) if published.commanding && leader.term == published.term => {
+                leader.schedule_follow_up(now, review_delay)
             }
-            _ => self.end_reign(effects),
+            _ if published.commanding => {
+                self.end_leadership(effects);
+                let me = self.own_incarnation();
+                let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
+                leader.requests.peer_key = self.peer_key;
+                self.announce_at = now;
+            }
+            _ => self.end_leadership(effects),
         }
-        self.mind_own_life(&published, effects);
-        self.present(now, effects);
+        self.check_declared_dead(&published, effects);
+        self.announce(now, effects);
     }
 
-    fn end_reign(&mut self, effects: &mut Vec<Effect>) {
-        if let Some(mut reign) = self.reign.take()
-            && let Some(answer) = self.elsewhere()
+    fn end_leadership(&mut self, effects: &mut Vec<Effect>) {
+        if let Some(mut leader) = self.leader.take()
+            && let Some(answer) = self.join_redirect()
         {
-            reign.desk.close(&answer, effects);
+            leader.requests.close(&answer, effects);
         }
     }
 
     /// Reacts, once, when the dictionary shows this incarnation as dead.
-    fn mind_own_life(&mut self, published: &Published, effects: &mut Vec<Effect>) {
+    fn check_declared_dead(&mut self, published: &Published, effects: &mut Vec<Effect>) {
         let Some(member) = published.dictionary.member(self.me.id) else { return };
-        let over = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
-        if self.said || !over {
+        let is_dead = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
+        if self.reported_dead || !is_dead {
             return;
         }
-        self.said = true;
+        self.reported_dead = true;
         if member.node.incarnation > self.me.incarnation {
             let text = format!(
                 "NodeIdInUse: another process is running as node {} (incarnation {}, this one is {}); this process is not a member",
@@ -222,8 +224,8 @@ impl Ownership {
     }
 
     /// On the commander, emits an event for a reachable node that reports problems.
-    fn tell_ailing(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
-        if let (Some(published), Some(_), false) = (&self.published, &self.reign, ailing.is_empty()) {
+    fn report_unhealthy(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
+        if let (Some(published), Some(_), false) = (&self.published, &self.leader, ailing.is_empty()) {
             let text =
                 format!("{} is reachable but unhealthy: {}", published.dictionary.name_of(node), ailing.join("; "));
             effects.push(Effect::Note(self.event(published, node, text)));
@@ -242,18 +244,18 @@ impl Ownership {
     }
 
     /// Announces this node to the commander until its roster entry is up to date.
-    fn present(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn announce(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
-        if now < self.present_at || !self.is_unknown {
+        if now < self.announce_at || !self.needs_announce {
             return;
         }
         let pause = published.dictionary.settings.timing.failure_timeout;
         // Jitter keeps nodes that started together from retrying in lockstep.
-        self.present_at = now + pause.mul_f64(self.rng.gen_range(0.8..1.2));
-        match (&mut self.reign, published.commander) {
+        self.announce_at = now + pause.mul_f64(self.rng.gen_range(0.8..1.2));
+        match (&mut self.leader, published.commander) {
             (Some(_), _) => {
                 let me = self.me.clone();
-                self.on_verdict(now, |reign| reign.desk.visit(now, me, None));
+                self.update_and_review(now, |leader| leader.requests.queue_admission(now, me, None));
             }
             (None, Some(to)) if to != self.me.id => {
                 effects.push(Effect::Send { to, message: OwnershipMessage::Present(self.me.clone()) });
@@ -262,27 +264,27 @@ impl Ownership {
         }
     }
 
-    fn on_peer(&mut self, now: Instant, from: Life, message: OwnershipMessage, effects: &mut Vec<Effect>) {
+    fn on_peer(&mut self, now: Instant, from: NodeIncarnation, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         match message {
-            OwnershipMessage::Present(candidate) => self.on_present(now, from, candidate),
+            OwnershipMessage::Present(candidate) => self.on_announcement(now, from, candidate),
             OwnershipMessage::Order { id, order } => self.on_order(now, (from.node, id), order, effects),
-            OwnershipMessage::Ordered { id, result } => self.errands.finish(id, result, effects),
+            OwnershipMessage::Ordered { id, result } => self.forwarder.finish(id, result, effects),
             OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
-                let joiner = Life { node: joiner, incarnation };
+                let joiner = NodeIncarnation { node: joiner, incarnation };
                 self.on_caught_up(now, (range, epoch, bytes), joiner, from, effects);
             }
             OwnershipMessage::Parked { range, epoch } => self.on_parked(now, range, epoch, from, effects),
             OwnershipMessage::Park { range, epoch } => effects.push(Effect::Park { range, epoch }),
             OwnershipMessage::Vouch { id, ranges } => self.on_vouch(from.node, id, ranges, effects),
             OwnershipMessage::Vouched { id, ranges } => {
-                self.on_word(now, |reign| reign.evidence.on_vouched(id, &ranges, from));
+                self.on_query_reply(now, |leader| leader.reports.on_vouched(id, &ranges, from));
             }
             OwnershipMessage::Recollect { id, ranges } => {
-                let id = self.question(from.node, id);
+                let id = self.relay_query(from.node, id);
                 effects.push(Effect::Recollect { id, ranges });
             }
             OwnershipMessage::Recollected { id, copies } => {
-                self.on_verdict(now, |reign| reign.evidence.on_recollected(id, &copies, from));
+                self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, from));
             }
             OwnershipMessage::Count { id, range, epoch, from: place } => {
                 effects.push(Effect::Count { asker: from.node, id, range, epoch, from: place });
@@ -295,10 +297,10 @@ impl Ownership {
     }
 
     /// A node may announce only itself, in its current incarnation.
-    fn on_present(&mut self, now: Instant, from: Life, candidate: Candidate) {
+    fn on_announcement(&mut self, now: Instant, from: NodeIncarnation, candidate: Candidate) {
         let own = candidate.id == from.node && candidate.incarnation == from.incarnation;
         if own {
-            self.on_verdict(now, |reign| reign.desk.visit(now, candidate, None));
+            self.update_and_review(now, |leader| leader.requests.queue_admission(now, candidate, None));
         }
     }
 
@@ -306,36 +308,43 @@ impl Ownership {
         &mut self,
         now: Instant,
         (range, epoch, bytes): (RangeId, Epoch, u64),
-        joiner: Life,
-        by: Life,
+        joiner: NodeIncarnation,
+        by: NodeIncarnation,
         effects: &mut Vec<Effect>,
     ) {
-        let pace = self.pace();
-        if let Some(reign) = &mut self.reign {
-            if reign.evidence.on_caught_up(range, epoch, joiner, by) {
-                reign.pace.learn(bytes);
-                reign.follow(now, pace);
+        let review_delay = self.review_delay();
+        if let Some(leader) = &mut self.leader {
+            if leader.reports.on_caught_up(range, epoch, joiner, by) {
+                leader.pacer.record_size(bytes);
+                leader.schedule_follow_up(now, review_delay);
             }
         } else if by.node == self.me.id {
-            let Life { node: joiner, incarnation } = joiner;
-            self.tell_commander(OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes }, effects);
+            let NodeIncarnation { node: joiner, incarnation } = joiner;
+            self.send_to_commander(OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes }, effects);
         }
     }
 
-    fn on_parked(&mut self, now: Instant, range: RangeId, epoch: Epoch, by: Life, effects: &mut Vec<Effect>) {
+    fn on_parked(
+        &mut self,
+        now: Instant,
+        range: RangeId,
+        epoch: Epoch,
+        by: NodeIncarnation,
+        effects: &mut Vec<Effect>,
+    ) {
         // Clients are blocked on a parked head, so wait only long enough to batch heads that park at the same time.
-        let pace = self.pace() / 10;
-        if let Some(reign) = &mut self.reign {
-            if reign.evidence.on_parked(range, epoch, by) {
-                reign.stir(now, pace);
+        let review_delay = self.review_delay() / 10;
+        if let Some(leader) = &mut self.leader {
+            if leader.reports.on_parked(range, epoch, by) {
+                leader.schedule_review(now, review_delay);
             }
         } else if by.node == self.me.id {
-            self.tell_commander(OwnershipMessage::Parked { range, epoch }, effects);
+            self.send_to_commander(OwnershipMessage::Parked { range, epoch }, effects);
         }
     }
 
     /// Drops the message if no commander is known. That is safe because the sender repeats it every heartbeat.
-    fn tell_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
+    fn send_to_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         let commander = self.published.as_ref().and_then(|published| published.commander);
         if let Some(to) = commander.filter(|commander| *commander != self.me.id) {
             effects.push(Effect::Send { to, message });
@@ -343,27 +352,27 @@ impl Ownership {
     }
 
     fn on_vouch(&mut self, from: NodeId, id: u64, ranges: Vec<(RangeId, Epoch)>, effects: &mut Vec<Effect>) {
-        let id = self.question(from, id);
+        let id = self.relay_query(from, id);
         effects.push(Effect::Vouch { id, ranges });
     }
 
     /// Remembers a commander's query for the local stores, and returns a local id for it.
-    fn question(&mut self, from: NodeId, id: u64) -> u64 {
-        self.numbers += 1;
-        self.questions.insert(self.numbers, (from, id));
-        if self.questions.len() > QUESTIONS {
-            self.questions.pop_first();
+    fn relay_query(&mut self, from: NodeId, id: u64) -> u64 {
+        self.last_id += 1;
+        self.relayed_queries.insert(self.last_id, (from, id));
+        if self.relayed_queries.len() > MAX_RELAYED_QUERIES {
+            self.relayed_queries.pop_first();
         }
-        self.numbers
+        self.last_id
     }
 
     /// Handles a local store's reply to `Effect::Vouch`. Each store replies for its own ranges, so a query may get several replies.
     fn on_vouched(&mut self, now: Instant, id: u64, ranges: Vec<RangeId>, effects: &mut Vec<Effect>) {
-        let own = self.own_life();
-        if let Some((to, id)) = self.questions.get(&id).copied() {
+        let own = self.own_incarnation();
+        if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
             effects.push(Effect::Send { to, message: OwnershipMessage::Vouched { id, ranges } });
         } else {
-            self.on_word(now, |reign| reign.evidence.on_vouched(id, &ranges, own));
+            self.on_query_reply(now, |leader| leader.reports.on_vouched(id, &ranges, own));
         }
     }
 
@@ -375,11 +384,11 @@ impl Ownership {
         copies: Vec<(RangeId, Option<Stamp>)>,
         effects: &mut Vec<Effect>,
     ) {
-        let own = self.own_life();
-        if let Some((to, id)) = self.questions.get(&id).copied() {
+        let own = self.own_incarnation();
+        if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
             effects.push(Effect::Send { to, message: OwnershipMessage::Recollected { id, copies } });
         } else {
-            self.on_verdict(now, |reign| reign.evidence.on_recollected(id, &copies, own));
+            self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, own));
         }
     }
 
@@ -391,33 +400,35 @@ impl Ownership {
     }
 
     /// Passes a replica's digest to a comparison that this node runs.
-    fn on_counted(&mut self, by: Life, asking: u64, counted: &Counted) {
+    fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &Counted) {
         if let Some(published) = &self.published {
-            self.verifications.on_counted(by, asking, counted, &published.dictionary);
+            self.verifications.on_counted(by, query, counted, &published.dictionary);
         }
     }
 
     /// Delivers a local store's digest to the node that runs the comparison.
-    fn tell_counted(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
+    fn deliver_count(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
         if asker == self.me.id {
-            self.on_counted(self.own_life(), id, &counted);
+            self.on_counted(self.own_incarnation(), id, &counted);
         } else {
             effects.push(Effect::Send { to: asker, message: OwnershipMessage::Counted { id, counted } });
         }
     }
 
-    fn own_life(&self) -> Life {
-        Life { node: self.me.id, incarnation: self.me.incarnation }
+    fn own_incarnation(&self) -> NodeIncarnation {
+        NodeIncarnation { node: self.me.id, incarnation: self.me.incarnation }
     }
 
     fn on_joining(&mut self, now: Instant, connection: u64, candidate: Candidate, effects: &mut Vec<Effect>) {
         let later = self.mesh.map(|mesh| JoinAnswer::Later { mesh });
-        let answer = match &mut self.reign {
-            Some(reign) if reign.desk.has_room() => {
-                return self.on_verdict(now, |reign| reign.desk.visit(now, candidate, Some(connection)));
+        let answer = match &mut self.leader {
+            Some(leader) if leader.requests.has_room() => {
+                return self.update_and_review(now, |leader| {
+                    leader.requests.queue_admission(now, candidate, Some(connection))
+                });
             }
             Some(_) => later,
-            None => self.elsewhere(),
+            None => self.join_redirect(),
         };
         if let Some(answer) = answer {
             effects.push(Effect::Answer { connection, answer });
@@ -425,7 +436,7 @@ impl Ownership {
     }
 
     /// A follower's answer to a join request: a redirect to the commander, or "retry later" if none is known.
-    fn elsewhere(&self) -> Option<JoinAnswer> {
+    fn join_redirect(&self) -> Option<JoinAnswer> {
         let mesh = self.mesh?;
         let known = self.published.as_ref().and_then(|published| {
             let commander = published.commander.filter(|commander| *commander != self.me.id)?;
@@ -435,66 +446,66 @@ impl Ownership {
     }
 
     /// Runs after every input: forwards pending orders, advances comparisons, and takes the commander's next steps.
-    fn go_on(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn advance(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
-        self.run_errands(now, &published, effects);
+        self.forward_orders(now, &published, effects);
         if !self.verifications.is_empty() {
-            self.verifications.run(now, self.me.id, &published.dictionary, &mut self.numbers, effects);
+            self.verifications.run(now, self.me.id, &published.dictionary, &mut self.last_id, effects);
         }
-        if let Some(reign) = &mut self.reign {
-            reign.review(now, &published, &mut self.numbers, effects);
+        if let Some(leader) = &mut self.leader {
+            leader.review(now, &published, &mut self.last_id, effects);
         }
         self.send_replies(effects);
     }
 
-    fn run_errands(&mut self, now: Instant, published: &Published, effects: &mut Vec<Effect>) {
-        if self.errands.is_empty() {
+    fn forward_orders(&mut self, now: Instant, published: &Published, effects: &mut Vec<Effect>) {
+        if self.forwarder.is_empty() {
             return;
         }
         // This node counts as the commander only while it has leader state, which it lacks just before and after a term.
-        let ruler = published.commander.filter(|commander| *commander != self.me.id || self.reign.is_some());
-        let ruler: Option<(NodeId, Term)> = ruler.map(|commander| (commander, published.term));
+        let leadership = published.commander.filter(|commander| *commander != self.me.id || self.leader.is_some());
+        let leadership: Option<(NodeId, Term)> = leadership.map(|commander| (commander, published.term));
         let pause = published.dictionary.settings.timing.failure_timeout;
-        for own in self.errands.run(now, self.me.id, ruler, pause, effects) {
+        for own in self.forwarder.run(now, self.me.id, leadership, pause, effects) {
             self.on_order(now, (self.me.id, own.number), own.order, effects);
         }
     }
 
     fn send_replies(&mut self, effects: &mut Vec<Effect>) {
-        let Some(reign) = &mut self.reign else { return };
-        for ((asker, id), result) in reign.desk.take_replies() {
+        let Some(leader) = &mut self.leader else { return };
+        for ((asker, id), result) in leader.requests.take_replies() {
             if asker == self.me.id {
-                self.errands.finish(id, result, effects);
+                self.forwarder.finish(id, result, effects);
             } else {
                 effects.push(Effect::Send { to: asker, message: OwnershipMessage::Ordered { id, result } });
             }
         }
     }
 
-    /// On the commander, applies `note` to the leader state and schedules a review.
-    fn on_verdict(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
-        let pace = self.pace();
-        if let Some(reign) = &mut self.reign {
-            note(reign);
-            reign.stir(now, pace);
+    /// On the commander, applies `update` to the leader state and schedules a review.
+    fn update_and_review(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
+        let review_delay = self.review_delay();
+        if let Some(leader) = &mut self.leader {
+            update(leader);
+            leader.schedule_review(now, review_delay);
         }
     }
 
     /// Records a replica's reply to a query. Clients may be blocked until the next step, so the review delay is a tenth of the usual.
-    fn on_word(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
-        self.on_reply(now, self.pace() / 10, note);
+    fn on_query_reply(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
+        self.on_step_done(now, self.review_delay() / 10, update);
     }
 
     /// Records the outcome of a step that the commander started, and schedules the follow-up review.
-    fn on_reply(&mut self, now: Instant, pace: Duration, note: impl FnOnce(&mut Reign)) {
-        if let Some(reign) = &mut self.reign {
-            note(reign);
-            reign.follow(now, pace);
+    fn on_step_done(&mut self, now: Instant, review_delay: Duration, update: impl FnOnce(&mut LeaderState)) {
+        if let Some(leader) = &mut self.leader {
+            update(leader);
+            leader.schedule_follow_up(now, review_delay);
         }
     }
 
     /// The minimum time between reviews, `failure_timeout` / 50. Reports that arrive within it are handled together.
-    fn pace(&self) -> Duration {
+    fn review_delay(&self) -> Duration {
         self.beat() / 10
     }
 
@@ -510,34 +521,39 @@ impl Machine for Ownership {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         let now = now.instant;
         match input {
-            Input::Timer => self.present(now, effects),
+            Input::Timer => self.announce(now, effects),
             Input::Peer { from, incarnation, message } => {
-                self.on_peer(now, Life { node: from, incarnation }, message, effects);
+                self.on_peer(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
             Input::Adopt(adoption) => self.on_adopt(now, &adoption, effects),
             Input::Joining { connection, candidate } => self.on_joining(now, connection, candidate, effects),
             Input::Suspect { node, incarnation, evidence, gone, heard } => {
-                self.on_verdict(now, |reign| {
-                    reign.watch.on_suspect(now, node, incarnation, Missed { evidence, gone, heard })
+                self.update_and_review(now, |leader| {
+                    leader.liveness.on_suspect(
+                        now,
+                        node,
+                        incarnation,
+                        FailureReport { evidence, gone, reachable: heard },
+                    )
                 });
             }
             Input::Alive { node, incarnation, ailing } => {
-                self.tell_ailing(node, &ailing, effects);
-                self.on_verdict(now, |reign| {
-                    reign.watch.on_alive(now, node, incarnation);
-                    reign.watch.on_problems(node, incarnation, &ailing);
+                self.report_unhealthy(node, &ailing, effects);
+                self.update_and_review(now, |leader| {
+                    leader.liveness.on_alive(now, node, incarnation);
+                    leader.liveness.on_problems(node, incarnation, &ailing);
                 });
             }
             Input::Apart { by, about, lasting } => {
                 let timing = self.published.as_ref().map(|known| known.dictionary.settings.timing).unwrap_or_default();
-                self.on_verdict(now, |reign| reign.watch.on_apart(now, by, about, lasting, &timing));
+                self.update_and_review(now, |leader| leader.liveness.on_partition(now, by, about, lasting, &timing));
             }
             Input::Expired { node, incarnation, silent_for } => {
-                self.on_verdict(now, |reign| reign.watch.on_expired(now, node, incarnation, silent_for));
+                self.update_and_review(now, |leader| leader.liveness.on_expired(now, node, incarnation, silent_for));
             }
             Input::Proposed { request, outcome } => {
                 let beat = self.beat();
-                self.on_reply(now, self.pace(), |reign| reign.on_proposed(now, request, &outcome, beat));
+                self.on_step_done(now, self.review_delay(), |leader| leader.on_proposed(now, request, &outcome, beat));
             }
             Input::Order { id, order: Order::TakeOver { version } } => {
                 let result = self.may_take_over(version);
@@ -545,32 +561,32 @@ impl Machine for Ownership {
                 effects.push(Effect::Ordered { id, result });
             }
             Input::Order { id, order } => {
-                self.numbers += 1;
-                self.errands.begin(now, id, self.numbers, order, effects);
+                self.last_id += 1;
+                self.forwarder.begin(now, id, self.last_id, order, effects);
             }
             Input::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
-                let joiner = Life { node: joiner, incarnation };
-                self.on_caught_up(now, (range, epoch, bytes), joiner, self.own_life(), effects);
+                let joiner = NodeIncarnation { node: joiner, incarnation };
+                self.on_caught_up(now, (range, epoch, bytes), joiner, self.own_incarnation(), effects);
             }
-            Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_life(), effects),
+            Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_incarnation(), effects),
             Input::Vouched { id, ranges } => self.on_vouched(now, id, ranges, effects),
             Input::Recollected { id, copies } => self.on_recollected(now, id, copies, effects),
             Input::Verify { id, range } => {
                 self.on_verify(id, range.map(|range| range.0..range.0.saturating_add(1)), effects)
             }
             Input::VerifyRanges { id, ranges } => self.on_verify(id, Some(ranges), effects),
-            Input::Counted { asker, id, counted } => self.tell_counted(asker, id, counted, effects),
+            Input::Counted { asker, id, counted } => self.deliver_count(asker, id, counted, effects),
             Input::CreateRange(range) => self.on_create_range(now, range, true, effects),
         }
-        self.go_on(now, effects);
+        self.advance(now, effects);
     }
 
     fn deadline(&self) -> Option<Instant> {
         let published = self.published.as_ref()?;
-        let reign = self.reign.as_ref().map(Reign::deadline);
-        let errands = (!self.errands.is_empty()).then(|| self.errands.next(self.beat()));
-        let present = self.is_unknown.then_some(self.present_at);
+        let leader = self.leader.as_ref().map(LeaderState::deadline);
+        let forwarder = (!self.forwarder.is_empty()).then(|| self.forwarder.next(self.beat()));
+        let announce = self.needs_announce.then_some(self.announce_at);
         let verify = self.verifications.deadline(published.dictionary.settings.timing.failure_timeout);
-        [reign, errands, present, verify].into_iter().flatten().min()
+        [leader, forwarder, announce, verify].into_iter().flatten().min()
     }
 }

@@ -8,15 +8,15 @@ use crate::placement::{self, Drone, PlacementInput, Present};
 use keyval_messages::ownership::{Chain, Former, Holder, HolderState, Member};
 use keyval_types::{Instant, NodeId, RangeId, Version};
 
-use super::drain::{may_leave, moves};
-use super::homes::Homes;
-use super::reign::Reign;
+use super::drain::{describe_moves, may_drain};
+use super::homes::HomeRanges;
+use super::leader::LeaderState;
 
 /// The plan and the inputs that it was computed from.
 #[derive(Debug, Default)]
-pub(super) struct Target {
+pub(super) struct Plan {
     /// The eligible drones, the replication factor and the restarting nodes at the time of planning.
-    of: Option<(Vec<Drone>, u8, Vec<NodeId>)>,
+    inputs: Option<(Vec<Drone>, u8, Vec<NodeId>)>,
     /// The dictionary version against which the plan was last checked.
     version: Version,
     /// Each range's replicas at the time of planning, without those that have left it since.
@@ -24,13 +24,13 @@ pub(super) struct Target {
     /// Each range's target replicas, head first.
     pub plan: Vec<Vec<NodeId>>,
     /// The ranges that absent drones should get back.
-    homes: Homes,
+    homes: HomeRanges,
 }
 
-impl Target {
+impl Plan {
     /// The drones that were eligible to hold ranges at the time of planning.
-    pub fn able(&self) -> &[Drone] {
-        self.of.as_ref().map_or(&[], |(able, ..)| able)
+    pub fn eligible(&self) -> &[Drone] {
+        self.inputs.as_ref().map_or(&[], |(eligible, ..)| eligible)
     }
 
     /// Forgets replicas that have left a range, so that their return to it counts as a deviation from the plan.
@@ -40,102 +40,106 @@ impl Target {
         }
         self.version = dictionary.version;
         for ((_, chain), from) in dictionary.ranges().zip(&mut self.from) {
-            from.retain(|node| chain.holders.iter().any(|holder| holder.node == *node));
+            from.retain(|node| chain.holders.iter().any(|replica| replica.node == *node));
         }
     }
 
     /// Whether every current replica either held its range at the time of planning or is planned to hold it.
-    fn is_approached(&self, dictionary: &Dictionary) -> bool {
+    fn is_on_track(&self, dictionary: &Dictionary) -> bool {
         let is_expected =
             |range: usize, node: &NodeId| self.from[range].contains(node) || self.plan[range].contains(node);
         dictionary.chains.len() == self.from.len()
             && dictionary
                 .ranges()
-                .all(|(range, chain)| chain.holders.iter().all(|holder| is_expected(range.0.into(), &holder.node)))
+                .all(|(range, chain)| chain.holders.iter().all(|replica| is_expected(range.0.into(), &replica.node)))
     }
 }
 
-impl Reign {
+impl LeaderState {
     /// Recomputes the plan if the eligible drones have changed or the chains have deviated from it. Keeping it otherwise makes a
     /// drain match its preview, and spares parked heads the time that planning takes.
     pub(super) fn plan(&mut self, now: Instant, dictionary: &Dictionary) {
-        let of = (self.able(now, dictionary, None), dictionary.settings.factor, self.resting.nodes());
-        let is_same = self.target.of.as_ref() == Some(&of);
-        if is_same && (self.target.version == dictionary.version || self.target.is_approached(dictionary)) {
+        let inputs = (self.eligible(now, dictionary, None), dictionary.settings.factor, self.restarting.nodes());
+        let is_same = self.target.inputs.as_ref() == Some(&inputs);
+        if is_same && (self.target.version == dictionary.version || self.target.is_on_track(dictionary)) {
             self.target.follow(dictionary);
             return;
         }
-        let here = self.here(&of.0);
-        self.target.homes.note(dictionary, &self.target.plan, |node| here.contains(&node));
-        let plan = self.targets(dictionary, &of.0);
+        let available = self.available(&inputs.0);
+        self.target.homes.record_absences(dictionary, &self.target.plan, |node| available.contains(&node));
+        let plan = self.targets(dictionary, &inputs.0);
         let mut homes = std::mem::take(&mut self.target.homes);
-        homes.forget_unplanned(&plan, |node| here.contains(&node));
-        let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|holder| holder.node).collect();
+        homes.forget_unplanned(&plan, |node| available.contains(&node));
+        let holders = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|replica| replica.node).collect();
         let from = dictionary.ranges().map(holders).collect();
-        self.target = Target { of: Some(of), version: dictionary.version, from, plan, homes };
-        self.quiet.forget();
+        self.target = Plan { inputs: Some(inputs), version: dictionary.version, from, plan, homes };
+        self.settled_ranges.forget();
     }
 
     /// The drones eligible to hold ranges: the reachable ones, and absent ones that may return soon. Draining drones and `leaver` are
     /// excluded unless no other is left. A drone whose archive has failed keeps its share only if no healthy drone can take it.
-    pub(super) fn able(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
+    pub(super) fn eligible(&self, now: Instant, dictionary: &Dictionary, leaver: Option<NodeId>) -> Vec<Drone> {
         let has_healthy_drone = dictionary.drones().any(|member| {
             !member.drains
-                && self.watch.can_be_given(dictionary, member)
-                && self.watch.is_healthy(member.node.id, member.node.incarnation)
+                && self.liveness.can_take_ranges(dictionary, member)
+                && self.liveness.is_healthy(member.node.id, member.node.incarnation)
         });
-        let is_there = |member: &&Member| {
+        let is_available = |member: &&Member| {
             let (node, incarnation) = (member.node.id, member.node.incarnation);
-            if self.watch.has_failed_archive(node, incarnation) {
-                return !has_healthy_drone && self.watch.hears(dictionary, node, incarnation);
+            if self.liveness.has_failed_archive(node, incarnation) {
+                return !has_healthy_drone && self.liveness.is_reachable(dictionary, node, incarnation);
             }
-            self.watch.can_be_given(dictionary, member)
-                || self.watch.may_return(now, dictionary, member.node.id)
-                || self.resting.contains(member.node.id)
+            self.liveness.can_take_ranges(dictionary, member)
+                || self.liveness.may_return(now, dictionary, member.node.id)
+                || self.restarting.contains(member.node.id)
         };
         let leaves = |member: &&Member| member.drains || leaver == Some(member.node.id);
-        let (leaving, staying): (Vec<&Member>, Vec<&Member>) = dictionary.drones().filter(is_there).partition(leaves);
-        let able = if staying.is_empty() { leaving } else { staying };
+        let (leaving, staying): (Vec<&Member>, Vec<&Member>) =
+            dictionary.drones().filter(is_available).partition(leaves);
+        let eligible = if staying.is_empty() { leaving } else { staying };
         let drone = |it: &Member| Drone { node: it.node.id, weight: it.weight(), zone: it.zone().to_owned() };
-        able.into_iter().map(drone).collect()
+        eligible.into_iter().map(drone).collect()
     }
 
     /// The given drones without those that are restarting.
-    fn here(&self, drones: &[Drone]) -> BTreeSet<NodeId> {
-        drones.iter().map(|drone| drone.node).filter(|node| !self.resting.contains(*node)).collect()
+    fn available(&self, drones: &[Drone]) -> BTreeSet<NodeId> {
+        drones.iter().map(|drone| drone.node).filter(|node| !self.restarting.contains(*node)).collect()
     }
 
     /// Plans the replicas of each range among these drones, head first.
     fn targets(&self, dictionary: &Dictionary, drones: &[Drone]) -> Vec<Vec<NodeId>> {
-        let (factor, here) = (usize::from(dictionary.settings.factor), self.here(drones));
+        let (factor, available) = (usize::from(dictionary.settings.factor), self.available(drones));
         let present = |(range, chain): (RangeId, &Arc<Chain>)| {
-            let mut present = present(dictionary, chain);
-            // A former replica that is expected back, or is back but has not rejoined, still counts. Otherwise the plan would replace it.
+            let mut present = current_replicas(dictionary, chain);
+            // A former replica that is expected back, or is back but has not rejoined, still counts. Otherwise the plan would
+            // replace it.
             let keeps = |copy: &&Former| {
                 !dictionary.is_dead(copy.node, copy.incarnation) && drones.iter().any(|drone| drone.node == copy.node)
             };
             let missing = factor.saturating_sub(present.holders.len());
             present.holders.extend(chain.former.iter().filter(keeps).map(|copy| copy.node).take(missing));
-            self.target.homes.restore(range, &mut present, factor, |node| here.contains(&node));
+            self.target.homes.restore(range, &mut present, factor, |node| available.contains(&node));
             // Count a hand-over in progress as done. Otherwise a new plan might balance the heads by picking other ranges.
-            if let Some(next) = self.evidence.next_head(range, chain.epoch) {
+            if let Some(next) = self.reports.next_head(range, chain.epoch) {
                 present.holders.sort_by_key(|node| *node != next);
             }
             present
         };
         let mut plan = place(dictionary, drones, dictionary.ranges().map(present).collect());
         // A restarting node keeps its share, but holds no ranges until it is back.
-        plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.resting.contains(*node)));
+        plan.iter_mut().for_each(|wanted| wanted.retain(|node| !self.restarting.contains(*node)));
         if factor > 1 {
-            self.relieve(dictionary, drones, &mut plan);
+            self.assign_uncovered(dictionary, drones, &mut plan);
         }
         plan
     }
 
     /// Assigns each range whose planned replicas are all restarting to a drone that stays up, if there is one.
-    fn relieve(&self, dictionary: &Dictionary, drones: &[Drone], plan: &mut [Vec<NodeId>]) {
+    fn assign_uncovered(&self, dictionary: &Dictionary, drones: &[Drone], plan: &mut [Vec<NodeId>]) {
         let can = |node: &NodeId| {
-            dictionary.member(*node).is_some_and(|member| self.resting.can_relieve(member, dictionary, &self.watch))
+            dictionary
+                .member(*node)
+                .is_some_and(|member| self.restarting.can_take_over_ranges(member, dictionary, &self.liveness))
         };
         let stay: Vec<NodeId> = drones.iter().map(|drone| drone.node).filter(can).collect();
         let alone = plan.iter_mut().filter(|wanted| wanted.is_empty());
@@ -149,10 +153,10 @@ impl Reign {
         dictionary: &Dictionary,
         leaver: Option<NodeId>,
     ) -> Result<Vec<String>, String> {
-        let Some(leaver) = leaver else { return Ok(moves(dictionary, &self.target.plan)) };
+        let Some(leaver) = leaver else { return Ok(describe_moves(dictionary, &self.target.plan)) };
         let member = dictionary.member(leaver).ok_or_else(|| format!("no node {leaver} is on the roster"))?;
-        may_leave(member, dictionary, &self.watch)?;
-        Ok(moves(dictionary, &self.targets(dictionary, &self.able(now, dictionary, Some(leaver)))))
+        may_drain(member, dictionary, &self.liveness)?;
+        Ok(describe_moves(dictionary, &self.targets(dictionary, &self.eligible(now, dictionary, Some(leaver)))))
     }
 }
 
@@ -170,35 +174,35 @@ pub(crate) fn place(dictionary: &Dictionary, drones: &[Drone], mut ranges: Vec<P
 }
 
 /// A range's current replicas, as input to placement. Leaving and former replicas count only as preferred candidates.
-pub(crate) fn present(dictionary: &Dictionary, chain: &Chain) -> Present {
-    let alive = chain.holders.iter().filter(|holder| !dictionary.is_dead(holder.node, holder.incarnation));
+pub(crate) fn current_replicas(dictionary: &Dictionary, chain: &Chain) -> Present {
+    let alive = chain.holders.iter().filter(|replica| !dictionary.is_dead(replica.node, replica.incarnation));
     let (leaving, staying): (Vec<&Holder>, Vec<&Holder>) =
-        alive.partition(|holder| holder.state == HolderState::Leaving);
+        alive.partition(|replica| replica.state == HolderState::Leaving);
     let former = chain.former.iter().filter(|copy| !dictionary.is_dead(copy.node, copy.incarnation));
-    let traces = leaving.iter().map(|holder| holder.node).chain(former.map(|copy| copy.node));
-    Present { holders: staying.iter().map(|holder| holder.node).collect(), traces: traces.collect() }
+    let traces = leaving.iter().map(|replica| replica.node).chain(former.map(|copy| copy.node));
+    Present { holders: staying.iter().map(|replica| replica.node).collect(), traces: traces.collect() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ownership::tests::world::World;
+    use crate::ownership::tests::test_mesh::TestMesh;
 
     #[test]
-    fn who_has_left_a_range_and_is_back_is_not_what_was_planned() {
+    fn a_replica_that_left_and_returned_invalidates_the_plan() {
         let holders = |dictionary: &Dictionary| -> Vec<Vec<NodeId>> {
             let nodes = |(_, chain): (RangeId, &Arc<Chain>)| chain.holders.iter().map(|it| it.node).collect();
             dictionary.ranges().map(nodes).collect()
         };
-        let mut world = World::grown(4, 2);
-        let before = Arc::clone(&world.dictionary);
-        world.kill(2);
-        world.settle();
-        let after = Arc::clone(&world.dictionary);
+        let mut mesh = TestMesh::grown(4, 2);
+        let before = Arc::clone(&mesh.dictionary);
+        mesh.kill(2);
+        mesh.settle();
+        let after = Arc::clone(&mesh.dictionary);
         let mut target =
-            Target { version: before.version, from: holders(&before), plan: holders(&after), ..Target::default() };
-        assert!(target.is_approached(&before) && target.is_approached(&after));
+            Plan { version: before.version, from: holders(&before), plan: holders(&after), ..Plan::default() };
+        assert!(target.is_on_track(&before) && target.is_on_track(&after));
         target.follow(&after);
-        assert!(target.is_approached(&after) && !target.is_approached(&before));
+        assert!(target.is_on_track(&after) && !target.is_on_track(&before));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use keyval_messages::ownership::Command;
 use keyval_messages::scripts::{ScriptChange, Scripts};
 
-use super::roster::{Asker, Reply};
+use super::roster::{Reply, Requester};
 use crate::dictionary::Dictionary;
 
 const MAX_WAITING: usize = 256;
@@ -16,7 +16,7 @@ const MAX_ANSWERS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct ScriptOrders {
     /// Oldest first. An order without a change only waits for those before it.
-    waiting: VecDeque<(Asker, Option<ScriptChange>)>,
+    waiting: VecDeque<(Requester, Option<ScriptChange>)>,
     /// What the first order makes of the current scripts, once that is known.
     expected: Option<Scripts>,
     answers: VecDeque<Reply>,
@@ -24,18 +24,23 @@ pub(super) struct ScriptOrders {
 
 impl ScriptOrders {
     /// Takes an order. Returns its answer if that is known at once.
-    pub fn receive(&mut self, asker: Asker, change: Option<ScriptChange>, dictionary: &Dictionary) -> Option<Reply> {
+    pub fn receive(
+        &mut self,
+        requester: Requester,
+        change: Option<ScriptChange>,
+        dictionary: &Dictionary,
+    ) -> Option<Reply> {
         if change.is_none() && self.waiting.is_empty() {
-            return Some((asker, Ok(revision(dictionary))));
+            return Some((requester, Ok(revision(dictionary))));
         }
-        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == asker) {
+        if let Some(answer) = self.answers.iter().find(|(answered, _)| *answered == requester) {
             return Some(answer.clone());
         }
-        if self.waiting.iter().all(|(waiting, _)| *waiting != asker) {
+        if self.waiting.iter().all(|(waiting, _)| *waiting != requester) {
             if self.waiting.len() == MAX_WAITING {
-                return Some((asker, Err("TRYAGAIN too many scripts are being stored; nothing was done".into())));
+                return Some((requester, Err("TRYAGAIN too many scripts are being stored; nothing was done".into())));
             }
-            self.waiting.push_back((asker, change));
+            self.waiting.push_back((requester, change));
         }
         None
     }
@@ -43,7 +48,7 @@ impl ScriptOrders {
     /// Answers the orders that are done or refused. No proposal may be under way.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
-        while let Some((asker, change)) = self.waiting.front() {
+        while let Some((requester, change)) = self.waiting.front() {
             let is_done = self.expected.take().is_some_and(|expected| expected == *dictionary.scripts);
             let outcome =
                 change.as_ref().filter(|_| !is_done).map_or(Ok(None), |change| dictionary.changed_scripts(change));
@@ -51,7 +56,7 @@ impl ScriptOrders {
                 self.expected = Some(expected);
                 break;
             }
-            replies.push((*asker, outcome.map(|_| revision(dictionary))));
+            replies.push((*requester, outcome.map(|_| revision(dictionary))));
             self.waiting.pop_front();
         }
         self.answers.extend(replies.iter().cloned());

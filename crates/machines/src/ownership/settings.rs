@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::dictionary::Dictionary;
 use keyval_messages::ownership::Command;
 
-use super::roster::{Asker, Reply};
+use super::roster::{Reply, Requester};
 
 /// The settings that can change at runtime. No chain or lease depends on them for safety.
 const CHANGEABLE: [&str; 5] = [
@@ -18,11 +18,11 @@ const CHANGEABLE: [&str; 5] = [
 
 /// The changes that are not committed yet, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Settings(VecDeque<Change>);
+pub(super) struct SettingOrders(VecDeque<Change>);
 
 #[derive(Debug)]
 struct Change {
-    asker: Asker,
+    requester: Requester,
     key: String,
     value: String,
 }
@@ -39,28 +39,28 @@ impl Change {
     }
 }
 
-impl Settings {
+impl SettingOrders {
     /// Queues a change. A duplicate order is answered but not queued again, because it could undo a later change.
-    pub fn hear(
+    pub fn receive(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         is_first: bool,
         (key, value): (String, String),
         dictionary: &Dictionary,
     ) -> Option<Reply> {
-        let change = Change { asker, key, value };
+        let change = Change { requester, key, value };
         if is_first {
             self.0.push_back(change);
-        } else if self.0.iter().all(|waiting| waiting.asker != asker) {
+        } else if self.0.iter().all(|waiting| waiting.requester != requester) {
             let overruled = || Err(format!("{} was changed again since", change.key));
-            return Some((asker, change.outcome(dictionary).unwrap_or_else(overruled)));
+            return Some((requester, change.outcome(dictionary).unwrap_or_else(overruled)));
         }
         None
     }
 
     /// Answers the orders that are done or refused. No proposal may be in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
-        let over = |change: &Change| Some((change.asker, change.outcome(dictionary)?));
+        let over = |change: &Change| Some((change.requester, change.outcome(dictionary)?));
         let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
         self.0.drain(..replies.len());
         replies

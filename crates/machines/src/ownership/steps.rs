@@ -10,30 +10,30 @@ use keyval_faults::planted::{self, Bug};
 use keyval_messages::ownership::{Cause, Chain, Holder, HolderState, Member, OnTotalLoss, SetChain};
 use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId};
 
-use super::evidence::{Evidence, Life};
-use super::watch::Watch;
+use super::liveness::Liveness;
+use super::reports::{NodeIncarnation, ReplicaReports};
 
 /// The inputs from which a range's next step is computed.
-pub(super) struct View<'a> {
+pub(super) struct StepContext<'a> {
     pub now: Instant,
     pub dictionary: &'a Dictionary,
-    pub watch: &'a Watch,
-    pub evidence: &'a Evidence,
+    pub liveness: &'a Liveness,
+    pub reports: &'a ReplicaReports,
     /// Each range's target replicas, head first.
     pub target: &'a [Vec<NodeId>],
     /// The drones eligible for ranges, including absent ones that may return soon.
-    pub able: &'a [Drone],
+    pub eligible: &'a [Drone],
     /// The healthy incarnations, sorted. Chains that list only these skip the failure checks. Empty if any partition was reported.
-    pub sound: &'a [(NodeId, Incarnation)],
+    pub healthy: &'a [(NodeId, Incarnation)],
 }
 
 /// The next step of a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum NextStep {
     /// The range matches the plan.
     Nothing,
     /// The range waits for something outside the commander's control.
-    Wait(Why),
+    Wait(WaitReason),
     /// Propose this change.
     Change(Urgency, SetChain),
     /// Propose this change, which adds a replica, once the limits on loading allow it.
@@ -45,22 +45,22 @@ pub(super) enum Need {
     /// The head must park (G20) before it hands over to this node.
     Park(Holder, NodeId),
     /// The head did not park in time. Cancel the hand-over, and retry later.
-    CallOff(SetChain),
+    CancelHandOver(SetChain),
 }
 
 /// How complete a node's copy of a lost range may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Keeps {
+enum CopyExtent {
     /// The node was in the last chain, so it received every acknowledged write.
     All,
     /// The node is a live former replica, and has the writes acknowledged up to this epoch.
     Until(Epoch),
     /// The node has an older copy, if any.
-    Perhaps,
+    Unknown,
 }
 
 /// The result of searching for copies of a lost range.
-struct Found {
+struct CopySearch {
     /// The node with the newest copy.
     newest: Option<NodeId>,
     /// Whether a replica of the last chain has a copy, or is unreachable and may have one.
@@ -72,13 +72,13 @@ struct Found {
 
 /// Why a range is waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Why {
+pub(super) enum WaitReason {
     /// A joiner has not caught up.
     Loading,
     /// A head did not park in time; it is told again later.
     Busy,
     /// These nodes are both up but cannot reach each other, so one cannot copy the range from the other.
-    Apart(NodeId, NodeId),
+    Partitioned(NodeId, NodeId),
     /// No serving replica is reachable, but this one is not known to be dead.
     Silent(NodeId),
     /// This planned replica is unreachable but may return soon, and the range can do without it meanwhile.
@@ -108,18 +108,18 @@ pub(super) enum Urgency {
     Marks,
 }
 
-impl Need {
+impl NextStep {
     /// Whether the range is making progress, as opposed to being settled or waiting for a node or an operator.
-    pub fn is_in_hand(&self) -> bool {
+    pub fn is_progressing(&self) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Wait(why) => matches!(why, Why::Loading | Why::Busy),
+            Self::Wait(why) => matches!(why, WaitReason::Loading | WaitReason::Busy),
             Self::Change(..)
             | Self::Join(_)
             | Self::Vouch(..)
             | Self::Recollect(_)
             | Self::Park(..)
-            | Self::CallOff(_) => true,
+            | Self::CancelHandOver(_) => true,
         }
     }
 
@@ -129,155 +129,169 @@ impl Need {
     }
 }
 
-impl View<'_> {
-    pub fn need(&self, range: RangeId) -> Need {
+impl StepContext<'_> {
+    pub fn next_step(&self, range: RangeId) -> NextStep {
         let chain = self.dictionary.chain(range);
-        if !self.is_sound(chain)
-            && let Some(need) = self.mend(range, chain)
+        if !self.is_chain_healthy(chain)
+            && let Some(step) = self.repair(range, chain)
         {
-            return need;
+            return step;
         }
-        let need = match chain.holders.last() {
-            Some(joiner) if joiner.state == HolderState::Loading => self.load(range, chain, *joiner),
-            _ => self.settle(range, chain),
+        let step = match chain.holders.last() {
+            Some(joiner) if joiner.state == HolderState::Loading => self.step_for_joiner(range, chain, *joiner),
+            _ => self.follow_plan(range, chain),
         };
-        match need {
+        match step {
             // The planned hand-over now has to wait for a slow step, so release the parked head instead of blocking its clients.
-            Need::Wait(_) | Need::Join(_) if self.is_parked(range, chain) => {
-                Need::Change(Urgency::Lost, self.let_go(range, chain))
+            NextStep::Wait(_) | NextStep::Join(_) if self.is_parked(range, chain) => {
+                NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain))
             }
-            need => need,
+            step => step,
         }
     }
 
     /// Whether the chain has a serving replica, and all its replicas are healthy and reach each other.
-    pub fn is_sound(&self, chain: &Chain) -> bool {
-        let is_sound = |holder: &Holder| self.sound.binary_search(&(holder.node, holder.incarnation)).is_ok();
-        chain.serving().next().is_some() && chain.holders.iter().all(is_sound)
+    pub fn is_chain_healthy(&self, chain: &Chain) -> bool {
+        let is_healthy = |replica: &Holder| self.healthy.binary_search(&(replica.node, replica.incarnation)).is_ok();
+        chain.serving().next().is_some() && chain.holders.iter().all(is_healthy)
     }
 
     /// The repair step for a chain with a replica that is dead, unreachable, partitioned from another, or unable to archive.
-    fn mend(&self, range: RangeId, chain: &Chain) -> Option<Need> {
-        let over = |holder: &Holder| self.is_dead(holder) || planted::is(Bug::SilentDeath) && !self.hears(holder);
+    fn repair(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+        let over =
+            |replica: &Holder| self.is_dead(replica) || planted::is(Bug::SilentDeath) && !self.is_reachable(replica);
         if chain.serving().all(over) {
-            return Some(self.begin_anew(range, chain));
+            return Some(self.recreate(range, chain));
         }
-        if let Some(need) = self.drop_lost(range, chain) {
-            return Some(need);
+        if let Some(step) = self.drop_lost(range, chain) {
+            return Some(step);
         }
-        if let Some(silent) = chain.serving().find(|holder| !self.hears(holder))
-            && !chain.serving().any(|holder| self.hears(holder))
+        if let Some(silent) = chain.serving().find(|replica| !self.is_reachable(replica))
+            && !chain.serving().any(|replica| self.is_reachable(replica))
         {
-            return Some(Need::Wait(Why::Silent(silent.node)));
+            return Some(NextStep::Wait(WaitReason::Silent(silent.node)));
         }
-        self.part(range, chain).or_else(|| self.drop_failed(range, chain))
+        self.drop_partitioned(range, chain).or_else(|| self.drop_failed(range, chain))
     }
 
-    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains: when all
-    /// disks fill up together, dropping replicas would gain nothing. There is no handover, because its writes may never become clean.
-    fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<Need> {
-        let is_healthy = |holder: &Holder| self.hears(holder) && self.watch.is_healthy(holder.node, holder.incarnation);
-        let can_go = |holder: &&Holder| !holder.state.serves() || chain.serving().any(is_healthy);
-        let failed = chain.holders.iter().filter(|holder| self.has_failed_archive(holder.node)).rfind(can_go)?;
+    /// Drops a replica whose archive has failed, since it blocks writes. A serving one goes only if a healthy replica remains:
+    /// when all disks fill up together, dropping replicas would gain nothing. There is no handover, because its writes may never
+    /// become clean.
+    fn drop_failed(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+        let is_healthy = |replica: &Holder| {
+            self.is_reachable(replica) && self.liveness.is_healthy(replica.node, replica.incarnation)
+        };
+        let can_go = |replica: &&Holder| !replica.state.serves() || chain.serving().any(is_healthy);
+        let failed = chain.holders.iter().filter(|replica| self.has_failed_archive(replica.node)).rfind(can_go)?;
         let cause = Cause::Lost { node: failed.node, evidence: "its archive has failed".into() };
-        let need = Need::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
-        Some(if failed.state.serves() { self.once_vouched(range, chain, failed, None, need) } else { need })
+        let step = NextStep::Change(Urgency::Lost, self.change(range, chain, without(chain, failed), cause));
+        Some(if failed.state.serves() { self.once_vouched(range, chain, failed, None, step) } else { step })
     }
 
     fn has_failed_archive(&self, node: NodeId) -> bool {
-        self.dictionary.member(node).is_some_and(|member| self.watch.has_failed_archive(node, member.node.incarnation))
+        self.dictionary
+            .member(node)
+            .is_some_and(|member| self.liveness.has_failed_archive(node, member.node.incarnation))
     }
 
     /// Whether the head is parked in this epoch, or was told to park.
     fn is_parked(&self, range: RangeId, chain: &Chain) -> bool {
-        self.evidence.has_parked(range, chain) || self.evidence.parking_since(range, chain).is_some()
+        self.reports.has_parked(range, chain) || self.reports.parking_since(range, chain).is_some()
     }
 
     /// Recreates a range whose serving replicas are all dead, from the newest surviving copy or else empty (G22, G23).
-    fn begin_anew(&self, range: RangeId, chain: &Chain) -> Need {
+    fn recreate(&self, range: RangeId, chain: &Chain) -> NextStep {
         if self.dictionary.settings.on_total_loss == OnTotalLoss::Wait {
-            return Need::Wait(Why::Operator);
+            return NextStep::Wait(WaitReason::Operator);
         }
         match self.newest_archive(range, chain) {
-            Ok(Some(from)) => return self.recall(range, chain, from),
+            Ok(Some(from)) => return self.recover_from(range, chain, from),
             Ok(None) => {}
-            Err(need) => return need,
+            Err(step) => return step,
         }
         let copy = self.dictionary.newest_copy(chain);
         let node = match copy {
-            Some(copy) if !self.watch.hears(self.dictionary, copy.node, copy.incarnation) => {
-                return Need::Wait(Why::Copy(copy.node));
+            Some(copy) if !self.liveness.is_reachable(self.dictionary, copy.node, copy.incarnation) => {
+                return NextStep::Wait(WaitReason::Copy(copy.node));
             }
             Some(copy) => copy.node,
-            None => match self.newcomer(range, chain) {
+            None => match self.first_replica(range, chain) {
                 Some(node) => node,
-                None => return Need::Wait(Why::Drones),
+                None => return NextStep::Wait(WaitReason::Drones),
             },
         };
         let incarnation = self.dictionary.roster[&node].node.incarnation;
-        let holder = Holder { node, incarnation, state: HolderState::Serving };
-        let lost = chain.serving().map(|holder| holder.node).collect();
+        let replica = Holder { node, incarnation, state: HolderState::Serving };
+        let lost = chain.serving().map(|replica| replica.node).collect();
         let cause = Cause::BegunAnew { from: copy.map(|copy| copy.node), lost };
-        let change = SetChain { range, expected: chain.epoch, holders: vec![holder], anew: true, cause };
-        Need::Change(Urgency::Unserved, change)
+        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        NextStep::Change(Urgency::Unserved, change)
     }
 
     /// Finds the node with the newest write of a lost range. A replica of the last chain has archived every acknowledged write except
     /// those still being flushed, and a former replica may have more in memory. If no replica of the last chain has a copy, the
     /// archives of all other nodes are searched too. The error is the step to take first.
-    fn newest_archive(&self, range: RangeId, chain: &Chain) -> Result<Option<NodeId>, Need> {
+    fn newest_archive(&self, range: RangeId, chain: &Chain) -> Result<Option<NodeId>, NextStep> {
         let archives = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.archives);
         let shares = |node: &NodeId| self.dictionary.member(*node).is_some_and(|member| member.node.shares);
         if !self.dictionary.roster.keys().any(archives) {
             return Ok(None);
         }
-        let last = chain.serving().filter(|holder| archives(&holder.node)).map(|holder| (holder.node, Keeps::All));
+        let last =
+            chain.serving().filter(|replica| archives(&replica.node)).map(|replica| (replica.node, CopyExtent::All));
         let former = chain.former.iter().filter(|copy| !self.dictionary.is_dead(copy.node, copy.incarnation));
-        let former = former.map(|copy| (copy.node, Keeps::Until(copy.until)));
+        let former = former.map(|copy| (copy.node, CopyExtent::Until(copy.until)));
         // There is no need to wait for an unreachable node that writes to a shared archive.
-        let mut keepers: Vec<(NodeId, Keeps)> =
-            last.chain(former).filter(|(node, _)| self.hears_node(*node) || !shares(node)).collect();
+        let mut candidates: Vec<(NodeId, CopyExtent)> =
+            last.chain(former).filter(|(node, _)| self.is_node_reachable(*node) || !shares(node)).collect();
         let is_shared = self.dictionary.roster.keys().any(shares);
-        let mut found = self.look(range, chain, &keepers)?;
+        let mut found = self.search_copies(range, chain, &candidates)?;
         let is_enough = found.may_be_whole || found.newest.is_some() && is_shared;
         if !is_enough {
             if is_shared {
                 // One node is enough to read the shared archive, preferably the range's planned replica.
-                let heard =
-                    || self.dictionary.roster.keys().copied().find(|node| shares(node) && self.hears_node(*node));
-                let reader = self.newcomer(range, chain).filter(&shares).or_else(heard);
-                keepers.push((reader.ok_or(Need::Wait(Why::Drones))?, Keeps::Perhaps));
+                let any_reachable = || {
+                    self.dictionary.roster.keys().copied().find(|node| shares(node) && self.is_node_reachable(*node))
+                };
+                let reader = self.first_replica(range, chain).filter(&shares).or_else(any_reachable);
+                candidates.push((reader.ok_or(NextStep::Wait(WaitReason::Drones))?, CopyExtent::Unknown));
             }
             let others = self.dictionary.roster.keys().filter(|node| archives(node) && !shares(node));
             let others: Vec<NodeId> =
-                others.filter(|node| keepers.iter().all(|(keeper, _)| keeper != *node)).copied().collect();
-            keepers.extend(others.into_iter().map(|node| (node, Keeps::Perhaps)));
-            found = self.look(range, chain, &keepers)?;
+                others.filter(|node| candidates.iter().all(|(candidate, _)| candidate != *node)).copied().collect();
+            candidates.extend(others.into_iter().map(|node| (node, CopyExtent::Unknown)));
+            found = self.search_copies(range, chain, &candidates)?;
         }
         match found.awaited {
-            Some(node) => Err(Need::Wait(Why::Archive(node))),
+            Some(node) => Err(NextStep::Wait(WaitReason::Archive(node))),
             None => Ok(found.newest),
         }
     }
 
     /// Compares these nodes' copies, once all reachable ones have reported.
-    fn look(&self, range: RangeId, chain: &Chain, keepers: &[(NodeId, Keeps)]) -> Result<Found, Need> {
+    fn search_copies(
+        &self,
+        range: RangeId,
+        chain: &Chain,
+        candidates: &[(NodeId, CopyExtent)],
+    ) -> Result<CopySearch, NextStep> {
         let (mut newest, mut silent, mut asked) = (None, Vec::new(), Vec::new());
         let (mut has_all, mut reached) = (false, Epoch(0));
-        for (member, keeps) in keepers.iter().filter_map(|(node, keeps)| Some((self.dictionary.member(*node)?, *keeps)))
+        for (member, extent) in
+            candidates.iter().filter_map(|(node, extent)| Some((self.dictionary.member(*node)?, *extent)))
         {
             let (node, incarnation) = (member.node.id, member.node.incarnation);
-            if !self.hears_node(node) {
-                silent.push((member, keeps));
+            if !self.is_node_reachable(node) {
+                silent.push((member, extent));
                 continue;
             }
-            match self.evidence.recollection(range, chain.epoch, Life { node, incarnation }) {
+            match self.reports.reported_copy(range, chain.epoch, NodeIncarnation { node, incarnation }) {
                 None => asked.push(node),
                 Some(None) => {}
                 Some(Some(until)) => {
-                    has_all |= keeps == Keeps::All;
+                    has_all |= extent == CopyExtent::All;
                     reached = reached.max(until.epoch);
-                    if let Keeps::Until(epoch) = keeps {
+                    if let CopyExtent::Until(epoch) = extent {
                         reached = reached.max(epoch);
                     }
                     // Ties go to the earliest replica in the chain, which keeps heads as balanced as they were.
@@ -288,161 +302,174 @@ impl View<'_> {
             }
         }
         if !asked.is_empty() {
-            return Err(Need::Recollect(asked));
+            return Err(NextStep::Recollect(asked));
         }
         let patience = self.dictionary.settings.wait_for_members;
-        let is_awaited = |(member, keeps): &&(&Member, Keeps)| {
-            let may_have_more = match keeps {
-                Keeps::All => !has_all,
-                Keeps::Until(epoch) => !has_all && (newest.is_none() || *epoch > reached),
-                Keeps::Perhaps => false,
+        let is_awaited = |(member, extent): &&(&Member, CopyExtent)| {
+            let may_have_more = match extent {
+                CopyExtent::All => !has_all,
+                CopyExtent::Until(epoch) => !has_all && (newest.is_none() || *epoch > reached),
+                CopyExtent::Unknown => false,
             };
-            may_have_more || self.watch.absent_for(self.now, member) < patience
+            may_have_more || self.liveness.absent_for(self.now, member) < patience
         };
-        Ok(Found {
+        Ok(CopySearch {
             newest: newest.map(|(_, node)| node),
-            may_be_whole: has_all || silent.iter().any(|(_, keeps)| *keeps == Keeps::All),
+            may_be_whole: has_all || silent.iter().any(|(_, extent)| *extent == CopyExtent::All),
             awaited: silent.iter().find(is_awaited).map(|(member, _)| member.node.id),
         })
     }
 
     /// The step that recovers the range from a node's archive.
-    fn recall(&self, range: RangeId, chain: &Chain, from: NodeId) -> Need {
+    fn recover_from(&self, range: RangeId, chain: &Chain, from: NodeId) -> NextStep {
         let incarnation = self.dictionary.roster[&from].node.incarnation;
-        let holder = Holder { node: from, incarnation, state: HolderState::Serving };
-        let lost = chain.serving().map(|holder| holder.node).collect();
+        let replica = Holder { node: from, incarnation, state: HolderState::Serving };
+        let lost = chain.serving().map(|replica| replica.node).collect();
         let cause = Cause::Recalled { from, lost };
-        let change = SetChain { range, expected: chain.epoch, holders: vec![holder], anew: true, cause };
-        Need::Change(Urgency::Unserved, change)
+        let change = SetChain { range, expected: chain.epoch, holders: vec![replica], anew: true, cause };
+        NextStep::Change(Urgency::Unserved, change)
     }
 
     /// The drone that recreates a range without a surviving copy: a reachable planned replica, or else any eligible drone.
-    fn newcomer(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
-        let wanted = self.target[range.0 as usize].iter().copied().find(|node| self.hears_node(*node));
+    fn first_replica(&self, range: RangeId, chain: &Chain) -> Option<NodeId> {
+        let wanted = self.target[range.0 as usize].iter().copied().find(|node| self.is_node_reachable(*node));
         wanted.or_else(|| self.substitute(chain))
     }
 
     /// Drops a dead or suspected replica, once a remaining replica has confirmed that it serves the range (G19).
-    fn drop_lost(&self, range: RangeId, chain: &Chain) -> Option<Need> {
-        let lost = chain.holders.iter().filter(|holder| !self.hears(holder) && self.may_go(chain, holder));
+    fn drop_lost(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
+        let lost = chain.holders.iter().filter(|replica| !self.is_reachable(replica) && self.may_drop(chain, replica));
         // Drop dead replicas first: unlike a suspicion, a death is final.
-        let lost = lost.min_by_key(|holder| (!self.is_dead(holder), holder.state.serves()))?;
+        let lost = lost.min_by_key(|replica| (!self.is_dead(replica), replica.state.serves()))?;
         let change = self.change(range, chain, without(chain, lost), self.cause_of_loss(lost));
         // No acknowledged write depends on a loading replica.
         if !lost.state.serves() {
-            return Some(Need::Change(Urgency::Lost, change));
+            return Some(NextStep::Change(Urgency::Lost, change));
         }
-        let since = self.watch.suspicion(lost.node, lost.incarnation).map(|(since, _)| since);
-        Some(self.once_vouched(range, chain, lost, since, Need::Change(Urgency::Lost, change)))
+        let since = self.liveness.suspicion(lost.node, lost.incarnation).map(|(since, _)| since);
+        Some(self.once_vouched(range, chain, lost, since, NextStep::Change(Urgency::Lost, change)))
     }
 
     /// Whether a replica can be dropped: it is dead or suspected by this commander itself, and another serving replica is reachable.
-    fn may_go(&self, chain: &Chain, lost: &Holder) -> bool {
-        let certain = self.is_dead(lost) || self.watch.suspicion(lost.node, lost.incarnation).is_some();
+    fn may_drop(&self, chain: &Chain, lost: &Holder) -> bool {
+        let certain = self.is_dead(lost) || self.liveness.suspicion(lost.node, lost.incarnation).is_some();
         certain && self.vouchers(chain, lost).next().is_some()
     }
 
-    /// Returns `need` if a replica other than `lost` has confirmed that it serves the range in this epoch, after `since` and within
+    /// Returns `step` if a replica other than `lost` has confirmed that it serves the range in this epoch, after `since` and within
     /// the last failure timeout. Otherwise returns the step that asks for that confirmation.
-    fn once_vouched(&self, range: RangeId, chain: &Chain, lost: &Holder, since: Option<Instant>, need: Need) -> Need {
+    fn once_vouched(
+        &self,
+        range: RangeId,
+        chain: &Chain,
+        lost: &Holder,
+        since: Option<Instant>,
+        step: NextStep,
+    ) -> NextStep {
         let fresh = self.now - self.dictionary.settings.timing.failure_timeout;
         let since = since.map_or(fresh, |since| since.max(fresh));
         let vouchers: Vec<Holder> = self.vouchers(chain, lost).copied().collect();
-        let has_word = |holder: &Holder| self.evidence.has_vouched(range, chain.epoch, holder, since);
-        if vouchers.iter().any(has_word) {
-            return need;
+        let has_confirmed = |replica: &Holder| self.reports.has_vouched(range, chain.epoch, replica, since);
+        if vouchers.iter().any(has_confirmed) {
+            return step;
         }
-        let urgency = if let Need::Change(urgency, _) = need { urgency } else { Urgency::Progress };
-        Need::Vouch(urgency, vouchers)
+        let urgency = if let NextStep::Change(urgency, _) = step { urgency } else { Urgency::Progress };
+        NextStep::Vouch(urgency, vouchers)
     }
 
     fn vouchers<'c>(&self, chain: &'c Chain, lost: &Holder) -> impl Iterator<Item = &'c Holder> {
         let lost = lost.node;
-        chain.serving().filter(move |holder| holder.node != lost && self.hears(holder))
+        chain.serving().filter(move |replica| replica.node != lost && self.is_reachable(replica))
     }
 
     /// Drops one of two replicas that cannot reach each other. They block the chain, because the head needs a lease from every
     /// replica (G12). The one further from the head goes, so a loading replica goes first.
-    fn part(&self, range: RangeId, chain: &Chain) -> Option<Need> {
+    fn drop_partitioned(&self, range: RangeId, chain: &Chain) -> Option<NextStep> {
         let timing = &self.dictionary.settings.timing;
-        let apart = |a: &Holder, b: &Holder| self.watch.are_apart(self.now, a.node, b.node, timing);
-        let (place, out) = chain.holders.iter().enumerate().skip(1).rev().find(|(place, holder)| {
-            self.hears(holder) && chain.holders[..*place].iter().any(|other| self.hears(other) && apart(other, holder))
+        let partitioned = |a: &Holder, b: &Holder| self.liveness.are_partitioned(self.now, a.node, b.node, timing);
+        let (index, out) = chain.holders.iter().enumerate().skip(1).rev().find(|(index, replica)| {
+            self.is_reachable(replica)
+                && chain.holders[..*index].iter().any(|other| self.is_reachable(other) && partitioned(other, replica))
         })?;
-        let other = chain.holders[..place].iter().find(|other| self.hears(other) && apart(other, out))?;
-        let name = |holder: &Holder| self.dictionary.name_of(holder.node);
-        let evidence = shortened(&format!("{} and {} do not reach each other", name(other), name(out)));
+        let other = chain.holders[..index].iter().find(|other| self.is_reachable(other) && partitioned(other, out))?;
+        let name = |replica: &Holder| self.dictionary.name_of(replica.node);
+        let evidence = truncated(&format!("{} and {} do not reach each other", name(other), name(out)));
         let cause = Cause::Lost { node: out.node, evidence };
         let change = self.change(range, chain, without(chain, out), cause);
-        let need = Need::Change(Urgency::Lost, change);
-        Some(if out.state.serves() { self.once_vouched(range, chain, out, None, need) } else { need })
+        let step = NextStep::Change(Urgency::Lost, change);
+        Some(if out.state.serves() { self.once_vouched(range, chain, out, None, step) } else { step })
     }
 
     /// Promotes a joiner that has caught up (G17), or drops one that is no longer needed.
-    fn load(&self, range: RangeId, chain: &Chain, joiner: Holder) -> Need {
-        if self.evidence.has_caught_up(range, chain) {
+    fn step_for_joiner(&self, range: RangeId, chain: &Chain, joiner: Holder) -> NextStep {
+        if self.reports.has_caught_up(range, chain) {
             let mut holders = self.marked(range, &chain.holders);
             let last = holders.last_mut().expect("the joiner");
             last.state = HolderState::Serving;
-            return Need::Change(Urgency::Progress, self.change(range, chain, holders, Cause::CaughtUp(joiner.node)));
+            return NextStep::Change(
+                Urgency::Progress,
+                self.change(range, chain, holders, Cause::CaughtUp(joiner.node)),
+            );
         }
         let wanted = self.wants(range, joiner.node)
             || self.dictionary.is_short(chain)
-            || self.stands_in(range, chain, joiner.node);
+            || self.is_substitute(range, chain, joiner.node);
         if !wanted {
-            return Need::Change(
+            return NextStep::Change(
                 Urgency::Progress,
                 self.change(range, chain, without(chain, &joiner), Cause::Placement),
             );
         }
-        Need::Wait(Why::Loading)
+        NextStep::Wait(WaitReason::Loading)
     }
 
     /// Moves a healthy chain without a joiner towards the plan: adds a missing replica, removes a surplus one, or changes the head.
-    fn settle(&self, range: RangeId, chain: &Chain) -> Need {
+    fn follow_plan(&self, range: RangeId, chain: &Chain) -> NextStep {
         let target = &self.target[range.0 as usize];
-        let Some(first) = target.first() else { return Need::Nothing };
-        let is_member = |node: &NodeId| chain.holders.iter().any(|holder| holder.node == *node);
+        let Some(first) = target.first() else { return NextStep::Nothing };
+        let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         if let Some(missing) = target.iter().find(|node| !is_member(node)) {
             return self.join(range, chain, *missing);
         }
         let head = chain.holders[0];
-        let mut extra = chain.holders.iter().filter(|holder| !self.wants(range, holder.node));
+        let mut extra = chain.holders.iter().filter(|replica| !self.wants(range, replica.node));
         match extra.next_back() {
             Some(extra) if extra.node != head.node => self.leave(range, chain, extra),
             Some(_) => self.hand_over(range, chain, *first),
-            None if head.node != *first && !self.hears_node(*first) => Need::Wait(Why::Absent(*first)),
+            None if head.node != *first && !self.is_node_reachable(*first) => {
+                NextStep::Wait(WaitReason::Absent(*first))
+            }
             None if head.node != *first => self.hand_over(range, chain, *first),
-            None => self.tidy(range, chain),
+            None => self.clean_up(range, chain),
         }
     }
 
     /// Appends a joiner behind the tail (G18). The same change marks the replica that it replaces as `Leaving`, so that placement
     /// and operators can tell that this is a move.
-    fn join(&self, range: RangeId, chain: &Chain, wanted: NodeId) -> Need {
-        let stranger = self.stranger(chain, wanted);
-        let why = match stranger {
-            _ if !self.hears_node(wanted) => Some(Why::Absent(wanted)),
-            _ if self.has_failed_archive(wanted) => Some(Why::ArchiveFailed(wanted)),
-            Some(other) => Some(Why::Apart(other, wanted)),
+    fn join(&self, range: RangeId, chain: &Chain, wanted: NodeId) -> NextStep {
+        let partitioned_replica = self.partitioned_replica(chain, wanted);
+        let why = match partitioned_replica {
+            _ if !self.is_node_reachable(wanted) => Some(WaitReason::Absent(wanted)),
+            _ if self.has_failed_archive(wanted) => Some(WaitReason::ArchiveFailed(wanted)),
+            Some(other) => Some(WaitReason::Partitioned(other, wanted)),
             None => None,
         };
         let node = match why {
             None => wanted,
             Some(why) => {
-                if let Some(need) = self.see_off(range, chain, stranger) {
-                    return need;
+                if let Some(step) = self.remove_draining(range, chain, partitioned_replica) {
+                    return step;
                 }
                 // A repair takes a substitute if the planned drone is unavailable. A rebalance waits.
                 let settings = &self.dictionary.settings;
-                let pressing = match why {
+                let is_urgent = match why {
                     // The drone may return soon, so replace it only if writes are blocked for lack of replicas.
-                    Why::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
+                    WaitReason::Absent(_) => chain.serving().count() < usize::from(settings.min_copies),
                     _ => self.dictionary.lacks_copies(chain),
                 };
-                match self.substitute(chain).filter(|_| pressing) {
+                match self.substitute(chain).filter(|_| is_urgent) {
                     Some(node) => node,
-                    None => return Need::Wait(why),
+                    None => return NextStep::Wait(why),
                 }
             }
         };
@@ -450,64 +477,70 @@ impl View<'_> {
         let joiner = Holder { node, incarnation, state: HolderState::Loading };
         let mut holders = self.marked(range, &chain.holders);
         holders.push(joiner);
-        let join = Need::Join(self.change(range, chain, holders, Cause::Placement));
+        let join = NextStep::Join(self.change(range, chain, holders, Cause::Placement));
         // A joiner discards its old copy, which recovery needs if the serving replicas are lost (G22). So one of them must vouch
         // first: the head may have died unnoticed, leaving that copy as the only one with its acknowledged writes.
-        let keeps = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));
-        if keeps { self.once_vouched(range, chain, &joiner, None, join) } else { join }
+        let has_copy = chain.former.iter().any(|copy| (copy.node, copy.incarnation) == (node, incarnation));
+        if has_copy { self.once_vouched(range, chain, &joiner, None, join) } else { join }
     }
 
     /// A replica of the chain that was recently partitioned from `node`.
-    fn stranger(&self, chain: &Chain, node: NodeId) -> Option<NodeId> {
+    fn partitioned_replica(&self, chain: &Chain, node: NodeId) -> Option<NodeId> {
         let timing = &self.dictionary.settings.timing;
-        let apart = |holder: &&Holder| self.watch.were_apart(self.now, holder.node, node, timing);
-        chain.holders.iter().find(apart).map(|holder| holder.node)
+        let partitioned = |replica: &&Holder| self.liveness.were_partitioned(self.now, replica.node, node, timing);
+        chain.holders.iter().find(partitioned).map(|replica| replica.node)
     }
 
     /// The reachable drone outside the chain that holds the fewest ranges and reaches all its replicas.
     fn substitute(&self, chain: &Chain) -> Option<NodeId> {
-        let outside = |node: &NodeId| chain.holders.iter().all(|holder| holder.node != *node);
+        let outside = |node: &NodeId| chain.holders.iter().all(|replica| replica.node != *node);
         let nodes =
-            self.able.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
-        let reaching = nodes.filter(|node| self.hears_node(*node) && self.stranger(chain, *node).is_none());
+            self.eligible.iter().map(|drone| drone.node).filter(outside).filter(|node| !self.has_failed_archive(*node));
+        let reaching =
+            nodes.filter(|node| self.is_node_reachable(*node) && self.partitioned_replica(chain, *node).is_none());
         reaching.min_by_key(|node| (self.dictionary.tally(*node).held, *node))
     }
 
     /// Removes a draining replica before its replacement has joined, if enough replicas remain without it.
-    fn see_off(&self, range: RangeId, chain: &Chain, stranger: Option<NodeId>) -> Option<Need> {
-        let is_able = |holder: &&Holder| self.hears(holder) && self.able.iter().any(|drone| drone.node == holder.node);
-        let enough = usize::from(self.dictionary.settings.factor).min(self.able.len());
-        let leaves = |holder: &&Holder| {
-            self.dictionary.drains(holder.node)
-                && !self.wants(range, holder.node)
-                && chain.serving().filter(is_able).filter(|other| other.node != holder.node).count() >= enough
+    fn remove_draining(&self, range: RangeId, chain: &Chain, partitioned_replica: Option<NodeId>) -> Option<NextStep> {
+        let is_eligible = |replica: &&Holder| {
+            self.is_reachable(replica) && self.eligible.iter().any(|drone| drone.node == replica.node)
         };
-        let leaver = chain.holders.iter().filter(leaves).min_by_key(|holder| Some(holder.node) != stranger)?;
+        let enough = usize::from(self.dictionary.settings.factor).min(self.eligible.len());
+        let leaves = |replica: &&Holder| {
+            self.dictionary.drains(replica.node)
+                && !self.wants(range, replica.node)
+                && chain.serving().filter(is_eligible).filter(|other| other.node != replica.node).count() >= enough
+        };
+        let leaver =
+            chain.holders.iter().filter(leaves).min_by_key(|replica| Some(replica.node) != partitioned_replica)?;
         if chain.holders[0].node != leaver.node {
             return Some(self.leave(range, chain, leaver));
         }
-        let next = chain.serving().filter(is_able).min_by_key(|holder| !self.wants(range, holder.node))?;
+        let next = chain.serving().filter(is_eligible).min_by_key(|replica| !self.wants(range, replica.node))?;
         Some(self.hand_over(range, chain, next.node))
     }
 
     /// Whether an unplanned joiner substitutes for a planned replica that is unavailable.
-    fn stands_in(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
-        let is_member = |node: &NodeId| chain.holders.iter().any(|holder| holder.node == *node);
+    fn is_substitute(&self, range: RangeId, chain: &Chain, joiner: NodeId) -> bool {
+        let is_member = |node: &NodeId| chain.holders.iter().any(|replica| replica.node == *node);
         let mut missing = self.target[range.0 as usize].iter().filter(|node| !is_member(node));
         self.dictionary.lacks_copies(chain)
             && !self.dictionary.drains(joiner)
             && missing.any(|node| {
-                !self.hears_node(*node) || self.has_failed_archive(*node) || self.stranger(chain, *node).is_some()
+                !self.is_node_reachable(*node)
+                    || self.has_failed_archive(*node)
+                    || self.partitioned_replica(chain, *node).is_some()
             })
     }
 
-    fn leave(&self, range: RangeId, chain: &Chain, extra: &Holder) -> Need {
+    fn leave(&self, range: RangeId, chain: &Chain, extra: &Holder) -> NextStep {
         let change = self.change(range, chain, without(chain, extra), Cause::Left(extra.node));
-        self.once_vouched(range, chain, extra, None, Need::Change(Urgency::Progress, change))
+        self.once_vouched(range, chain, extra, None, NextStep::Change(Urgency::Progress, change))
     }
 
     /// Makes `to` the head (G20). An unplanned old head is dropped in the same change if `to` is next in the chain.
-    fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> Need {
+    fn hand_over(&self, range: RangeId, chain: &Chain, to: NodeId) -> NextStep {
         let timing = &self.dictionary.settings.timing;
         let head = chain.holders[0];
         let leaves = !self.wants(range, head.node) && chain.holders.get(1).is_some_and(|next| next.node == to);
@@ -518,51 +551,53 @@ impl View<'_> {
             let holders = first.into_iter().chain(rest).collect::<Vec<_>>();
             self.change(range, chain, self.marked(range, &holders), Cause::HandedOver { from: head.node, to })
         };
-        let parked = self.evidence.has_parked(range, chain);
-        let late = self.evidence.parking_since(range, chain).is_some_and(|since| {
+        let parked = self.reports.has_parked(range, chain);
+        let late = self.reports.parking_since(range, chain).is_some_and(|since| {
             // A head with many dirty writes takes a while to park, but its clients must not be blocked for long.
             self.now.since(since) >= timing.failure_timeout * 2
         });
-        let next = if parked { Need::Change(Urgency::Progress, change) } else { Need::Park(head, to) };
+        let next = if parked { NextStep::Change(Urgency::Progress, change) } else { NextStep::Park(head, to) };
         let ready = match self.once_vouched(range, chain, &head, None, next.clone()) {
-            ready @ Need::Vouch(..) if leaves => ready,
+            ready @ NextStep::Vouch(..) if leaves => ready,
             _ => next,
         };
         match ready {
-            Need::Change(..) => ready,
-            _ if late => Need::CallOff(self.let_go(range, chain)),
-            Need::Park(..) if self.evidence.has_balked(self.now, range, timing.seat_timeout()) => Need::Wait(Why::Busy),
+            NextStep::Change(..) => ready,
+            _ if late => NextStep::CancelHandOver(self.cancel_hand_over(range, chain)),
+            NextStep::Park(..) if self.reports.has_park_timed_out(self.now, range, timing.seat_timeout()) => {
+                NextStep::Wait(WaitReason::Busy)
+            }
             _ => ready,
         }
     }
 
     /// Cleans up a chain that matches the plan: releases a head that was parked needlessly, and clears the marks of abandoned moves.
-    fn tidy(&self, range: RangeId, chain: &Chain) -> Need {
+    fn clean_up(&self, range: RangeId, chain: &Chain) -> NextStep {
         if self.is_parked(range, chain) {
-            return Need::Change(Urgency::Lost, self.let_go(range, chain));
+            return NextStep::Change(Urgency::Lost, self.cancel_hand_over(range, chain));
         }
-        if chain.holders.iter().any(|holder| self.mark(range, holder) != *holder) {
+        if chain.holders.iter().any(|replica| self.mark(range, replica) != *replica) {
             let holders = self.marked(range, &chain.holders);
-            return Need::Change(Urgency::Marks, self.change(range, chain, holders, Cause::Placement));
+            return NextStep::Change(Urgency::Marks, self.change(range, chain, holders, Cause::Placement));
         }
-        Need::Nothing
+        NextStep::Nothing
     }
 
     /// Cancels a hand-over by starting a new epoch with the same replicas (G20).
-    fn let_go(&self, range: RangeId, chain: &Chain) -> SetChain {
+    fn cancel_hand_over(&self, range: RangeId, chain: &Chain) -> SetChain {
         self.change(range, chain, self.marked(range, &chain.holders), Cause::CalledOff)
     }
 
     /// The replicas with their states updated: serving replicas that are not in the plan are marked `Leaving`.
     fn marked(&self, range: RangeId, holders: &[Holder]) -> Vec<Holder> {
-        holders.iter().map(|holder| self.mark(range, holder)).collect()
+        holders.iter().map(|replica| self.mark(range, replica)).collect()
     }
 
-    fn mark(&self, range: RangeId, holder: &Holder) -> Holder {
-        match holder.state {
-            HolderState::Loading => *holder,
-            _ if self.wants(range, holder.node) => Holder { state: HolderState::Serving, ..*holder },
-            _ => Holder { state: HolderState::Leaving, ..*holder },
+    fn mark(&self, range: RangeId, replica: &Holder) -> Holder {
+        match replica.state {
+            HolderState::Loading => *replica,
+            _ if self.wants(range, replica.node) => Holder { state: HolderState::Serving, ..*replica },
+            _ => Holder { state: HolderState::Leaving, ..*replica },
         }
     }
 
@@ -576,11 +611,13 @@ impl View<'_> {
         match self.dictionary.member(node) {
             None => Cause::Dropped(node),
             Some(member) if lost.incarnation < member.node.incarnation => Cause::Restarted(node),
-            Some(member) if member.is_over() && self.watch.has_expired(node, lost.incarnation) => Cause::Expired(node),
+            Some(member) if member.is_over() && self.liveness.has_expired(node, lost.incarnation) => {
+                Cause::Expired(node)
+            }
             Some(member) if member.is_over() => Cause::Dropped(node),
             Some(_) => {
-                let evidence = self.watch.suspicion(node, lost.incarnation).map_or("", |(_, evidence)| evidence);
-                Cause::Lost { node, evidence: shortened(evidence) }
+                let evidence = self.liveness.suspicion(node, lost.incarnation).map_or("", |(_, evidence)| evidence);
+                Cause::Lost { node, evidence: truncated(evidence) }
             }
         }
     }
@@ -589,29 +626,29 @@ impl View<'_> {
         self.target[range.0 as usize].contains(&node)
     }
 
-    fn is_dead(&self, holder: &Holder) -> bool {
-        self.dictionary.is_dead(holder.node, holder.incarnation)
+    fn is_dead(&self, replica: &Holder) -> bool {
+        self.dictionary.is_dead(replica.node, replica.incarnation)
     }
 
     /// Whether the node's current incarnation is reachable.
-    fn hears_node(&self, node: NodeId) -> bool {
+    fn is_node_reachable(&self, node: NodeId) -> bool {
         let member = self.dictionary.member(node);
-        member.is_some_and(|member| self.watch.hears(self.dictionary, node, member.node.incarnation))
+        member.is_some_and(|member| self.liveness.is_reachable(self.dictionary, node, member.node.incarnation))
     }
 
-    fn hears(&self, holder: &Holder) -> bool {
-        self.watch.hears_holder(self.dictionary, holder)
+    fn is_reachable(&self, replica: &Holder) -> bool {
+        self.liveness.is_replica_reachable(self.dictionary, replica)
     }
 }
 
 fn without(chain: &Chain, lost: &Holder) -> Vec<Holder> {
-    chain.holders.iter().filter(|holder| holder.node != lost.node).copied().collect()
+    chain.holders.iter().filter(|replica| replica.node != lost.node).copied().collect()
 }
 
 /// Truncates the reason for a suspicion, because it is stored with every affected range. The suspicion's event has the full text.
-fn shortened(evidence: &str) -> String {
-    const MOST: usize = 80;
-    match evidence.char_indices().nth(MOST) {
+fn truncated(evidence: &str) -> String {
+    const MAX_CHARS: usize = 80;
+    match evidence.char_indices().nth(MAX_CHARS) {
         None => evidence.into(),
         Some((end, _)) => format!("{}...", &evidence[..end]),
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use keyval_acl::UserChange;
 use keyval_messages::ownership::Command;
 
-use super::roster::{Asker, Reply};
+use super::roster::{Reply, Requester};
 use crate::dictionary::Dictionary;
 
 const MAX_WAITING: usize = 64;
@@ -15,16 +15,21 @@ const MAX_WAITING: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct UserOrders {
     /// Oldest first.
-    waiting: VecDeque<(Asker, UserChange)>,
+    waiting: VecDeque<(Requester, UserChange)>,
 }
 
 impl UserOrders {
     /// Takes an order. Returns its answer if that is known at once.
-    pub fn receive(&mut self, asker: Asker, change: Option<UserChange>, dictionary: &Dictionary) -> Option<Reply> {
-        let Some(change) = change else { return Some((asker, Ok(revision(dictionary)))) };
+    pub fn receive(
+        &mut self,
+        requester: Requester,
+        change: Option<UserChange>,
+        dictionary: &Dictionary,
+    ) -> Option<Reply> {
+        let Some(change) = change else { return Some((requester, Ok(revision(dictionary)))) };
         // An order that finds no room is sent again. A refusal would be wrong if an earlier copy was applied.
-        if self.waiting.len() < MAX_WAITING && self.waiting.iter().all(|(waiting, _)| *waiting != asker) {
-            self.waiting.push_back((asker, change));
+        if self.waiting.len() < MAX_WAITING && self.waiting.iter().all(|(waiting, _)| *waiting != requester) {
+            self.waiting.push_back((requester, change));
         }
         None
     }
@@ -32,11 +37,11 @@ impl UserOrders {
     /// Answers the orders that are done or refused. No proposal may be under way.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
         let mut replies = Vec::new();
-        while let Some((asker, change)) = self.waiting.front() {
+        while let Some((requester, change)) = self.waiting.front() {
             match dictionary.changed_users(change) {
                 Ok(_) => break,
-                Err(_) if dictionary.users.has_applied(change) => replies.push((*asker, Ok(revision(dictionary)))),
-                Err(why) => replies.push((*asker, Err(why))),
+                Err(_) if dictionary.users.has_applied(change) => replies.push((*requester, Ok(revision(dictionary)))),
+                Err(why) => replies.push((*requester, Err(why))),
             }
             self.waiting.pop_front();
         }

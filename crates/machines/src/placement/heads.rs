@@ -6,7 +6,7 @@ use super::Draft;
 
 impl Draft {
     /// Gives every range a head, and every drone its quota of heads.
-    pub(super) fn settle_heads(&mut self) {
+    pub(super) fn assign_heads(&mut self) {
         self.hand_over_surplus();
         for drone in 0..self.drones.len() {
             self.release_surplus(drone);
@@ -44,7 +44,7 @@ impl Draft {
                 self.headed[drone] -= 1;
                 // With a single replica, giving up the head means giving up the range.
                 if self.factor == 1 {
-                    self.remove_holder(range, drone);
+                    self.remove_replica(range, drone);
                 }
             }
             surplus -= taken;
@@ -53,13 +53,13 @@ impl Draft {
 
     fn runs_of(&self, drone: usize) -> Vec<std::ops::Range<usize>> {
         let mut runs: Vec<std::ops::Range<usize>> = Vec::new();
-        for (place, range) in self.ranges.iter().enumerate() {
+        for (index, range) in self.ranges.iter().enumerate() {
             if range.head != Some(drone) {
                 continue;
             }
             match runs.last_mut() {
-                Some(run) if run.end == place => run.end += 1,
-                _ => runs.push(place..place + 1),
+                Some(run) if run.end == index => run.end += 1,
+                _ => runs.push(index..index + 1),
             }
         }
         runs
@@ -70,20 +70,20 @@ impl Draft {
         self.ranges[range].head = Some(drone);
         self.headed[drone] += 1;
         if !self.ranges[range].holders.contains(&drone) {
-            self.add_holder(range, drone);
+            self.add_replica(range, drone);
         }
     }
 
     fn choose_head(&mut self, range: usize) -> usize {
         let lacks = |draft: &Self, drone: usize| draft.headed[drone] < draft.quotas.headed[drone];
         let has_room = |draft: &Self, drone: usize| lacks(draft, drone) && draft.held[drone] < draft.quotas.held[drone];
-        if let Some(holder) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
-            return *holder;
+        if let Some(replica) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
+            return *replica;
         }
         // A replica at its quota may still head this range if it can hand over another.
-        for holder in self.ranges[range].holders.clone() {
-            if self.factor > 1 && self.shift_head(holder) {
-                return holder;
+        for replica in self.ranges[range].holders.clone() {
+            if self.factor > 1 && self.shift_head(replica) {
+                return replica;
             }
         }
         let neighbours = [range.checked_sub(1), Some(range + 1)].into_iter().flatten();
@@ -95,16 +95,16 @@ impl Draft {
         let proposed = |suits: &dyn Fn(usize) -> bool| self.ring.walk(range).find(|drone| suits(*drone));
         proposed(&|drone| has_room(self, drone))
             .or_else(|| proposed(&|drone| lacks(self, drone)))
-            .expect("shares add up to all ranges, so while one has no head some drone lacks one")
+            .expect("quotas add up to all ranges, so some drone is below its quota")
     }
 
-    /// Shifts one head from `drone` to a drone below its quota, along a shortest path of hand-overs between replicas of the same range.
-    /// Returns false if there is no such path.
+    /// Shifts one head from `drone` to a drone below its quota, along a shortest path of hand-overs between replicas of the same
+    /// range. Returns false if there is no such path.
     fn shift_head(&mut self, drone: usize) -> bool {
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
         let mut headed: Vec<Vec<usize>> = vec![Vec::new(); self.drones.len()];
-        for (place, range) in self.ranges.iter().enumerate() {
-            range.head.into_iter().for_each(|head| headed[head].push(place));
+        for (index, range) in self.ranges.iter().enumerate() {
+            range.head.into_iter().for_each(|head| headed[head].push(index));
         }
         let mut queue = VecDeque::from([drone]);
         while let Some(from) = queue.pop_front() {

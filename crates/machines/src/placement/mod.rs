@@ -1,24 +1,24 @@
 //! Computes which drones should replicate each range, with as few moves as possible.
 //!
-//! Each drone gets a quota of replicas and of heads in proportion to its weight, to within one range, unless spreading replicas over
-//! zones requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of an adjacent
-//! range if possible, because the slot maps sent to clients list runs of slots. Otherwise a consistent hash ring orders the
-//! candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
+//! Each drone gets a quota of replicas and of heads in proportion to its weight, to within one range, unless spreading replicas
+//! over zones requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of
+//! an adjacent range if possible, because the slot maps sent to clients list runs of slots. Otherwise a consistent hash ring
+//! orders the candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
 //!
 //! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
 //! result, so a new commander needs no state from the old one. The `ownership` machine decides when each move is safe.
 
-mod copies;
 mod heads;
+mod quotas;
+mod replicas;
 mod ring;
-mod share;
 #[cfg(test)]
 mod tests;
 
 use keyval_types::NodeId;
 
+use quotas::{Quotas, Zones};
 use ring::Ring;
-use share::{Quotas, Zones};
 
 /// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,8 +60,8 @@ pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
         return vec![Vec::new(); input.present.len()];
     }
     let mut draft = Draft::new(input, drones);
-    draft.settle_heads();
-    draft.settle_copies();
+    draft.assign_heads();
+    draft.assign_replicas();
     draft.finished()
 }
 
@@ -97,10 +97,10 @@ struct Range {
 
 impl Draft {
     fn new(input: &PlacementInput, drones: Vec<Drone>) -> Self {
-        let place = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
+        let index_of = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
         let range = |present: &Present| {
-            let holders: Vec<usize> = present.holders.iter().filter_map(place).collect();
-            let traces = present.traces.iter().filter_map(place).collect();
+            let holders: Vec<usize> = present.holders.iter().filter_map(index_of).collect();
+            let traces = present.traces.iter().filter_map(index_of).collect();
             Range { head: holders.first().copied(), had: holders.clone(), holders, traces }
         };
         let ranges: Vec<Range> = input.present.iter().map(range).collect();
@@ -127,14 +127,14 @@ impl Draft {
         self.ranges.iter().map(named).collect()
     }
 
-    fn add_holder(&mut self, range: usize, drone: usize) {
+    fn add_replica(&mut self, range: usize, drone: usize) {
         assert!(!self.ranges[range].holders.contains(&drone), "a drone holds a range once");
         self.ranges[range].holders.push(drone);
         self.held[drone] += 1;
     }
 
-    fn remove_holder(&mut self, range: usize, drone: usize) {
-        self.ranges[range].holders.retain(|holder| *holder != drone);
+    fn remove_replica(&mut self, range: usize, drone: usize) {
+        self.ranges[range].holders.retain(|replica| *replica != drone);
         self.held[drone] -= 1;
     }
 }

@@ -12,7 +12,7 @@ use super::Drone;
 const POINTS: u64 = 64;
 
 /// The most points of one drone, so that one heavy drone does not make the ring slow.
-const MOST_POINTS: u64 = 16 * POINTS;
+const MAX_POINTS: u64 = 16 * POINTS;
 
 /// A point on the ring. Only the node id and the point's number are hashed, so its position does not depend on the other drones.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ pub(super) struct Ring {
     /// The drones in the order of the points.
     walk: Vec<u32>,
     /// For each drone and point number, the point's index in `walk`.
-    places: Vec<Vec<u32>>,
+    indices: Vec<Vec<u32>>,
 }
 
 impl Ring {
@@ -41,27 +41,27 @@ impl Ring {
         let total: u64 = drones.iter().map(|drone| u64::from(drone.weight.max(1))).sum();
         let average = (total / drones.len() as u64).max(1);
         let mut points = Vec::new();
-        for (place, drone) in drones.iter().enumerate() {
-            let count = (POINTS * u64::from(drone.weight) / average).clamp(1, MOST_POINTS) as u32;
-            points.extend((0..count).map(|number| Point { id: drone.node.0, number, drone: place as u32 }));
+        for (index, drone) in drones.iter().enumerate() {
+            let count = (POINTS * u64::from(drone.weight) / average).clamp(1, MAX_POINTS) as u32;
+            points.extend((0..count).map(|number| Point { id: drone.node.0, number, drone: index as u32 }));
         }
         let mut ring = HashRing::new();
         ring.batch_add(points);
-        let mut places = vec![Vec::new(); drones.len()];
+        let mut indices = vec![Vec::new(); drones.len()];
         let mut walk = Vec::with_capacity(ring.len());
-        for (place, point) in ring.clone().into_iter().enumerate() {
-            let numbers: &mut Vec<u32> = &mut places[point.drone as usize];
+        for (index, point) in ring.clone().into_iter().enumerate() {
+            let numbers: &mut Vec<u32> = &mut indices[point.drone as usize];
             numbers.resize(numbers.len().max(point.number as usize + 1), 0);
-            numbers[point.number as usize] = place as u32;
+            numbers[point.number as usize] = index as u32;
             walk.push(point.drone);
         }
-        Self { ring, walk, places }
+        Self { ring, walk, indices }
     }
 
     /// The drones in order of preference for a range. A drone may appear more than once; callers take the first suitable one.
     pub fn walk(&self, range: usize) -> impl Iterator<Item = usize> {
         let entry = self.ring.get(&(range as u64)).expect("a ring of at least one drone");
-        let start = self.places[entry.drone as usize][entry.number as usize] as usize;
+        let start = self.indices[entry.drone as usize][entry.number as usize] as usize;
         self.walk[start..].iter().chain(&self.walk[..start]).map(|drone| *drone as usize)
     }
 }

@@ -35,8 +35,8 @@ fn headed(plan: &[Vec<NodeId>], node: NodeId) -> usize {
 
 /// The number of copies that must be transferred to get from one plan to the next.
 fn received(before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> usize {
-    let news = |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| new.iter().filter(|node| !old.contains(node)).count();
-    before.iter().zip(after).map(news).sum()
+    let added = |(old, new): (&Vec<NodeId>, &Vec<NodeId>)| new.iter().filter(|node| !old.contains(node)).count();
+    before.iter().zip(after).map(added).sum()
 }
 
 fn runs(plan: &[Vec<NodeId>]) -> usize {
@@ -59,7 +59,7 @@ fn a_mesh_that_grows_one_by_one_stays_even_and_in_long_runs() {
 }
 
 #[test]
-fn three_at_once_take_one_run_each() {
+fn three_drones_added_at_once_head_one_run_of_ranges_each() {
     let plan = planned(&drones(1..=3), 1, founded(1024));
     assert_eq!(runs(&plan), 3);
 }
@@ -80,7 +80,7 @@ fn a_lost_drone_is_spread_over_all_others() {
 }
 
 #[test]
-fn only_what_was_lost_is_made_anew_whatever_the_ids_are() {
+fn only_the_lost_replicas_are_copied_for_any_node_ids() {
     for first in (0..30).map(|mesh| 10 * mesh + 2) {
         let (others, factor) = (first..first + 3 + first % 7, 2 + (first / 10 % 2) as usize);
         let before = planned(&drones(others.clone().chain([1])), factor, founded(1024));
@@ -90,7 +90,7 @@ fn only_what_was_lost_is_made_anew_whatever_the_ids_are() {
 }
 
 #[test]
-fn what_is_on_its_way_out_is_not_counted_and_preferred_when_it_must_stay() {
+fn a_leaving_replica_is_preferred_when_its_replacement_fails() {
     let mut now = present(&planned(&drones(1..=2), 1, founded(64)));
     // Range 63 was moving from node 3 to node 2, which has failed.
     now[63] = Present { holders: vec![NodeId(2)], traces: vec![NodeId(3)] };
@@ -100,13 +100,13 @@ fn what_is_on_its_way_out_is_not_counted_and_preferred_when_it_must_stay() {
 }
 
 #[test]
-fn no_drones_no_plan() {
+fn without_drones_no_range_has_replicas() {
     assert_eq!(planned(&[], 2, founded(16)), vec![Vec::<NodeId>::new(); 16]);
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the test measures what the real clock says")]
-fn two_hundred_drones_are_planned_in_an_instant() {
+fn two_hundred_drones_are_planned_quickly() {
     let before = planned(&drones(1..=200), 3, founded(1024));
     let started = std::time::Instant::now();
     let after = planned(&drones((1..=200).filter(|node| *node != 77)), 3, present(&before));
@@ -155,10 +155,10 @@ fn check(drones: &[Drone], factor: usize, plan: &[Vec<NodeId>]) -> Result<(), Te
     }
     let none = vec![0; drones.len()];
     let quotas = Quotas::new(drones, &zones, copies, plan.len(), &none, &none);
-    for (place, drone) in drones.iter().enumerate() {
+    for (index, drone) in drones.iter().enumerate() {
         for (what, has, share) in [
-            ("holds", held(plan, drone.node), quotas.held[place]),
-            ("heads", headed(plan, drone.node), quotas.headed[place]),
+            ("holds", held(plan, drone.node), quotas.held[index]),
+            ("heads", headed(plan, drone.node), quotas.headed[index]),
         ] {
             let bound = 1 + (share / 20).max(1);
             prop_assert!(has.abs_diff(share) <= bound, "{:?} {} {} of {}", drone.node, what, has, share);
@@ -169,7 +169,7 @@ fn check(drones: &[Drone], factor: usize, plan: &[Vec<NodeId>]) -> Result<(), Te
 
 proptest! {
     #[test]
-    fn shares_and_distances_hold_whoever_comes_and_goes((drones, factor, before, after) in any_mesh()) {
+    fn quotas_and_zone_limits_hold_as_drones_join_and_leave((drones, factor, before, after) in any_mesh()) {
         let first = there(&drones, &before);
         let second = there(&drones, &after);
         prop_assume!(!first.is_empty() && !second.is_empty());
@@ -177,7 +177,7 @@ proptest! {
         check(&first, factor, &one)?;
         let two = planned(&second, factor, present(&one));
         check(&second, factor, &two)?;
-        prop_assert_eq!(&planned(&second, factor, present(&two)), &two, "what is well stays");
+        prop_assert_eq!(&planned(&second, factor, present(&two)), &two, "a balanced plan is stable");
     }
 
     #[test]

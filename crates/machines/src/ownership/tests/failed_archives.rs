@@ -1,38 +1,38 @@
 //! Drones that report a failed archive.
 
-use super::world::{RANGES, World};
+use super::test_mesh::{RANGES, TestMesh};
 use keyval_messages::heartbeat::ARCHIVE_FAILED;
 
 #[test]
 fn healthy_drones_take_over_until_the_archive_recovers() {
     // Node 1 is the commander.
     for (factor, failed) in [(1, 1), (1, 2), (2, 1), (2, 2), (3, 2)] {
-        let mut world = World::grown(3, factor);
+        let mut mesh = TestMesh::grown(3, factor);
         // A head with writes that it cannot archive never parks.
-        world.never_park = true;
-        world.report(failed, &[ARCHIVE_FAILED]);
-        world.settle();
-        let replicas: usize = (1..=3).map(|id| world.held(id)).sum();
-        assert_eq!((world.held(failed), replicas), (0, usize::from(RANGES) * usize::from(factor.min(2))));
+        mesh.never_park = true;
+        mesh.report(failed, &[ARCHIVE_FAILED]);
+        mesh.settle();
+        let replicas: usize = (1..=3).map(|id| mesh.held(id)).sum();
+        assert_eq!((mesh.held(failed), replicas), (0, usize::from(RANGES) * usize::from(factor.min(2))));
 
-        world.never_park = false;
-        world.report(failed, &[]);
-        world.run(world.dictionary.settings.timing.seat_timeout());
-        world.settle();
-        world.assert_balanced(&[1, 2, 3]);
-        assert_eq!(world.lost(), 0);
+        mesh.never_park = false;
+        mesh.report(failed, &[]);
+        mesh.run(mesh.dictionary.settings.timing.seat_timeout());
+        mesh.settle();
+        mesh.assert_balanced(&[1, 2, 3]);
+        assert_eq!(mesh.lost(), 0);
     }
 }
 
 #[test]
 fn nothing_moves_when_all_disks_fill_up_together() {
-    let mut world = World::grown(3, 2);
-    let before = world.dictionary.version;
+    let mut mesh = TestMesh::grown(3, 2);
+    let before = mesh.dictionary.version;
     for problems in [&["the disk is full"][..], &["the disk is full", ARCHIVE_FAILED]] {
         for id in 1..=3 {
-            world.report(id, problems);
-            world.settle();
+            mesh.report(id, problems);
+            mesh.settle();
         }
     }
-    assert_eq!(world.dictionary.version, before);
+    assert_eq!(mesh.dictionary.version, before);
 }

@@ -5,54 +5,54 @@ use std::time::Duration;
 use keyval_messages::ownership::{Candidate, GiveUp, MeshSettings};
 use keyval_types::{MeshId, NodeId};
 
-use super::world::{RANGES, World, candidate};
+use super::test_mesh::{RANGES, TestMesh, candidate};
 use crate::dictionary::Dictionary;
 
 const OLD: u64 = 3;
 const NEW: u64 = 33;
 
-fn start_successor(world: &mut World) {
+fn start_successor(mesh: &mut TestMesh) {
     let successor = Candidate { id: NodeId(NEW), ..candidate(OLD, 1) };
-    world.start_as(successor.clone());
-    world.ask_to_join(1, NEW, successor);
+    mesh.start_as(successor.clone());
+    mesh.ask_to_join(1, NEW, successor);
 }
 
-fn is_listed(world: &World, id: u64) -> bool {
-    world.dictionary.member(NodeId(id)).is_some()
+fn is_listed(mesh: &TestMesh, id: u64) -> bool {
+    mesh.dictionary.member(NodeId(id)).is_some()
 }
 
 #[test]
 fn a_successor_replaces_its_predecessor_after_the_repair() {
-    let mut world = World::grown(3, 2);
-    world.kill(OLD);
-    world.copies_a_beat = 0;
-    start_successor(&mut world);
-    world.run(Duration::from_secs(10));
-    assert!(is_listed(&world, OLD), "ranges still lack a replica");
-    world.copies_a_beat = usize::MAX;
-    world.settle();
-    assert!(!is_listed(&world, OLD));
-    assert_eq!((world.dictionary.name_of(NodeId(NEW)), world.lost()), ("n3".to_owned(), 0));
-    world.assert_balanced(&[1, 2, NEW]);
+    let mut mesh = TestMesh::grown(3, 2);
+    mesh.kill(OLD);
+    mesh.copies_per_beat = 0;
+    start_successor(&mut mesh);
+    mesh.run(Duration::from_secs(10));
+    assert!(is_listed(&mesh, OLD), "ranges still lack a replica");
+    mesh.copies_per_beat = usize::MAX;
+    mesh.settle();
+    assert!(!is_listed(&mesh, OLD));
+    assert_eq!((mesh.dictionary.name_of(NodeId(NEW)), mesh.lost()), ("n3".to_owned(), 0));
+    mesh.assert_balanced(&[1, 2, NEW]);
 }
 
 #[test]
 fn a_predecessor_with_the_only_replica_of_a_range_stays() {
     let settings = MeshSettings { ranges: RANGES, factor: 1, give_up: GiveUp::Never, ..MeshSettings::default() };
-    let mut world = World::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)));
-    (2..=OLD).for_each(|id| world.join(id));
-    world.settle();
-    world.kill(OLD);
-    start_successor(&mut world);
-    world.run(Duration::from_secs(30));
-    assert!(is_listed(&world, OLD) && is_listed(&world, NEW));
-    assert_eq!(world.lost(), 0);
+    let mut mesh = TestMesh::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)));
+    (2..=OLD).for_each(|id| mesh.join(id));
+    mesh.settle();
+    mesh.kill(OLD);
+    start_successor(&mut mesh);
+    mesh.run(Duration::from_secs(30));
+    assert!(is_listed(&mesh, OLD) && is_listed(&mesh, NEW));
+    assert_eq!(mesh.lost(), 0);
 }
 
 #[test]
 fn a_live_node_is_not_replaced_by_a_namesake() {
-    let mut world = World::grown(3, 2);
-    start_successor(&mut world);
-    world.settle();
-    world.assert_balanced(&[1, 2, OLD, NEW]);
+    let mut mesh = TestMesh::grown(3, 2);
+    start_successor(&mut mesh);
+    mesh.settle();
+    mesh.assert_balanced(&[1, 2, OLD, NEW]);
 }

@@ -21,18 +21,20 @@ use keyval_wire::codec;
 
 /// The serialized form of a [`Dictionary`].
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Form {
+pub(super) struct Snapshot {
     header: Header,
     version: Version,
     settings: MeshSettings,
     roster: Vec<Member>,
     gone: Vec<(NodeId, Gone)>,
-    lives: Vec<(NodeId, Incarnation)>,
+    #[serde(rename = "lives")]
+    incarnations: Vec<(NodeId, Incarnation)>,
     causes: Vec<Cause>,
     chains: Vec<Row>,
     #[serde(default)]
     paused: Option<Pause>,
-    /// The ranges that were recreated empty, and in which epoch. Kept outside `Row`, because older builds expect rows of a fixed length.
+    /// The ranges that were recreated empty, and in which epoch. Kept outside `Row`, because older builds expect rows of a fixed
+    /// length.
     #[serde(default)]
     begun: Vec<(u16, Epoch)>,
     /// Present above the base feature level.
@@ -60,7 +62,7 @@ pub(super) struct Form {
 /// The data of a Raft snapshot. Decoding it as a [`Dictionary`] ignores the history.
 pub fn encode_snapshot(dictionary: &Dictionary, history: &Arc<History>) -> Vec<u8> {
     let history = (history.last() > 0).then(|| Arc::clone(history));
-    codec::encode(&Form { history, ..dictionary.clone().into() })
+    codec::encode(&Snapshot { history, ..dictionary.clone().into() })
 }
 
 /// Reads the data of a Raft snapshot. The history is empty below feature level 7.
@@ -68,9 +70,9 @@ pub fn encode_snapshot(dictionary: &Dictionary, history: &Arc<History>) -> Vec<u
 /// # Errors
 /// When the data is malformed, or of a feature level that this build does not support.
 pub fn decode_snapshot(data: &[u8]) -> Result<(Dictionary, Arc<History>), String> {
-    let mut form: Form = codec::decode(data).map_err(|error| error.to_string())?;
-    let history = form.history.take().unwrap_or_default();
-    Ok((form.try_into()?, history))
+    let mut snapshot: Snapshot = codec::decode(data).map_err(|error| error.to_string())?;
+    let history = snapshot.history.take().unwrap_or_default();
+    Ok((snapshot.try_into()?, history))
 }
 
 /// The first field of a snapshot.
@@ -84,16 +86,16 @@ enum Header {
     Raised(String),
 }
 
-/// A chain: epoch, generation, version of the last change, replicas (index into `lives`, state), former replicas (index into `lives`,
-/// last epoch), the node it was recovered from, and an index into `causes`.
+/// A chain: epoch, generation, version of the last change, replicas (index into `incarnations`, state), former replicas (index
+/// into `incarnations`, last epoch), the node it was recovered from, and an index into `causes`.
 #[derive(Clone, Serialize, Deserialize)]
 struct Row(Epoch, Generation, Version, Vec<(u16, HolderState)>, Vec<(u16, Epoch)>, Option<NodeId>, u16);
 
-impl From<Dictionary> for Form {
+impl From<Dictionary> for Snapshot {
     fn from(dictionary: Dictionary) -> Self {
-        let mut lives = Places::default();
+        let mut incarnations = IncarnationIndex::default();
         let mut causes: Vec<Cause> = Vec::new();
-        let mut cause_place = |cause: &Cause| {
+        let mut cause_index = |cause: &Cause| {
             // There are few distinct causes and adjacent ranges often share one, so a search from the end is fast.
             let found = causes.iter().rposition(|known| known == cause);
             found.unwrap_or_else(|| {
@@ -102,9 +104,10 @@ impl From<Dictionary> for Form {
             }) as u16
         };
         let rows = dictionary.chains.iter().map(|chain| {
-            let holders = chain.holders.iter().map(|h| (lives.place((h.node, h.incarnation)), h.state)).collect();
-            let former = chain.former.iter().map(|f| (lives.place((f.node, f.incarnation)), f.until)).collect();
-            let cause = cause_place(&chain.cause);
+            let holders =
+                chain.holders.iter().map(|h| (incarnations.index((h.node, h.incarnation)), h.state)).collect();
+            let former = chain.former.iter().map(|f| (incarnations.index((f.node, f.incarnation)), f.until)).collect();
+            let cause = cause_index(&chain.cause);
             Row(chain.epoch, chain.generation, chain.changed, holders, former, chain.revived, cause)
         });
         let chains = rows.collect();
@@ -129,7 +132,7 @@ impl From<Dictionary> for Form {
             peer_key: dictionary.peer_key,
             users: dictionary.users,
             history: None,
-            lives: lives.list,
+            incarnations: incarnations.list,
             causes,
             chains,
             paused: dictionary.paused,
@@ -138,24 +141,24 @@ impl From<Dictionary> for Form {
     }
 }
 
-impl TryFrom<Form> for Dictionary {
+impl TryFrom<Snapshot> for Dictionary {
     type Error = String;
 
-    fn try_from(form: Form) -> Result<Self, String> {
-        let (feature_level, mesh) = match (&form.header, form.raised) {
+    fn try_from(snapshot: Snapshot) -> Result<Self, String> {
+        let (feature_level, mesh) = match (&snapshot.header, snapshot.raised) {
             (Header::Base(mesh), None) => (FeatureLevel::BASE, *mesh),
             (Header::Raised(_), Some((level, mesh))) if level > FeatureLevel::BASE => (level, mesh),
             _ => return Err("the header contradicts the feature level".into()),
         };
         check_supported(feature_level, FeatureLevel::HIGHEST)?;
-        let sharded = usize::from(form.settings.ranges);
+        let sharded = usize::from(snapshot.settings.ranges);
         let pinned = if feature_level >= FeatureLevel::TRANSACTIONS { Database::COUNT } else { 0 };
-        if !(sharded..=sharded + pinned).contains(&form.chains.len()) {
-            return Err(format!("{} chains for {} ranges", form.chains.len(), form.settings.ranges));
+        if !(sharded..=sharded + pinned).contains(&snapshot.chains.len()) {
+            return Err(format!("{} chains for {} ranges", snapshot.chains.len(), snapshot.settings.ranges));
         }
         let mut chains: Vec<Arc<Chain>> =
-            form.chains.iter().map(|row| form.chain(row).map(Arc::new)).collect::<Result<_, _>>()?;
-        for (range, epoch) in &form.begun {
+            snapshot.chains.iter().map(|row| snapshot.chain(row).map(Arc::new)).collect::<Result<_, _>>()?;
+        for (range, epoch) in &snapshot.begun {
             let chain = chains
                 .get_mut(usize::from(*range))
                 .ok_or("a range that does not exist is marked as recreated empty")?;
@@ -165,34 +168,35 @@ impl TryFrom<Form> for Dictionary {
             mesh,
             feature_level,
             reported: ReportedLevels::default(),
-            version: form.version,
-            settings: form.settings,
-            roster: form.roster.into_iter().map(|member| (member.node.id, member)).collect(),
+            version: snapshot.version,
+            settings: snapshot.settings,
+            roster: snapshot.roster.into_iter().map(|member| (member.node.id, member)).collect(),
             counts: Counts::of(&chains),
             chains,
-            paused: form.paused,
-            gone: form.gone.into_iter().collect(),
-            expired: form.expired,
-            scripts: form.scripts,
-            config: form.config,
-            peer_key: form.peer_key,
-            users: form.users,
+            paused: snapshot.paused,
+            gone: snapshot.gone.into_iter().collect(),
+            expired: snapshot.expired,
+            scripts: snapshot.scripts,
+            config: snapshot.config,
+            peer_key: snapshot.peer_key,
+            users: snapshot.users,
         })
     }
 }
 
-impl Form {
+impl Snapshot {
     fn chain(&self, row: &Row) -> Result<Chain, String> {
         let Row(epoch, generation, changed, holders, former, revived, cause) = row;
-        let life =
-            |place: &u16| self.lives.get(*place as usize).copied().ok_or("a chain refers to an unknown incarnation");
-        let holder = |(place, state): &(u16, HolderState)| {
-            life(place).map(|(node, incarnation)| Holder { node, incarnation, state: *state })
+        let incarnation_at = |index: &u16| {
+            self.incarnations.get(*index as usize).copied().ok_or("a chain refers to an unknown incarnation")
         };
-        let copy = |(place, until): &(u16, Epoch)| {
-            life(place).map(|(node, incarnation)| Former { node, incarnation, until: *until })
+        let replica = |(index, state): &(u16, HolderState)| {
+            incarnation_at(index).map(|(node, incarnation)| Holder { node, incarnation, state: *state })
         };
-        let holders: Vec<Holder> = holders.iter().map(holder).collect::<Result<_, _>>()?;
+        let copy = |(index, until): &(u16, Epoch)| {
+            incarnation_at(index).map(|(node, incarnation)| Former { node, incarnation, until: *until })
+        };
+        let holders: Vec<Holder> = holders.iter().map(replica).collect::<Result<_, _>>()?;
         well_formed(&holders)?;
         Ok(Chain {
             epoch: *epoch,
@@ -209,15 +213,15 @@ impl Form {
 
 /// Numbers incarnations in the order of their first appearance.
 #[derive(Default)]
-struct Places {
+struct IncarnationIndex {
     list: Vec<(NodeId, Incarnation)>,
     known: BTreeMap<(NodeId, Incarnation), u16>,
 }
 
-impl Places {
-    fn place(&mut self, life: (NodeId, Incarnation)) -> u16 {
-        *self.known.entry(life).or_insert_with(|| {
-            self.list.push(life);
+impl IncarnationIndex {
+    fn index(&mut self, key: (NodeId, Incarnation)) -> u16 {
+        *self.known.entry(key).or_insert_with(|| {
+            self.list.push(key);
             (self.list.len() - 1) as u16
         })
     }

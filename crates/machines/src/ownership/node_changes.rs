@@ -8,77 +8,76 @@ use keyval_messages::ownership::{Command, Franchise, Member, Part, Role};
 use keyval_types::NodeId;
 
 use super::drain;
-use super::roster::{Asker, Reply};
-use super::watch::Watch;
+use super::liveness::Liveness;
+use super::roster::{Reply, Requester};
 
 /// A requested change to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum NodeChange {
     /// Start a drain (true) or cancel it (false).
-    Leave(bool),
+    Drain(bool),
     /// Promote the node to voter, or demote it.
     Vote(Franchise),
     /// Override the node's weight. None restores its own setting.
-    Weigh(Option<u32>),
+    Weight(Option<u32>),
     /// Override the node's zone. None restores its own setting.
     Zone(Option<String>),
 }
 
-impl Want {
+impl NodeChange {
     /// Whether the roster already reflects the change.
-    fn is_so(&self, member: &Member) -> bool {
+    fn is_applied(&self, member: &Member) -> bool {
         match self {
-            Self::Leave(leaves) => member.drains == *leaves,
+            Self::Drain(leaves) => member.drains == *leaves,
             Self::Vote(franchise) => member.franchise == *franchise,
-            Self::Weigh(weight) => member.part.weight == *weight,
+            Self::Weight(weight) => member.part.weight == *weight,
             Self::Zone(zone) => member.part.zone == *zone,
         }
     }
 
-    fn is_about_the_same(&self, other: &Self) -> bool {
+    fn is_same_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 
     fn command(&self, member: &Member) -> Command {
         let node = member.node.id;
         match self {
-            Self::Leave(drains) => Command::Drain { node, drains: *drains },
+            Self::Drain(drains) => Command::Drain { node, drains: *drains },
             Self::Vote(franchise) => Command::Enfranchise { node, franchise: *franchise },
-            Self::Weigh(weight) => Command::Assign { node, part: Part { weight: *weight, ..member.part.clone() } },
+            Self::Weight(weight) => Command::Assign { node, part: Part { weight: *weight, ..member.part.clone() } },
             Self::Zone(zone) => Command::Assign { node, part: Part { zone: zone.clone(), ..member.part.clone() } },
         }
     }
 
     /// Checks the preconditions of a change that is not applied yet.
-    fn may_be(&self, member: &Member, published: &Published, watch: &Watch) -> Result<(), String> {
+    fn check(&self, member: &Member, published: &Published, liveness: &Liveness) -> Result<(), String> {
         match self {
-            Self::Leave(true) => {
-                drain::may_leave(member, &published.dictionary, watch).and_then(|()| may_learn(member, published))
-            }
-            Self::Leave(false) if drain::is_drained(member, &published.dictionary) => {
+            Self::Drain(true) => drain::may_drain(member, &published.dictionary, liveness)
+                .and_then(|()| may_stop_voting(member, published)),
+            Self::Drain(false) if drain::is_drained(member, &published.dictionary) => {
                 Err(format!("{} holds no more ranges and is leaving; start another node instead", member.node.name))
             }
-            Self::Vote(Franchise::Learns) => may_learn(member, published),
-            Self::Leave(false) | Self::Vote(_) | Self::Weigh(_) | Self::Zone(_) => self.can_be_agreed(member),
+            Self::Vote(Franchise::Learns) => may_stop_voting(member, published),
+            Self::Drain(false) | Self::Vote(_) | Self::Weight(_) | Self::Zone(_) => self.check_committable(member),
         }
     }
 
     /// Checks that the dictionary would accept the change. The node's roster entry may have changed since the order arrived.
-    fn can_be_agreed(&self, member: &Member) -> Result<(), String> {
+    fn check_committable(&self, member: &Member) -> Result<(), String> {
         match self {
-            Self::Weigh(weight) => may_assign(member, &Part { weight: *weight, ..Part::default() }),
+            Self::Weight(weight) => may_assign(member, &Part { weight: *weight, ..Part::default() }),
             Self::Zone(zone) => may_assign(member, &Part { zone: zone.clone(), ..Part::default() }),
-            Self::Leave(_) | Self::Vote(_) => Ok(()),
+            Self::Drain(_) | Self::Vote(_) => Ok(()),
         }
     }
 
     /// Describes the result for the operator.
-    fn words(&self, dictionary: &Dictionary, node: NodeId) -> String {
+    fn describe(&self, dictionary: &Dictionary, node: NodeId) -> String {
         let name = dictionary.name_of(node);
         match (self, dictionary.member(node)) {
-            (Self::Leave(_), _) => drain::words(dictionary, node),
+            (Self::Drain(_), _) => drain::describe_progress(dictionary, node),
             (_, None) => format!("node {node} is off the roster"),
-            (Self::Weigh(_) | Self::Zone(_), Some(member)) => format!("{name} {}", part_words(member)),
+            (Self::Weight(_) | Self::Zone(_), Some(member)) => format!("{name} {}", part_words(member)),
             (Self::Vote(_), Some(member)) => match member.franchise {
                 Franchise::Votes => format!("{name} becomes a voter as soon as it is reachable and has the whole log"),
                 Franchise::Learns => format!("{name} does not vote; it keeps receiving the log as a learner"),
@@ -89,13 +88,13 @@ impl Want {
 }
 
 /// Checks that a node may stop voting: another voter that can be the commander must remain.
-fn may_learn(member: &Member, published: &Published) -> Result<(), String> {
+fn may_stop_voting(member: &Member, published: &Published) -> Result<(), String> {
     let (node, name) = (member.node.id, &member.node.name);
-    let can_rule = |other: &NodeId| {
+    let can_lead = |other: &NodeId| {
         let other = published.dictionary.member(*other).filter(|other| other.node.id != node);
         other.is_some_and(|it| it.node.role == Role::Drone && !it.drains && it.franchise != Franchise::Learns)
     };
-    if !published.seats.votes(node) || published.seats.voters.iter().any(can_rule) {
+    if !published.seats.votes(node) || published.seats.voters.iter().any(can_lead) {
         return Ok(());
     }
     Err(format!("{name} is the only voter that can be the commander; promote another drone first"))
@@ -103,78 +102,84 @@ fn may_learn(member: &Member, published: &Published) -> Result<(), String> {
 
 /// The changes that are not committed yet.
 #[derive(Debug, Default)]
-pub(super) struct Wishes {
-    list: Vec<Wish>,
+pub(super) struct NodeChanges {
+    changes: Vec<PendingChange>,
 }
 
 #[derive(Debug)]
-struct Wish {
+struct PendingChange {
     node: NodeId,
-    want: Want,
-    askers: Vec<Asker>,
+    change: NodeChange,
+    requesters: Vec<Requester>,
 }
 
-impl Wishes {
+impl NodeChanges {
     /// Queues a change; `is_first` is false for a duplicate order. Returns the answer if it is known at once.
-    pub fn hear(
+    pub fn receive(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         is_first: bool,
-        (node, want): (NodeId, Want),
+        (node, change): (NodeId, NodeChange),
         published: &Published,
-        watch: &Watch,
+        liveness: &Liveness,
     ) -> Option<Reply> {
         let dictionary = &published.dictionary;
         let Some(member) = dictionary.member(node) else {
-            let is_over = want == Want::Leave(true) && dictionary.gone.contains_key(&node);
+            let is_over = change == NodeChange::Drain(true) && dictionary.gone.contains_key(&node);
             let over = || vec![format!("node {node} is off the roster already")];
-            return Some((asker, if is_over { Ok(over()) } else { Err(format!("no node {node} is on the roster")) }));
+            return Some((
+                requester,
+                if is_over { Ok(over()) } else { Err(format!("no node {node} is on the roster")) },
+            ));
         };
-        if !want.is_so(member)
-            && let Err(why) = want.may_be(member, published, watch)
+        if !change.is_applied(member)
+            && let Err(why) = change.check(member, published, liveness)
         {
-            return Some((asker, Err(why)));
+            return Some((requester, Err(why)));
         }
-        let known = self.list.iter().position(|wish| wish.node == node && wish.want.is_about_the_same(&want));
+        let known =
+            self.changes.iter().position(|pending| pending.node == node && pending.change.is_same_kind(&change));
         if known.is_none() && !is_first {
             // The answer was lost. Do not queue the order again, because it could undo a later one.
-            return Some((asker, Ok(vec![want.words(dictionary, node)])));
+            return Some((requester, Ok(vec![change.describe(dictionary, node)])));
         }
-        let place = known.unwrap_or_else(|| {
-            self.list.push(Wish { node, want: want.clone(), askers: Vec::new() });
-            self.list.len() - 1
+        let index = known.unwrap_or_else(|| {
+            self.changes.push(PendingChange { node, change: change.clone(), requesters: Vec::new() });
+            self.changes.len() - 1
         });
-        let wish = &mut self.list[place];
+        let pending = &mut self.changes[index];
         if is_first {
-            wish.want = want;
+            pending.change = change;
         }
-        if !wish.askers.contains(&asker) {
-            wish.askers.push(asker);
+        if !pending.requesters.contains(&requester) {
+            pending.requesters.push(requester);
         }
         None
     }
 
     /// Removes the changes that are committed or have become impossible, and returns their answers.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
-        let is_settled = |wish: &mut Wish| {
-            let member = dictionary.member(wish.node);
-            member.is_none_or(|member| wish.want.is_so(member) || wish.want.can_be_agreed(member).is_err())
+        let is_settled = |pending: &mut PendingChange| {
+            let member = dictionary.member(pending.node);
+            member.is_none_or(|member| {
+                pending.change.is_applied(member) || pending.change.check_committable(member).is_err()
+            })
         };
-        let settled = self.list.extract_if(.., is_settled);
-        let answers = settled.flat_map(|wish| {
-            let differs = dictionary.member(wish.node).filter(|member| !wish.want.is_so(member));
-            let refused = differs.and_then(|member| wish.want.can_be_agreed(member).err());
-            let result = refused.map_or_else(|| Ok(vec![wish.want.words(dictionary, wish.node)]), Err);
-            wish.askers.into_iter().map(move |asker| (asker, result.clone()))
+        let settled = self.changes.extract_if(.., is_settled);
+        let answers = settled.flat_map(|pending| {
+            let differs = dictionary.member(pending.node).filter(|member| !pending.change.is_applied(member));
+            let refused = differs.and_then(|member| pending.change.check_committable(member).err());
+            let result = refused.map_or_else(|| Ok(vec![pending.change.describe(dictionary, pending.node)]), Err);
+            pending.requesters.into_iter().map(move |requester| (requester, result.clone()))
         });
         answers.collect()
     }
 
     /// The command to propose next.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
-        self.list.iter().find_map(|wish| {
-            let member = dictionary.member(wish.node).filter(|member| !wish.want.is_so(member))?;
-            wish.want.can_be_agreed(member).ok().map(|()| wish.want.command(member))
+        self.changes.iter().find_map(|pending| {
+            let member = dictionary.member(pending.node).filter(|member| !pending.change.is_applied(member))?;
+            pending.change.check_committable(member).ok().map(|()| pending.change.command(member))
         })
     }
 }

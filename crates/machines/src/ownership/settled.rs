@@ -9,23 +9,23 @@ use keyval_messages::ownership::Chain;
 use keyval_types::{Incarnation, NodeId, RangeId};
 
 #[derive(Debug, Default)]
-pub(super) struct Quiet {
+pub(super) struct SettledRanges {
     /// The healthy incarnations for which the entries were computed.
-    sound: Vec<(NodeId, Incarnation)>,
+    healthy: Vec<(NodeId, Incarnation)>,
     /// For each range, the chain that was found to need no action.
     chains: Vec<Option<Arc<Chain>>>,
 }
 
-impl Quiet {
+impl SettledRanges {
     /// Clears the cache, because the plan has changed.
     pub fn forget(&mut self) {
         self.chains.clear();
     }
 
     /// Prepares for a review. Clears the cache if the healthy incarnations have changed, and the entries of `parking` ranges always.
-    pub fn begin(&mut self, ranges: usize, sound: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
-        if self.sound != sound {
-            self.sound = sound.to_vec();
+    pub fn begin(&mut self, ranges: usize, healthy: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
+        if self.healthy != healthy {
+            self.healthy = healthy.to_vec();
             self.chains.clear();
         }
         self.chains.resize(ranges, None);
@@ -33,11 +33,11 @@ impl Quiet {
     }
 
     /// Whether the range is known to need no action with this chain.
-    pub fn covers(&self, range: RangeId, chain: &Arc<Chain>) -> bool {
+    pub fn contains(&self, range: RangeId, chain: &Arc<Chain>) -> bool {
         self.chains[range.0 as usize].as_ref().is_some_and(|known| Arc::ptr_eq(known, chain))
     }
 
-    pub fn note(&mut self, range: RangeId, chain: &Arc<Chain>) {
+    pub fn insert(&mut self, range: RangeId, chain: &Arc<Chain>) {
         self.chains[range.0 as usize] = Some(Arc::clone(chain));
     }
 }

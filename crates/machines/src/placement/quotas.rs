@@ -27,7 +27,7 @@ impl Zones {
         let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
         let mut members: Vec<Vec<usize>> = Vec::new();
         let mut of = Vec::new();
-        for (place, drone) in drones.iter().enumerate() {
+        for (index, drone) in drones.iter().enumerate() {
             let fresh = members.len();
             let zone = match drone.zone.as_str() {
                 "" => fresh,
@@ -36,7 +36,7 @@ impl Zones {
             if zone == fresh {
                 members.push(Vec::new());
             }
-            members[zone].push(place);
+            members[zone].push(index);
             of.push(zone);
         }
         let room = |copies: usize| members.iter().map(|zone| zone.len().min(copies)).sum::<usize>() >= factor;
@@ -56,68 +56,68 @@ impl Quotas {
         headed: &[usize],
     ) -> Self {
         let weight = |drone: &usize| u64::from(drones[*drone].weight.max(1));
-        let zone_parts: Vec<Part> = zones
+        let zone_parts: Vec<Claim> = zones
             .members
             .iter()
-            .map(|zone| Part {
+            .map(|zone| Claim {
                 weight: zone.iter().map(weight).sum(),
-                most: zone.len().min(zones.copies) * ranges,
+                max: zone.len().min(zones.copies) * ranges,
                 present: zone.iter().map(|drone| held[*drone]).sum(),
             })
             .collect();
         let mut held_quotas = vec![0; drones.len()];
         for (zone, share) in zones.members.iter().zip(apportion(factor * ranges, &zone_parts)) {
-            let part = |drone: &usize| Part { weight: weight(drone), most: ranges, present: held[*drone] };
-            let parts: Vec<Part> = zone.iter().map(part).collect();
+            let part = |drone: &usize| Claim { weight: weight(drone), max: ranges, present: held[*drone] };
+            let parts: Vec<Claim> = zone.iter().map(part).collect();
             for (drone, share) in zone.iter().zip(apportion(share, &parts)) {
                 held_quotas[*drone] = share;
             }
         }
-        let part = |drone: usize| Part { weight: weight(&drone), most: held_quotas[drone], present: headed[drone] };
-        let parts: Vec<Part> = (0..drones.len()).map(part).collect();
+        let part = |drone: usize| Claim { weight: weight(&drone), max: held_quotas[drone], present: headed[drone] };
+        let parts: Vec<Claim> = (0..drones.len()).map(part).collect();
         Self { headed: apportion(ranges, &parts), held: held_quotas }
     }
 }
 
 /// A drone or zone among which ranges are divided.
-struct Part {
+struct Claim {
     weight: u64,
-    most: usize,
+    max: usize,
     present: usize,
 }
 
 /// Divides `total` by weight into integers that respect each part's maximum and are within one of the exact share. Parts that
 /// already have more than their rounded-down share are rounded up first.
-fn apportion(total: usize, parts: &[Part]) -> Vec<usize> {
-    assert!(parts.iter().map(|part| part.most).sum::<usize>() >= total, "there is no room for all");
+fn apportion(total: usize, parts: &[Claim]) -> Vec<usize> {
+    assert!(parts.iter().map(|part| part.max).sum::<usize>() >= total, "the maximums add up to less than the total");
     let mut shares: Vec<Option<usize>> = vec![None; parts.len()];
     // Cap the parts whose share reaches their maximum. That raises the other shares, so repeat until none does.
     let (rest, weight) = loop {
-        let open = || (0..parts.len()).filter(|place| shares[*place].is_none());
+        let open = || (0..parts.len()).filter(|index| shares[*index].is_none());
         let rest = total - shares.iter().flatten().sum::<usize>();
-        let weight: u64 = open().map(|place| parts[place].weight).sum();
-        let exact = |part: &Part| u128::from(part.weight) * rest as u128;
+        let weight: u64 = open().map(|index| parts[index].weight).sum();
+        let exact = |part: &Claim| u128::from(part.weight) * rest as u128;
         let full: Vec<usize> =
-            open().filter(|p| exact(&parts[*p]) >= parts[*p].most as u128 * u128::from(weight)).collect();
+            open().filter(|p| exact(&parts[*p]) >= parts[*p].max as u128 * u128::from(weight)).collect();
         if full.is_empty() {
             break (rest, u128::from(weight));
         }
-        full.into_iter().for_each(|place| shares[place] = Some(parts[place].most));
+        full.into_iter().for_each(|index| shares[index] = Some(parts[index].max));
     };
-    let exact = |place: usize| u128::from(parts[place].weight) * rest as u128;
-    let mut open: Vec<usize> = (0..parts.len()).filter(|place| shares[*place].is_none()).collect();
-    let floor = |place: usize| (exact(place) / weight) as usize;
-    let odd = rest - open.iter().map(|place| floor(*place)).sum::<usize>();
-    open.sort_by_key(|place| {
-        let has_it = parts[*place].present > floor(*place);
-        (!has_it, std::cmp::Reverse(exact(*place) % weight), *place)
+    let exact = |index: usize| u128::from(parts[index].weight) * rest as u128;
+    let mut open: Vec<usize> = (0..parts.len()).filter(|index| shares[*index].is_none()).collect();
+    let floor = |index: usize| (exact(index) / weight) as usize;
+    let remainder = rest - open.iter().map(|index| floor(*index)).sum::<usize>();
+    open.sort_by_key(|index| {
+        let has_it = parts[*index].present > floor(*index);
+        (!has_it, std::cmp::Reverse(exact(*index) % weight), *index)
     });
     // A part whose share is an integer is never rounded up.
-    let (uneven, even): (Vec<usize>, Vec<usize>) = open.into_iter().partition(|place| exact(*place) % weight != 0);
-    for (rank, place) in uneven.into_iter().enumerate() {
-        shares[place] = Some(floor(place) + usize::from(rank < odd));
+    let (uneven, even): (Vec<usize>, Vec<usize>) = open.into_iter().partition(|index| exact(*index) % weight != 0);
+    for (rank, index) in uneven.into_iter().enumerate() {
+        shares[index] = Some(floor(index) + usize::from(rank < remainder));
     }
-    even.into_iter().for_each(|place| shares[place] = Some(floor(place)));
+    even.into_iter().for_each(|index| shares[index] = Some(floor(index)));
     shares.into_iter().map(|share| share.expect("every part is decided")).collect()
 }
 
@@ -127,12 +127,12 @@ mod tests {
 
     fn shares(total: usize, parts: &[(u64, usize, usize)]) -> Vec<usize> {
         let part =
-            |(weight, most, present): &(u64, usize, usize)| Part { weight: *weight, most: *most, present: *present };
+            |(weight, max, present): &(u64, usize, usize)| Claim { weight: *weight, max: *max, present: *present };
         apportion(total, &parts.iter().map(part).collect::<Vec<_>>())
     }
 
     #[test]
-    fn by_weight_and_never_above_the_most() {
+    fn shares_follow_weights_up_to_each_maximum() {
         assert_eq!(shares(1024, &[(100, 1024, 0), (100, 1024, 0), (200, 1024, 0)]), [256, 256, 512]);
         assert_eq!(shares(10, &[(1, 10, 0), (1, 10, 0), (1, 10, 4)]), [3, 3, 4]);
         assert_eq!(shares(2048, &[(1000, 1024, 0), (1, 1024, 0), (1, 1024, 0)]), [1024, 512, 512]);

@@ -8,25 +8,25 @@ use keyval_messages::heartbeat::ARCHIVE_FAILED;
 use keyval_messages::ownership::{Holder, Member, Role, Standing};
 use keyval_types::{Incarnation, Instant, NodeId, Timing};
 
-use super::evidence::Life;
+use super::reports::NodeIncarnation;
 
 /// For how many failure timeouts two nodes that were partitioned are kept out of a common chain. Each failed attempt blocks the
 /// ranges involved for about two failure timeouts.
-const APART_FOR: u32 = 120;
+const PARTITION_MEMORY_TIMEOUTS: u32 = 120;
 
 /// The failure detector's reports during one term.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct Liveness {
     /// The commander itself, which always counts as reachable.
-    me: Life,
+    me: NodeIncarnation,
     /// When this commander first saw each node on the roster. A node without a report counts as absent from then on.
     listed: BTreeMap<NodeId, Instant>,
     /// The latest report about each node.
-    sights: BTreeMap<NodeId, Sight>,
+    statuses: BTreeMap<NodeId, NodeStatus>,
     /// The newest incarnation of each node that was silent for so long that it must have stopped serving (G24). This is final.
     expired: BTreeMap<NodeId, Incarnation>,
     /// Pairs of reachable nodes of which one cannot reach the other, lower id first.
-    apart: BTreeMap<(NodeId, NodeId), Apart>,
+    partitions: BTreeMap<(NodeId, NodeId), Partition>,
     /// The nodes that report problems of their own.
     unhealthy: BTreeMap<NodeId, Unhealthy>,
 }
@@ -39,7 +39,7 @@ struct Unhealthy {
 
 /// Reports that one node cannot reach another. One report proves nothing: a node that wakes from a pause suspects all its peers.
 #[derive(Debug)]
-struct Apart {
+struct Partition {
     first: Instant,
     last: Instant,
     /// The reports have continued for half a failure timeout.
@@ -50,32 +50,32 @@ struct Apart {
 
 /// Why a node is suspected.
 #[derive(Clone, Debug)]
-pub(super) struct Missed {
+pub(super) struct FailureReport {
     /// The missed heartbeats and failed probes, for operators.
     pub evidence: String,
     /// The process appears to have exited, so it will not return with its memory.
     pub gone: bool,
     /// The node is reachable, but too unhealthy to do its work.
-    pub heard: bool,
+    pub reachable: bool,
 }
 
 /// The failure detector's latest report about one node.
 #[derive(Debug)]
-struct Sight {
+struct NodeStatus {
     incarnation: Incarnation,
     since: Instant,
     /// None unless the node is suspected.
-    missed: Option<Missed>,
+    failure: Option<FailureReport>,
 }
 
-impl Watch {
-    pub fn new(me: Life) -> Self {
+impl Liveness {
+    pub fn new(me: NodeIncarnation) -> Self {
         Self {
             me,
             listed: BTreeMap::new(),
-            sights: BTreeMap::new(),
+            statuses: BTreeMap::new(),
             expired: BTreeMap::new(),
-            apart: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
         }
     }
@@ -89,7 +89,7 @@ impl Watch {
     }
 
     pub fn on_alive(&mut self, now: Instant, node: NodeId, incarnation: Incarnation) {
-        self.judge(now, node, incarnation, None);
+        self.record(now, node, incarnation, None);
     }
 
     /// Records the problems that a node reports in its heartbeats.
@@ -112,121 +112,127 @@ impl Watch {
         self.unhealthy.get(&node).is_none_or(|it| it.incarnation != incarnation)
     }
 
-    pub fn on_suspect(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, missed: Missed) {
-        self.judge(now, node, incarnation, Some(missed));
+    pub fn on_suspect(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, failure: FailureReport) {
+        self.record(now, node, incarnation, Some(failure));
     }
 
     pub fn on_expired(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, silent_for: Duration) {
         let evidence = format!("silent for {:.3}s", silent_for.as_secs_f64());
         if self.suspicion(node, incarnation).is_none() {
-            self.judge(now, node, incarnation, Some(Missed { evidence, gone: true, heard: false }));
+            self.record(now, node, incarnation, Some(FailureReport { evidence, gone: true, reachable: false }));
         }
         let expired = self.expired.entry(node).or_insert(incarnation);
         *expired = incarnation.max(*expired);
     }
 
     /// Records that one reachable node cannot reach another. The partition counts once reports span half a failure timeout.
-    pub fn on_apart(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
+    pub fn on_partition(&mut self, now: Instant, one: NodeId, other: NodeId, lasting: bool, timing: &Timing) {
         let pair = (one.min(other), one.max(other));
-        let begun = Apart { first: now, last: now, proven: false, lasting: None };
-        let apart = self.apart.entry(pair).or_insert(begun);
+        let begun = Partition { first: now, last: now, proven: false, lasting: None };
+        let partition = self.partitions.entry(pair).or_insert(begun);
         // Reports repeat every failure timeout, so a longer gap starts a new series.
-        if now.since(apart.last) > timing.failure_timeout * 2 {
-            *apart = Apart { first: now, last: now, proven: false, lasting: apart.lasting };
+        if now.since(partition.last) > timing.failure_timeout * 2 {
+            *partition = Partition { first: now, last: now, proven: false, lasting: partition.lasting };
         }
-        apart.last = now;
-        apart.proven |= now.since(apart.first) >= timing.failure_timeout / 2;
-        if apart.proven && lasting {
-            apart.lasting = Some(now);
+        partition.last = now;
+        partition.proven |= now.since(partition.first) >= timing.failure_timeout / 2;
+        if partition.proven && lasting {
+            partition.lasting = Some(now);
         }
     }
 
     /// Forgets all partitions, because an operator has asked for a rebalance.
-    pub fn forget_apart(&mut self) {
-        self.apart.clear();
+    pub fn forget_partitions(&mut self) {
+        self.partitions.clear();
     }
 
     /// Whether two nodes are currently partitioned from each other.
-    pub fn are_apart(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
-        let fresh = |apart: &Apart| apart.proven && now.since(apart.last) < timing.failure_timeout * 3;
-        self.apart.get(&(one.min(other), one.max(other))).is_some_and(fresh)
+    pub fn are_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
+        let fresh = |partition: &Partition| partition.proven && now.since(partition.last) < timing.failure_timeout * 3;
+        self.partitions.get(&(one.min(other), one.max(other))).is_some_and(fresh)
     }
 
-    /// Whether two nodes are partitioned, or were within the last `APART_FOR` failure timeouts.
-    pub fn were_apart(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
-        let span = timing.failure_timeout * APART_FOR;
-        let lately = |apart: &Apart| apart.lasting.is_some_and(|at| now.since(at) < span);
-        self.are_apart(now, one, other, timing) || self.apart.get(&(one.min(other), one.max(other))).is_some_and(lately)
+    /// Whether two nodes are partitioned, or were within the last `PARTITION_MEMORY_TIMEOUTS` failure timeouts.
+    pub fn were_partitioned(&self, now: Instant, one: NodeId, other: NodeId, timing: &Timing) -> bool {
+        let span = timing.failure_timeout * PARTITION_MEMORY_TIMEOUTS;
+        let lately = |partition: &Partition| partition.lasting.is_some_and(|at| now.since(at) < span);
+        self.are_partitioned(now, one, other, timing)
+            || self.partitions.get(&(one.min(other), one.max(other))).is_some_and(lately)
     }
 
     /// Records a report, unless a later incarnation of the node has been seen.
-    fn judge(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, missed: Option<Missed>) {
-        let known = self.sights.get(&node);
-        if known.is_some_and(|sight| incarnation < sight.incarnation) {
+    fn record(&mut self, now: Instant, node: NodeId, incarnation: Incarnation, failure: Option<FailureReport>) {
+        let known = self.statuses.get(&node);
+        if known.is_some_and(|status| incarnation < status.incarnation) {
             return;
         }
-        let same = known.filter(|sight| sight.incarnation == incarnation);
+        let same = known.filter(|status| status.incarnation == incarnation);
         // A repeated suspicion keeps the time at which the silence began.
-        let silent = |missed: &Option<Missed>| missed.as_ref().is_some_and(|missed| !missed.heard);
-        let since = same.filter(|sight| silent(&sight.missed) && silent(&missed)).map_or(now, |sight| sight.since);
-        self.sights.insert(node, Sight { incarnation, since, missed });
+        let silent = |failure: &Option<FailureReport>| failure.as_ref().is_some_and(|failure| !failure.reachable);
+        let since =
+            same.filter(|status| silent(&status.failure) && silent(&failure)).map_or(now, |status| status.since);
+        self.statuses.insert(node, NodeStatus { incarnation, since, failure });
     }
 
     /// Since when this commander has suspected an incarnation, and why. A suspicion also covers the node's earlier incarnations,
     /// which matters if the later one died before it was admitted.
     pub fn suspicion(&self, node: NodeId, incarnation: Incarnation) -> Option<(Instant, &str)> {
-        let sight = self.sights.get(&node).filter(|sight| sight.incarnation >= incarnation)?;
-        sight.missed.as_ref().map(|missed| (sight.since, &*missed.evidence))
+        let status = self.statuses.get(&node).filter(|status| status.incarnation >= incarnation)?;
+        status.failure.as_ref().map(|failure| (status.since, &*failure.evidence))
     }
 
     /// Whether an unreachable node may soon return with its data: it may only be paused or partitioned, and has been absent for less
     /// than `replication.repair_after`.
     pub fn may_return(&self, now: Instant, dictionary: &Dictionary, node: NodeId) -> bool {
         let Some(member) = dictionary.member(node) else { return false };
-        let life = member.node.incarnation;
-        if member.is_over() || self.hears(dictionary, node, life) {
+        let incarnation = member.node.incarnation;
+        if member.is_over() || self.is_reachable(dictionary, node, incarnation) {
             return false;
         }
-        !self.has_ended(node, life) && self.absent_for(now, member) < dictionary.settings.repair_after
+        !self.has_exited(node, incarnation) && self.absent_for(now, member) < dictionary.settings.repair_after
     }
 
     /// Whether this commander's own failure detector currently reports the incarnation as alive.
-    pub fn has_heard(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let me = Life { node, incarnation } == self.me;
-        me || self.sight(node, incarnation).is_some_and(|sight| sight.missed.is_none())
+    pub fn is_confirmed_alive(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let me = NodeIncarnation { node, incarnation } == self.me;
+        me || self.status(node, incarnation).is_some_and(|status| status.failure.is_none())
     }
 
     /// Whether an incarnation counts as reachable: it is neither dead nor suspected. Until this commander has a report of its own,
     /// the status that its predecessor put on the roster applies.
-    pub fn hears(&self, dictionary: &Dictionary, node: NodeId, incarnation: Incarnation) -> bool {
+    pub fn is_reachable(&self, dictionary: &Dictionary, node: NodeId, incarnation: Incarnation) -> bool {
         if dictionary.is_dead(node, incarnation) || self.suspicion(node, incarnation).is_some() {
             return false;
         }
         let standing = dictionary.member(node).map(|member| member.standing);
-        self.has_heard(node, incarnation) || standing != Some(Standing::Suspect)
+        self.is_confirmed_alive(node, incarnation) || standing != Some(Standing::Suspect)
     }
 
     /// The incarnations that are reachable and can archive, in order. Empty while any two nodes may not reach each other.
-    pub fn sound(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
-        let lives = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
-        let lives = lives.filter(|(node, life)| !self.has_failed_archive(*node, *life));
-        lives.filter(|(node, life)| self.apart.is_empty() && self.hears(dictionary, *node, *life)).collect()
+    pub fn healthy(&self, dictionary: &Dictionary) -> Vec<(NodeId, Incarnation)> {
+        let incarnations = dictionary.roster.values().map(|member| (member.node.id, member.node.incarnation));
+        let incarnations = incarnations.filter(|(node, incarnation)| !self.has_failed_archive(*node, *incarnation));
+        incarnations
+            .filter(|(node, incarnation)| {
+                self.partitions.is_empty() && self.is_reachable(dictionary, *node, *incarnation)
+            })
+            .collect()
     }
 
-    pub fn hears_holder(&self, dictionary: &Dictionary, holder: &Holder) -> bool {
-        self.hears(dictionary, holder.node, holder.incarnation)
+    pub fn is_replica_reachable(&self, dictionary: &Dictionary, replica: &Holder) -> bool {
+        self.is_reachable(dictionary, replica.node, replica.incarnation)
     }
 
     /// Whether a node can be assigned ranges: it is a reachable drone that can archive. This commander's own reports override the
     /// roster, so that ranges are not moved off a node that has just returned.
-    pub fn can_be_given(&self, dictionary: &Dictionary, member: &Member) -> bool {
+    pub fn can_take_ranges(&self, dictionary: &Dictionary, member: &Member) -> bool {
         let node = &member.node;
         let stands = match member.standing {
             Standing::Up | Standing::Draining => true,
-            Standing::Joining | Standing::Suspect => self.has_heard(node.id, node.incarnation),
+            Standing::Joining | Standing::Suspect => self.is_confirmed_alive(node.id, node.incarnation),
         };
         let can_archive = !self.has_failed_archive(node.id, node.incarnation);
-        node.role == Role::Drone && stands && can_archive && self.hears(dictionary, node.id, node.incarnation)
+        node.role == Role::Drone && stands && can_archive && self.is_reachable(dictionary, node.id, node.incarnation)
     }
 
     /// Whether an incarnation was silent for long enough to be declared dead (G24), regardless of later incarnations.
@@ -240,46 +246,47 @@ impl Watch {
         if let Some((_, evidence)) = self.suspicion(node.id, node.incarnation) {
             return Some((Standing::Suspect, evidence));
         }
-        let heard = if member.drains { (Standing::Draining, "it is to leave") } else { (Standing::Up, "heard") };
-        self.has_heard(node.id, node.incarnation).then_some(heard)
+        let alive = if member.drains { (Standing::Draining, "it is to leave") } else { (Standing::Up, "heard") };
+        self.is_confirmed_alive(node.id, node.incarnation).then_some(alive)
     }
 
     /// Whether the incarnation's process appears to have exited.
-    pub fn has_ended(&self, node: NodeId, life: Incarnation) -> bool {
-        let ended = |sight: &Sight| sight.incarnation > life || sight.missed.as_ref().is_some_and(|it| it.gone);
-        self.sights.get(&node).filter(|sight| sight.incarnation >= life).is_some_and(ended)
+    pub fn has_exited(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let ended =
+            |status: &NodeStatus| status.incarnation > incarnation || status.failure.as_ref().is_some_and(|it| it.gone);
+        self.statuses.get(&node).filter(|status| status.incarnation >= incarnation).is_some_and(ended)
     }
 
     /// How long a member has been unreachable, in any incarnation. Counts from this commander's election or the member's admission at
     /// the earliest.
     pub fn absent_for(&self, now: Instant, member: &Member) -> Duration {
-        let heard = member.node.id == self.me.node;
-        let sight = self.sights.get(&member.node.id);
-        match sight {
-            _ if heard => Duration::ZERO,
-            Some(sight) if sight.missed.is_none() => Duration::ZERO,
-            Some(sight) => now.since(sight.since),
+        let is_me = member.node.id == self.me.node;
+        let status = self.statuses.get(&member.node.id);
+        match status {
+            _ if is_me => Duration::ZERO,
+            Some(status) if status.failure.is_none() => Duration::ZERO,
+            Some(status) => now.since(status.since),
             None => self.listed.get(&member.node.id).map_or(Duration::ZERO, |listed| now.since(*listed)),
         }
     }
 
     /// Whether a member is suspected because it is unhealthy, although it is reachable.
-    pub fn ails(&self, member: &Member) -> bool {
-        let sight = self.sights.get(&member.node.id);
-        sight.and_then(|sight| sight.missed.as_ref()).is_some_and(|missed| missed.heard)
+    pub fn is_suspect_but_reachable(&self, member: &Member) -> bool {
+        let status = self.statuses.get(&member.node.id);
+        status.and_then(|status| status.failure.as_ref()).is_some_and(|failure| failure.reachable)
     }
 
     /// Forgets the nodes that have left the roster.
-    pub fn forget_strangers(&mut self, dictionary: &Dictionary) {
-        self.sights.retain(|node, _| dictionary.roster.contains_key(node));
+    pub fn forget_removed(&mut self, dictionary: &Dictionary) {
+        self.statuses.retain(|node, _| dictionary.roster.contains_key(node));
         self.expired.retain(|node, _| dictionary.roster.contains_key(node));
         self.unhealthy.retain(|node, _| dictionary.roster.contains_key(node));
         let known = |node: &NodeId| dictionary.roster.contains_key(node);
-        self.apart.retain(|(one, other), _| known(one) && known(other));
+        self.partitions.retain(|(one, other), _| known(one) && known(other));
     }
 
-    fn sight(&self, node: NodeId, incarnation: Incarnation) -> Option<&Sight> {
-        self.sights.get(&node).filter(|sight| sight.incarnation == incarnation)
+    fn status(&self, node: NodeId, incarnation: Incarnation) -> Option<&NodeStatus> {
+        self.statuses.get(&node).filter(|status| status.incarnation == incarnation)
     }
 }
 
@@ -290,7 +297,7 @@ mod tests {
     use keyval_types::MeshId;
 
     #[test]
-    fn a_later_life_that_is_missed_is_missed_in_its_earlier_lives_too() {
+    fn a_suspicion_also_covers_earlier_incarnations() {
         let (node, listed, later) = (NodeId(1), Incarnation(1), Incarnation(4));
         let candidate = Candidate {
             id: node,
@@ -305,21 +312,26 @@ mod tests {
         };
         let mut dictionary = Dictionary::found(MeshId(1), MeshSettings::default(), candidate);
         dictionary.roster.get_mut(&node).expect("it founded the mesh").standing = Standing::Up;
-        let mut watch = Watch::new(Life { node: NodeId(9), incarnation: Incarnation(1) });
+        let mut liveness = Liveness::new(NodeIncarnation { node: NodeId(9), incarnation: Incarnation(1) });
         // The node restarted quickly and is about to be admitted, so nothing is suspected.
-        watch.on_alive(Instant(1), node, later);
-        assert!(watch.hears(&dictionary, node, listed));
+        liveness.on_alive(Instant(1), node, later);
+        assert!(liveness.is_reachable(&dictionary, node, listed));
         // It dies before its admission. The incarnation on the roster will never send a heartbeat again.
-        watch.on_suspect(Instant(2), node, later, Missed { evidence: "no beacon".into(), gone: false, heard: false });
-        assert!(!watch.hears(&dictionary, node, listed));
-        assert_eq!(watch.suspicion(node, listed), Some((Instant(2), "no beacon")));
-        assert_eq!(watch.standing(&dictionary.roster[&node]), Some((Standing::Suspect, "no beacon")));
+        liveness.on_suspect(
+            Instant(2),
+            node,
+            later,
+            FailureReport { evidence: "no heartbeat".into(), gone: false, reachable: false },
+        );
+        assert!(!liveness.is_reachable(&dictionary, node, listed));
+        assert_eq!(liveness.suspicion(node, listed), Some((Instant(2), "no heartbeat")));
+        assert_eq!(liveness.standing(&dictionary.roster[&node]), Some((Standing::Suspect, "no heartbeat")));
         // A suspicion does not cover later incarnations.
-        assert_eq!(watch.suspicion(node, Incarnation(5)), None);
+        assert_eq!(liveness.suspicion(node, Incarnation(5)), None);
         // Only the incarnation on the roster expires. The later one may return.
-        watch.on_expired(Instant(3), node, listed, Duration::from_secs(2));
-        assert!(watch.has_expired(node, listed) && !watch.has_expired(node, later));
-        watch.on_alive(Instant(4), node, later);
-        assert!(watch.has_expired(node, listed), "never taken back");
+        liveness.on_expired(Instant(3), node, listed, Duration::from_secs(2));
+        assert!(liveness.has_expired(node, listed) && !liveness.has_expired(node, later));
+        liveness.on_alive(Instant(4), node, later);
+        assert!(liveness.has_expired(node, listed), "expiry is final");
     }
 }

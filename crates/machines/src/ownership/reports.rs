@@ -15,48 +15,48 @@ use keyval_types::{Epoch, Incarnation, Instant, NodeId, RangeId, Stamp};
 
 /// One incarnation of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Life {
+pub(super) struct NodeIncarnation {
     pub node: NodeId,
     pub incarnation: Incarnation,
 }
 
-impl Life {
-    pub fn is(self, holder: &Holder) -> bool {
-        holder.node == self.node && holder.incarnation == self.incarnation
+impl NodeIncarnation {
+    pub fn is(self, replica: &Holder) -> bool {
+        replica.node == self.node && replica.incarnation == self.incarnation
     }
 }
 
 /// The replicas' reports, and the commander's outstanding queries and park orders.
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
+pub(super) struct ReplicaReports {
     /// The latest report for each range that its joiner has caught up.
     caught_up: BTreeMap<RangeId, CaughtUp>,
     /// The heads that have reported being parked, and in which epoch.
-    parked: BTreeMap<RangeId, (Epoch, Life)>,
+    parked: BTreeMap<RangeId, (Epoch, NodeIncarnation)>,
     /// The heads that were told to park.
-    parking: BTreeMap<RangeId, Parking>,
+    parking: BTreeMap<RangeId, ParkOrder>,
     /// When each range's hand-over was last cancelled because its head did not park in time.
-    balked: BTreeMap<RangeId, Instant>,
+    park_timeouts: BTreeMap<RangeId, Instant>,
     /// Recent queries, by id.
-    asks: BTreeMap<u64, Ask>,
+    queries: BTreeMap<u64, Query>,
     /// When each node was last queried about each range, and for which epoch. Limits retries.
-    asked: BTreeMap<(RangeId, NodeId), (Epoch, Instant)>,
+    queried: BTreeMap<(RangeId, NodeId), (Epoch, Instant)>,
     /// Replies to `Effect::Vouch`.
     vouched: BTreeMap<(RangeId, NodeId), Vouched>,
     /// Replies to `Effect::Recollect`.
-    recollected: BTreeMap<(RangeId, NodeId), Recollected>,
+    copy_reports: BTreeMap<(RangeId, NodeId), CopyReport>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 struct CaughtUp {
     epoch: Epoch,
-    joiner: Life,
-    source: Life,
+    joiner: NodeIncarnation,
+    source: NodeIncarnation,
 }
 
 /// An order to a head to park.
 #[derive(Debug)]
-struct Parking {
+struct ParkOrder {
     epoch: Epoch,
     /// The next head.
     to: NodeId,
@@ -66,7 +66,7 @@ struct Parking {
 
 /// A query to one node about some ranges.
 #[derive(Debug)]
-struct Ask {
+struct Query {
     to: NodeId,
     at: Instant,
     ranges: BTreeMap<RangeId, Epoch>,
@@ -77,32 +77,38 @@ struct Vouched {
     epoch: Epoch,
     incarnation: Incarnation,
     /// When the query was sent. The reply is no older than this.
-    asked: Instant,
+    queried: Instant,
 }
 
 /// A node's report of its copy of a range that has lost all serving replicas.
 #[derive(Debug)]
-struct Recollected {
+struct CopyReport {
     epoch: Epoch,
     incarnation: Incarnation,
     /// The last write in the copy. None if the node has no complete copy.
     until: Option<Stamp>,
 }
 
-impl Evidence {
+impl ReplicaReports {
     /// Records a source's report that its joiner has caught up. Returns false for a stale or repeated report.
-    pub fn on_caught_up(&mut self, range: RangeId, epoch: Epoch, joiner: Life, source: Life) -> bool {
-        let said = CaughtUp { epoch, joiner, source };
+    pub fn on_caught_up(
+        &mut self,
+        range: RangeId,
+        epoch: Epoch,
+        joiner: NodeIncarnation,
+        source: NodeIncarnation,
+    ) -> bool {
+        let report = CaughtUp { epoch, joiner, source };
         let known = self.caught_up.get(&range);
-        if known.is_some_and(|known| known.epoch > epoch || *known == said) || sites::fires(Site::WordForgotten) {
+        if known.is_some_and(|known| known.epoch > epoch || *known == report) || sites::fires(Site::WordForgotten) {
             return false;
         }
-        self.caught_up.insert(range, said);
+        self.caught_up.insert(range, report);
         true
     }
 
     /// Records a head's report that it has parked. Returns false for a stale or repeated report.
-    pub fn on_parked(&mut self, range: RangeId, epoch: Epoch, head: Life) -> bool {
+    pub fn on_parked(&mut self, range: RangeId, epoch: Epoch, head: NodeIncarnation) -> bool {
         let known = self.parked.get(&range);
         if known.is_some_and(|(of, by)| *of > epoch || (*of, *by) == (epoch, head)) || sites::fires(Site::WordForgotten)
         {
@@ -112,52 +118,52 @@ impl Evidence {
         true
     }
 
-    pub fn on_vouched(&mut self, id: u64, ranges: &[RangeId], by: Life) {
-        let heard = |ask: &&Ask| ask.to == by.node && !sites::fires(Site::WordForgotten);
-        let Some(ask) = self.asks.get(&id).filter(heard) else { return };
+    pub fn on_vouched(&mut self, id: u64, ranges: &[RangeId], by: NodeIncarnation) {
+        let is_addressee = |query: &&Query| query.to == by.node && !sites::fires(Site::WordForgotten);
+        let Some(query) = self.queries.get(&id).filter(is_addressee) else { return };
         for range in ranges {
-            if let Some(epoch) = ask.ranges.get(range) {
-                let vouched = Vouched { epoch: *epoch, incarnation: by.incarnation, asked: ask.at };
+            if let Some(epoch) = query.ranges.get(range) {
+                let vouched = Vouched { epoch: *epoch, incarnation: by.incarnation, queried: query.at };
                 self.vouched.insert((*range, by.node), vouched);
             }
         }
     }
 
     /// Records which copies a node has of ranges that have lost all serving replicas.
-    pub fn on_recollected(&mut self, id: u64, copies: &[(RangeId, Option<Stamp>)], by: Life) {
-        let heard = |ask: &&Ask| ask.to == by.node && !sites::fires(Site::WordForgotten);
-        let Some(ask) = self.asks.get(&id).filter(heard) else { return };
+    pub fn on_recollected(&mut self, id: u64, copies: &[(RangeId, Option<Stamp>)], by: NodeIncarnation) {
+        let is_addressee = |query: &&Query| query.to == by.node && !sites::fires(Site::WordForgotten);
+        let Some(query) = self.queries.get(&id).filter(is_addressee) else { return };
         for (range, until) in copies {
-            if let Some(epoch) = ask.ranges.get(range) {
-                let word = Recollected { epoch: *epoch, incarnation: by.incarnation, until: *until };
-                self.recollected.insert((*range, by.node), word);
+            if let Some(epoch) = query.ranges.get(range) {
+                let reply = CopyReport { epoch: *epoch, incarnation: by.incarnation, until: *until };
+                self.copy_reports.insert((*range, by.node), reply);
             }
         }
     }
 
     /// The last write in a node's copy of a range, as reported in this epoch. None without a report; `Some(None)` without a copy.
-    pub fn recollection(&self, range: RangeId, epoch: Epoch, by: Life) -> Option<Option<Stamp>> {
-        let word = self.recollected.get(&(range, by.node))?;
-        (word.epoch == epoch && word.incarnation == by.incarnation).then_some(word.until)
+    pub fn reported_copy(&self, range: RangeId, epoch: Epoch, by: NodeIncarnation) -> Option<Option<Stamp>> {
+        let reply = self.copy_reports.get(&(range, by.node))?;
+        (reply.epoch == epoch && reply.incarnation == by.incarnation).then_some(reply.until)
     }
 
     /// Whether the last serving replica has reported, in this epoch, that the chain's joiner has caught up.
     pub fn has_caught_up(&self, range: RangeId, chain: &Chain) -> bool {
-        let counts = |said: &&CaughtUp| said.epoch == chain.epoch || planted::is(Bug::CaughtUpOnce);
+        let counts = |report: &&CaughtUp| report.epoch == chain.epoch || planted::is(Bug::CaughtUpOnce);
         if planted::is(Bug::PromotedUnasked) {
             return true;
         }
-        let Some(said) = self.caught_up.get(&range).filter(counts) else { return false };
-        let joiner = chain.holders.last().filter(|holder| holder.state == HolderState::Loading);
+        let Some(report) = self.caught_up.get(&range).filter(counts) else { return false };
+        let joiner = chain.holders.last().filter(|replica| replica.state == HolderState::Loading);
         let source = chain.serving().last();
-        let of_source = |source| said.source.is(source) || planted::is(Bug::CaughtUpOnce);
-        joiner.is_some_and(|joiner| said.joiner.is(joiner)) && source.is_some_and(of_source)
+        let of_source = |source| report.source.is(source) || planted::is(Bug::CaughtUpOnce);
+        joiner.is_some_and(|joiner| report.joiner.is(joiner)) && source.is_some_and(of_source)
     }
 
     /// Whether the chain's head has reported, in this epoch, that it is parked.
     pub fn has_parked(&self, range: RangeId, chain: &Chain) -> bool {
-        let said = self.parked.get(&range).filter(|(epoch, _)| *epoch == chain.epoch);
-        said.is_some_and(|(_, head)| chain.head().is_some_and(|listed| head.is(listed)))
+        let report = self.parked.get(&range).filter(|(epoch, _)| *epoch == chain.epoch);
+        report.is_some_and(|(_, head)| chain.head().is_some_and(|listed| head.is(listed)))
     }
 
     /// When the head was first told to park in this epoch.
@@ -172,8 +178,8 @@ impl Evidence {
 
     /// How long to wait for recently asked heads to park, so that their hand-overs share one command. Each head gets `patience`.
     /// None if no head is worth waiting for.
-    pub fn parked_by(&self, now: Instant, dictionary: &Dictionary, patience: Duration) -> Option<Instant> {
-        let waits = |(range, order): (&RangeId, &Parking)| {
+    pub fn park_deadline(&self, now: Instant, dictionary: &Dictionary, patience: Duration) -> Option<Instant> {
+        let waits = |(range, order): (&RangeId, &ParkOrder)| {
             let chain = dictionary.chain(*range);
             let is_due = order.epoch == chain.epoch && !self.has_parked(*range, chain);
             is_due.then_some(order.since + patience).filter(|by| now < *by)
@@ -200,48 +206,48 @@ impl Evidence {
                 due
             }
             _ => {
-                self.parking.insert(range, Parking { epoch, to, since: now, sent: now });
+                self.parking.insert(range, ParkOrder { epoch, to, since: now, sent: now });
                 true
             }
         }
     }
 
     /// Ends the back-off for heads that did not park in time.
-    pub fn forget_balked(&mut self) {
-        self.balked.clear();
+    pub fn forget_park_timeouts(&mut self) {
+        self.park_timeouts.clear();
     }
 
     /// Records that a head did not park in time.
-    pub fn note_balked(&mut self, now: Instant, range: RangeId) {
-        self.balked.insert(range, now);
+    pub fn record_park_timeout(&mut self, now: Instant, range: RangeId) {
+        self.park_timeouts.insert(range, now);
     }
 
     /// Whether the range's head failed to park in time within the last `span`.
-    pub fn has_balked(&self, now: Instant, range: RangeId, span: Duration) -> bool {
-        self.balked.get(&range).is_some_and(|at| now.since(*at) < span)
+    pub fn has_park_timed_out(&self, now: Instant, range: RangeId, span: Duration) -> bool {
+        self.park_timeouts.get(&range).is_some_and(|at| now.since(*at) < span)
     }
 
     /// Whether a replica has confirmed that it serves the range in this epoch, in reply to a query sent no earlier than `since`.
     pub fn has_vouched(&self, range: RangeId, epoch: Epoch, member: &Holder, since: Instant) -> bool {
-        self.vouched
-            .get(&(range, member.node))
-            .is_some_and(|word| word.epoch == epoch && word.incarnation == member.incarnation && word.asked >= since)
+        self.vouched.get(&(range, member.node)).is_some_and(|reply| {
+            reply.epoch == epoch && reply.incarnation == member.incarnation && reply.queried >= since
+        })
     }
 
     /// The subset of `ranges` about which the node was not queried within the last `pause`.
     pub fn due(&self, now: Instant, to: NodeId, ranges: &[(RangeId, Epoch)], pause: Duration) -> Vec<(RangeId, Epoch)> {
-        let asked = |(range, epoch): &&(RangeId, Epoch)| {
-            self.asked.get(&(*range, to)).is_some_and(|(of, at)| of == epoch && now.since(*at) < pause)
+        let queried = |(range, epoch): &&(RangeId, Epoch)| {
+            self.queried.get(&(*range, to)).is_some_and(|(of, at)| of == epoch && now.since(*at) < pause)
         };
-        ranges.iter().filter(|one| !asked(one)).copied().collect()
+        ranges.iter().filter(|one| !queried(one)).copied().collect()
     }
 
     /// Records that a query is being sent.
-    pub fn ask(&mut self, now: Instant, id: u64, to: NodeId, ranges: &[(RangeId, Epoch)]) {
+    pub fn record_query(&mut self, now: Instant, id: u64, to: NodeId, ranges: &[(RangeId, Epoch)]) {
         for (range, epoch) in ranges {
-            self.asked.insert((*range, to), (*epoch, now));
+            self.queried.insert((*range, to), (*epoch, now));
         }
-        self.asks.insert(id, Ask { to, at: now, ranges: ranges.iter().copied().collect() });
+        self.queries.insert(id, Query { to, at: now, ranges: ranges.iter().copied().collect() });
     }
 
     /// Discards reports about past epochs, and queries older than `patience`.
@@ -249,13 +255,13 @@ impl Evidence {
         // Keep reports about future epochs: the sender may have applied a change before this node.
         let epoch = |range: &RangeId| dictionary.chains.get(range.0 as usize).map(|chain| chain.epoch);
         let counts = |range: &RangeId, of: Epoch| epoch(range).is_some_and(|now| of >= now);
-        self.caught_up.retain(|range, said| counts(range, said.epoch) || planted::is(Bug::CaughtUpOnce));
+        self.caught_up.retain(|range, report| counts(range, report.epoch) || planted::is(Bug::CaughtUpOnce));
         self.parked.retain(|range, (of, _)| counts(range, *of));
         self.parking.retain(|range, order| counts(range, order.epoch));
-        self.asked.retain(|(range, _), (of, _)| counts(range, *of));
-        self.vouched.retain(|(range, _), word| counts(range, word.epoch));
-        self.recollected.retain(|(range, _), word| counts(range, word.epoch));
-        self.asks.retain(|_, ask| now.since(ask.at) < patience);
-        self.balked.retain(|_, at| now.since(*at) < patience * 10);
+        self.queried.retain(|(range, _), (of, _)| counts(range, *of));
+        self.vouched.retain(|(range, _), reply| counts(range, reply.epoch));
+        self.copy_reports.retain(|(range, _), reply| counts(range, reply.epoch));
+        self.queries.retain(|_, query| now.since(query.at) < patience);
+        self.park_timeouts.retain(|_, at| now.since(*at) < patience * 10);
     }
 }

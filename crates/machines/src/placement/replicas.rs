@@ -6,9 +6,9 @@ use super::{Draft, Range};
 
 impl Draft {
     /// Gives every range its full number of replicas, spread over zones, and brings every drone to its quota.
-    pub(super) fn settle_copies(&mut self) {
+    pub(super) fn assign_replicas(&mut self) {
         for range in 0..self.ranges.len() {
-            self.part_zones(range);
+            self.spread_over_zones(range);
             self.drop_extra(range);
         }
         for drone in 0..self.drones.len() {
@@ -16,30 +16,30 @@ impl Draft {
         }
         for range in 0..self.ranges.len() {
             while self.ranges[range].holders.len() < self.factor {
-                self.find_holder(range);
+                self.find_replica(range);
             }
         }
     }
 
     /// Removes replicas from zones that have too many of this range, fullest drone first. Never removes the head.
-    fn part_zones(&mut self, range: usize) {
+    fn spread_over_zones(&mut self, range: usize) {
         loop {
             let crowded = |drone: &usize| self.in_zone_of(range, *drone) > self.zones.copies;
             let Some(drone) = self.fullest(range, crowded) else { return };
-            self.remove_holder(range, drone);
+            self.remove_replica(range, drone);
         }
     }
 
     fn drop_extra(&mut self, range: usize) {
         while self.ranges[range].holders.len() > self.factor {
-            let drone = self.fullest(range, |_| true).expect("of two holders one does not lead");
-            self.remove_holder(range, drone);
+            let drone = self.fullest(range, |_| true).expect("only one of several replicas is the head");
+            self.remove_replica(range, drone);
         }
     }
 
     /// The non-head replica that satisfies `suits` and is furthest above its quota.
     fn fullest(&self, range: usize, suits: impl Fn(&usize) -> bool) -> Option<usize> {
-        let Some(head) = self.ranges[range].head else { unreachable!("heads were settled first") };
+        let Some(head) = self.ranges[range].head else { unreachable!("heads are assigned first") };
         let others = self.ranges[range].holders.iter().copied().filter(|drone| *drone != head && suits(drone));
         others.max_by_key(|drone| (self.held[*drone] as i64 - self.quotas.held[*drone] as i64, *drone))
     }
@@ -59,28 +59,28 @@ impl Draft {
             if self.held[drone] == self.quotas.held[drone] {
                 return;
             }
-            self.remove_holder(range, drone);
+            self.remove_replica(range, drone);
         }
     }
 
-    fn find_holder(&mut self, range: usize) {
+    fn find_replica(&mut self, range: usize) {
         let suits = |drone: &usize| self.held[*drone] < self.quotas.held[*drone] && self.may_hold(range, *drone);
         let traces = self.ranges[range].traces.iter().copied();
         let proposed = traces.chain(self.ring.walk(range)).find(suits);
         if let Some(drone) = proposed {
-            return self.add_holder(range, drone);
+            return self.add_replica(range, drone);
         }
         // Prefer reassigning a replica that is only planned: that moves no data.
         let is_unmade = |range: &Range, drone| !range.had.contains(&drone);
         if let Some(drone) = self.make_room(range, is_unmade).or_else(|| self.make_room(range, |_, _| true)) {
-            return self.add_holder(range, drone);
+            return self.add_replica(range, drone);
         }
         // The quotas cannot be met. Exceeding one is better than leaving the range under-replicated.
         let candidates = (0..self.drones.len()).filter(|drone| self.may_hold(range, *drone));
         let emptiest = candidates.min_by_key(|drone| self.held[*drone] as i64 - self.quotas.held[*drone] as i64);
         let anyone = (0..self.drones.len()).find(|drone| !self.ranges[range].holders.contains(drone));
         let drone = emptiest.or(anyone).expect("there are at least as many drones as copies");
-        self.add_holder(range, drone);
+        self.add_replica(range, drone);
     }
 
     /// Whether a drone can be added to a range without breaking the zone limit or appearing twice.
@@ -91,18 +91,18 @@ impl Draft {
     /// The number of the range's replicas in the drone's zone.
     fn in_zone_of(&self, range: usize, drone: usize) -> usize {
         let zone = self.zones.of[drone];
-        self.ranges[range].holders.iter().filter(|holder| self.zones.of[**holder] == zone).count()
+        self.ranges[range].holders.iter().filter(|replica| self.zones.of[**replica] == zone).count()
     }
 
     /// Frees a slot on a drone that could hold the range but is at its quota, by shifting replicas along a shortest path of drones to
     /// one below its quota. Returns the freed drone, if there is such a path.
     fn make_room(&mut self, range: usize, may_move: fn(&Range, usize) -> bool) -> Option<usize> {
-        let followed = self.followed(may_move);
+        let movable_replicas = self.movable_replicas(may_move);
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
         let firsts: Vec<usize> = (0..self.drones.len()).filter(|drone| self.may_hold(range, *drone)).collect();
         let mut queue: VecDeque<usize> = firsts.iter().copied().collect();
         while let Some(from) = queue.pop_front() {
-            for other in followed[from].iter().copied().filter(|other| *other != range) {
+            for other in movable_replicas[from].iter().copied().filter(|other| *other != range) {
                 for to in 0..self.drones.len() {
                     if reached_by[to].is_some() || firsts.contains(&to) || !self.may_replace(other, from, to) {
                         continue;
@@ -126,21 +126,21 @@ impl Draft {
     fn move_along(&mut self, reached_by: &[Option<(usize, usize)>], last: usize) -> usize {
         let mut to = last;
         while let Some((from, range)) = reached_by[to] {
-            self.remove_holder(range, from);
-            self.add_holder(range, to);
+            self.remove_replica(range, from);
+            self.add_replica(range, to);
             to = from;
         }
         to
     }
 
     /// For each drone, the ranges of which it is a non-head replica that `may_move` allows to move.
-    fn followed(&self, may_move: fn(&Range, usize) -> bool) -> Vec<Vec<usize>> {
-        let mut followed = vec![Vec::new(); self.drones.len()];
-        for (place, range) in self.ranges.iter().enumerate() {
+    fn movable_replicas(&self, may_move: fn(&Range, usize) -> bool) -> Vec<Vec<usize>> {
+        let mut movable_replicas = vec![Vec::new(); self.drones.len()];
+        for (index, range) in self.ranges.iter().enumerate() {
             let others = range.holders.iter().filter(|drone| Some(**drone) != range.head && may_move(range, **drone));
-            others.for_each(|drone| followed[*drone].push(place));
+            others.for_each(|drone| movable_replicas[*drone].push(index));
         }
-        followed
+        movable_replicas
     }
 }
 

@@ -10,40 +10,40 @@ use super::Effect;
 
 /// Tracks the proposal in flight, and when the next may be made.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct ProposalSlot {
     /// The id and time of the proposal in flight.
-    under_way: Option<(u64, Instant)>,
+    in_flight: Option<(u64, Instant)>,
     /// The dictionary version that the last proposal produced. The next proposal waits until this node has adopted it.
     pub wait_for: Version,
     /// The end of the back-off after a failed proposal.
     pub not_before: Instant,
 }
 
-impl Lane {
+impl ProposalSlot {
     pub fn is_idle(&self) -> bool {
-        self.under_way.is_none()
+        self.in_flight.is_none()
     }
 
     pub fn is_free(&self, now: Instant, adopted: Version) -> bool {
         self.is_idle() && adopted >= self.wait_for && now >= self.not_before
     }
 
-    pub fn propose(&mut self, now: Instant, numbers: &mut u64, command: Command, effects: &mut Vec<Effect>) {
-        *numbers += 1;
-        self.under_way = Some((*numbers, now));
-        effects.push(Effect::Propose { request: *numbers, command });
+    pub fn propose(&mut self, now: Instant, last_id: &mut u64, command: Command, effects: &mut Vec<Effect>) {
+        *last_id += 1;
+        self.in_flight = Some((*last_id, now));
+        effects.push(Effect::Propose { request: *last_id, command });
     }
 
     /// Handles the outcome of a proposal. Ignores proposals that this slot did not make.
     pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
-        if self.under_way.is_some_and(|(number, _)| number == request) {
+        if self.in_flight.is_some_and(|(number, _)| number == request) {
             self.end(now, outcome, pause);
         }
     }
 
     /// Frees the slot. A rejected proposal or an unknown outcome starts a back-off, to avoid a busy loop.
     fn end(&mut self, now: Instant, outcome: &Proposed, pause: Duration) {
-        self.under_way = None;
+        self.in_flight = None;
         match outcome {
             Proposed::Applied(Applied::Changed(version)) => self.wait_for = *version,
             Proposed::Applied(Applied::Nothing(_)) | Proposed::Unknown | Proposed::NotCommander => {
@@ -52,8 +52,8 @@ impl Lane {
         }
     }
 
-    pub fn give_up_late(&mut self, now: Instant, patience: Duration, pause: Duration) {
-        if self.under_way.is_some_and(|(_, since)| now.since(since) >= patience) {
+    pub fn time_out(&mut self, now: Instant, timeout: Duration, pause: Duration) {
+        if self.in_flight.is_some_and(|(_, since)| now.since(since) >= timeout) {
             self.end(now, &Proposed::Unknown, pause);
         }
     }

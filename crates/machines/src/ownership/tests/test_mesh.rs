@@ -22,12 +22,12 @@ use keyval_wire::codec;
 pub const RANGES: u16 = 64;
 
 /// The failure detector suspects a node after this much silence.
-const SUSPECTED: Duration = Duration::from_millis(600);
+const SUSPECT_AFTER: Duration = Duration::from_millis(600);
 
-pub fn candidate(id: u64, life: u64) -> Candidate {
+pub fn candidate(id: u64, incarnation: u64) -> Candidate {
     Candidate {
         id: NodeId(id),
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
         addresses: Addresses { peer: format!("10.0.0.{id}:16234"), ..Addresses::default() },
         zone: String::new(),
@@ -39,33 +39,33 @@ pub fn candidate(id: u64, life: u64) -> Candidate {
 }
 
 /// One node: its ownership machine and the state of its fake stores.
-pub struct Fake {
+pub struct FakeNode {
     machine: Ownership,
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     pub up: bool,
     /// The ranges of which the node has a complete copy, with their generations.
     data: BTreeMap<RangeId, Generation>,
     parked: BTreeMap<RangeId, Epoch>,
     silent_since: Instant,
-    pub begun_again: bool,
+    pub must_restart: bool,
     killed: bool,
 }
 
-impl Fake {
+impl FakeNode {
     /// Whether the process still has its data, because it was not killed.
     pub fn has_memory(&self) -> bool {
         !self.killed
     }
 }
 
-pub struct World {
+pub struct TestMesh {
     pub now: Instant,
     pub dictionary: Arc<Dictionary>,
     pub term: Term,
     pub commander: NodeId,
-    reign_since: Instant,
-    told: BTreeSet<(NodeId, Incarnation, &'static str)>,
-    pub nodes: BTreeMap<NodeId, Fake>,
+    elected_at: Instant,
+    reported: BTreeSet<(NodeId, Incarnation, &'static str)>,
+    pub nodes: BTreeMap<NodeId, FakeNode>,
     queue: VecDeque<(NodeId, Input)>,
     pub events: Vec<Event>,
     pub notes: Vec<String>,
@@ -80,10 +80,10 @@ pub struct World {
     pub moves: Vec<(u32, u32)>,
     /// The number of upcoming proposals whose outcome is reported as unknown. Every second one is still applied.
     pub unknown: usize,
-    pub deaf_stores: bool,
+    pub mute_stores: bool,
     pub never_park: bool,
     /// The most ranges that are copied per heartbeat.
-    pub copies_a_beat: usize,
+    pub copies_per_beat: usize,
     /// The size that stores report for every range.
     pub range_bytes: u64,
     /// How often a chain command left an already parked head waiting.
@@ -93,7 +93,7 @@ pub struct World {
     orders: u64,
 }
 
-impl World {
+impl TestMesh {
     pub fn found(factor: u8) -> Self {
         let settings = MeshSettings { ranges: RANGES, factor, ..MeshSettings::default() };
         Self::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)))
@@ -102,13 +102,13 @@ impl World {
     /// A mesh whose nodes are all up and hold the ranges that the dictionary lists. The lowest id is the commander.
     pub fn of(dictionary: Dictionary) -> Self {
         let first = *dictionary.roster.keys().next().expect("a mesh has a node");
-        let mut world = Self {
+        let mut mesh = Self {
             now: Instant(0),
             dictionary: Arc::new(dictionary),
             term: Term(1),
             commander: first,
-            reign_since: Instant(0),
-            told: BTreeSet::new(),
+            elected_at: Instant(0),
+            reported: BTreeSet::new(),
             nodes: BTreeMap::new(),
             queue: VecDeque::new(),
             events: Vec::new(),
@@ -120,35 +120,35 @@ impl World {
             bytes: 0,
             moves: Vec::new(),
             unknown: 0,
-            deaf_stores: false,
+            mute_stores: false,
             never_park: false,
-            copies_a_beat: usize::MAX,
+            copies_per_beat: usize::MAX,
             range_bytes: 8 << 10,
             passed_over: 0,
             cut: BTreeSet::new(),
             orders: 0,
         };
-        let dictionary = Arc::clone(&world.dictionary);
-        dictionary.roster.values().for_each(|member| world.start_as(member.node.clone()));
+        let dictionary = Arc::clone(&mesh.dictionary);
+        dictionary.roster.values().for_each(|member| mesh.start_as(member.node.clone()));
         for (range, chain) in dictionary.ranges() {
-            for holder in chain.serving() {
-                let fake = world.nodes.get_mut(&holder.node).expect("a holder is on the roster");
+            for replica in chain.serving() {
+                let fake = mesh.nodes.get_mut(&replica.node).expect("a replica is on the roster");
                 fake.data.insert(range, chain.generation);
             }
         }
-        world.adopt_all();
-        world
+        mesh.adopt_all();
+        mesh
     }
 
     /// A balanced mesh of `nodes` nodes.
     pub fn grown(nodes: u64, factor: u8) -> Self {
-        let mut world = Self::found(factor);
-        (2..=nodes).for_each(|id| world.join(id));
-        world.settle();
-        world
+        let mut mesh = Self::found(factor);
+        (2..=nodes).for_each(|id| mesh.join(id));
+        mesh.settle();
+        mesh
     }
 
-    fn fake(&mut self, id: u64) -> &mut Fake {
+    fn fake(&mut self, id: u64) -> &mut FakeNode {
         self.nodes.get_mut(&NodeId(id)).expect("a node")
     }
 
@@ -160,20 +160,20 @@ impl World {
     }
 
     /// A process starts, with empty memory.
-    pub fn start(&mut self, id: u64, life: u64) {
-        self.start_as(candidate(id, life));
+    pub fn start(&mut self, id: u64, incarnation: u64) {
+        self.start_as(candidate(id, incarnation));
     }
 
     pub fn start_as(&mut self, candidate: Candidate) {
-        let (id, life) = (candidate.id, candidate.incarnation);
-        let fake = Fake {
+        let (id, incarnation) = (candidate.id, candidate.incarnation);
+        let fake = FakeNode {
             machine: Ownership::new(candidate, id.0).of_mesh(MeshId(7)),
-            life,
+            incarnation,
             up: true,
             data: BTreeMap::new(),
             parked: BTreeMap::new(),
             silent_since: self.now,
-            begun_again: false,
+            must_restart: false,
             killed: false,
         };
         self.nodes.insert(id, fake);
@@ -206,23 +206,23 @@ impl World {
 
     pub fn resume(&mut self, id: u64) {
         self.fake(id).up = true;
-        self.told.retain(|(node, ..)| *node != NodeId(id));
+        self.reported.retain(|(node, ..)| *node != NodeId(id));
         self.adopt(NodeId(id));
         self.drain();
     }
 
     /// The commander receives a heartbeat with these problems.
     pub fn report(&mut self, id: u64, problems: &[&str]) {
-        let (node, incarnation) = (NodeId(id), self.fake(id).life);
+        let (node, incarnation) = (NodeId(id), self.fake(id).incarnation);
         let ailing = problems.iter().map(ToString::to_string).collect();
         self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing }));
         self.drain();
     }
 
     pub fn restart(&mut self, id: u64) {
-        let life = self.nodes[&NodeId(id)].life.next();
+        let incarnation = self.nodes[&NodeId(id)].incarnation.next();
         let archives = self.dictionary.member(NodeId(id)).is_some_and(|member| member.node.archives);
-        self.start_as(Candidate { archives, ..candidate(id, life.0) });
+        self.start_as(Candidate { archives, ..candidate(id, incarnation.0) });
         self.adopt(NodeId(id));
         self.drain();
     }
@@ -231,8 +231,8 @@ impl World {
     pub fn elect(&mut self, id: u64) {
         self.term = self.term.next();
         self.commander = NodeId(id);
-        self.reign_since = self.now;
-        self.told.clear();
+        self.elected_at = self.now;
+        self.reported.clear();
         self.adopt_all();
         self.drain();
     }
@@ -257,14 +257,15 @@ impl World {
             let before = self.applied;
             self.beat();
             let repair_after = self.dictionary.settings.repair_after;
-            let since = |fake: &Fake| self.now.since(fake.silent_since.max(self.reign_since));
-            let waits = self.nodes.values().any(|it| !it.up && it.has_memory() && since(it) < repair_after + SUSPECTED);
+            let since = |fake: &FakeNode| self.now.since(fake.silent_since.max(self.elected_at));
+            let waits =
+                self.nodes.values().any(|it| !it.up && it.has_memory() && since(it) < repair_after + SUSPECT_AFTER);
             quiet = if self.applied == before && !waits { quiet + 1 } else { 0 };
             if quiet >= 30 {
                 return;
             }
         }
-        panic!("it does not come to rest: {:?}", self.events.iter().rev().take(5).collect::<Vec<_>>());
+        panic!("the mesh does not settle: {:?}", self.events.iter().rev().take(5).collect::<Vec<_>>());
     }
 
     pub fn run(&mut self, span: Duration) {
@@ -277,10 +278,10 @@ impl World {
     /// Runs one heartbeat interval of 100 ms: the failure detector, the stores and the timers.
     pub fn beat(&mut self) {
         let end = self.now + Duration::from_millis(100);
-        self.judge();
+        self.detect_failures();
         self.report_cuts();
-        if !self.deaf_stores {
-            self.stores_speak();
+        if !self.mute_stores {
+            self.report_from_stores();
         }
         self.drain();
         while let Some((at, node)) = self.next_timer().filter(|(at, _)| *at <= end) {
@@ -297,22 +298,21 @@ impl World {
     }
 
     /// Delivers the failure detector's reports to the commander.
-    fn judge(&mut self) {
+    fn detect_failures(&mut self) {
         let settings = self.dictionary.settings.clone();
         for member in self.dictionary.clone().roster.values() {
             let node = member.node.id;
             let Some(fake) = self.nodes.get(&node) else { continue };
-            let (life, listed) = (fake.life, member.node.incarnation);
+            let (incarnation, listed) = (fake.incarnation, member.node.incarnation);
             if fake.up {
-                if self.told.insert((node, life, "alive")) {
-                    self.queue
-                        .push_back((self.commander, Input::Alive { node, incarnation: life, ailing: Vec::new() }));
+                if self.reported.insert((node, incarnation, "alive")) {
+                    self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing: Vec::new() }));
                 }
                 continue;
             }
-            let silent = self.now.since(fake.silent_since.max(self.reign_since));
-            if silent >= SUSPECTED && self.told.insert((node, listed, "suspect")) {
-                let evidence = "no beacon; probe unanswered".into();
+            let silent = self.now.since(fake.silent_since.max(self.elected_at));
+            if silent >= SUSPECT_AFTER && self.reported.insert((node, listed, "suspect")) {
+                let evidence = "no heartbeat; probe unanswered".into();
                 let gone = fake.killed;
                 self.queue.push_back((
                     self.commander,
@@ -320,7 +320,7 @@ impl World {
                 ));
             }
             let give_up = settings.give_up_after().map(|span| settings.timing.giver(span));
-            if give_up.is_some_and(|span| silent >= span) && self.told.insert((node, listed, "expired")) {
+            if give_up.is_some_and(|span| silent >= span) && self.reported.insert((node, listed, "expired")) {
                 let expired = Input::Expired { node, incarnation: listed, silent_for: silent };
                 self.queue.push_back((self.commander, expired));
             }
@@ -344,12 +344,12 @@ impl World {
     }
 
     /// Delivers the reports that stores repeat every heartbeat.
-    fn stores_speak(&mut self) {
+    fn report_from_stores(&mut self) {
         for (node, fake) in self.nodes.iter().filter(|(_, fake)| fake.up) {
             let parked = fake.parked.iter().filter(|(range, epoch)| self.dictionary.chain(**range).epoch == **epoch);
             self.queue.extend(parked.map(|(range, epoch)| (*node, Input::Parked { range: *range, epoch: *epoch })));
         }
-        let mut copies = self.copies_a_beat;
+        let mut copies = self.copies_per_beat;
         for (range, chain) in self.dictionary.clone().ranges() {
             self.catch_up(range, chain, &mut copies);
         }
@@ -357,12 +357,12 @@ impl World {
 
     /// Copies the range from the last serving replica to the joiner and reports that. A new copy uses up one of `copies`.
     fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
-        let Some(joiner) = chain.holders.last().filter(|holder| holder.state == HolderState::Loading) else { return };
+        let Some(joiner) = chain.holders.last().filter(|replica| replica.state == HolderState::Loading) else { return };
         let Some(source) = chain.serving().last() else { return };
         let node = source.node;
         let Some(fake) = self.nodes.get(&node).filter(|fake| fake.up) else { return };
-        let is_source = fake.life == source.incarnation;
-        let there = |fake: &&Fake| fake.up && fake.life == joiner.incarnation;
+        let is_source = fake.incarnation == source.incarnation;
+        let there = |fake: &&FakeNode| fake.up && fake.incarnation == joiner.incarnation;
         if !is_source || self.is_cut(node, joiner.node) || self.nodes.get(&joiner.node).filter(there).is_none() {
             return;
         }
@@ -389,10 +389,10 @@ impl World {
     }
 
     fn perform(&mut self, node: NodeId, effect: Effect) {
-        let life = self.nodes[&node].life;
+        let incarnation = self.nodes[&node].incarnation;
         match effect {
             Effect::Send { to, message } => {
-                self.queue.push_back((to, Input::Peer { from: node, incarnation: life, message }));
+                self.queue.push_back((to, Input::Peer { from: node, incarnation, message }));
             }
             Effect::Propose { request, command } => {
                 let outcome = if node != self.commander {
@@ -425,28 +425,28 @@ impl World {
             // These tests neither compare replicas nor read archives.
             Effect::Count { .. } | Effect::Verified { .. } | Effect::Recollect { .. } => {}
             Effect::Moves { done, left } => self.moves.push((done, left)),
-            Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("it spoke").begun_again = true,
+            Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("the node exists").must_restart = true,
         }
     }
 
     pub fn park(&mut self, node: NodeId, range: RangeId, epoch: Epoch) {
         let chain = self.dictionary.chain(range).clone();
-        let life = self.nodes[&node].life;
-        let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == life);
+        let incarnation = self.nodes[&node].incarnation;
+        let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == incarnation);
         if heads && chain.epoch == epoch && !self.never_park {
-            self.nodes.get_mut(&node).expect("it heard").parked.insert(range, epoch);
+            self.nodes.get_mut(&node).expect("the node exists").parked.insert(range, epoch);
             self.queue.push_back((node, Input::Parked { range, epoch }));
         }
     }
 
     fn vouch(&mut self, node: NodeId, id: u64, ranges: &[(RangeId, Epoch)]) {
-        if self.deaf_stores {
+        if self.mute_stores {
             return;
         }
-        let life = self.nodes[&node].life;
+        let incarnation = self.nodes[&node].incarnation;
         let serves = |(range, epoch): &(RangeId, Epoch)| {
             let chain = self.dictionary.chain(*range);
-            let serves = chain.holder(node, life).is_some_and(|holder| holder.state.serves());
+            let serves = chain.holder(node, incarnation).is_some_and(|replica| replica.state.serves());
             (chain.epoch == *epoch && serves).then_some(*range)
         };
         // Reply as two stores would, each for half of the ranges.
@@ -499,10 +499,11 @@ impl World {
     /// Asserts that every live serving replica has the data.
     fn check(&self) {
         for (range, chain) in self.dictionary.ranges() {
-            for holder in chain.serving() {
-                let fake = self.nodes.get(&holder.node).filter(|fake| fake.up && fake.life == holder.incarnation);
+            for replica in chain.serving() {
+                let fake =
+                    self.nodes.get(&replica.node).filter(|fake| fake.up && fake.incarnation == replica.incarnation);
                 let has = fake.is_none_or(|fake| fake.data.get(&range) == Some(&chain.generation));
-                assert!(has, "range {range}: {holder:?} serves without data: {chain:?}");
+                assert!(has, "range {range}: {replica:?} serves without data: {chain:?}");
             }
         }
     }
@@ -546,7 +547,7 @@ impl World {
         let factor = usize::from(self.dictionary.settings.factor).min(ids.len());
         for (range, chain) in self.dictionary.ranges() {
             assert_eq!(chain.holders.len(), factor, "range {range}: {chain:?}");
-            assert!(chain.holders.iter().all(|holder| holder.state == HolderState::Serving), "{chain:?}");
+            assert!(chain.holders.iter().all(|replica| replica.state == HolderState::Serving), "{chain:?}");
         }
         assert_eq!(self.dictionary.unserved(), 0);
         let share = usize::from(RANGES) / ids.len();

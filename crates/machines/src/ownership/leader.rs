@@ -1,9 +1,9 @@
 //! The commander's state for one term, and its reconciliation loop.
 //!
-//! [`Reign::review`] takes the next step for the roster and for each range. It runs after dictionary changes and reports, batching
-//! those that arrive close together, and once per heartbeat to resend queries and orders. One roster proposal and one chain proposal
-//! may be in flight. Each is computed from the result of the previous one, so nothing is proposed twice, and a proposal with an
-//! unknown outcome needs no special handling.
+//! [`LeaderState::review`] takes the next step for the roster and for each range. It runs after dictionary changes and reports,
+//! batching those that arrive close together, and once per heartbeat to resend queries and orders. One roster proposal and one
+//! chain proposal may be in flight. Each is computed from the result of the previous one, so nothing is proposed twice, and a
+//! proposal with an unknown outcome needs no special handling.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,58 +16,58 @@ use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetCha
 use keyval_types::{Epoch, Instant, NodeId, RangeId, Term};
 
 use super::Effect;
-use super::evidence::{Evidence, Life};
-use super::lane::Lane;
-use super::pace::{Pace, Rounds};
-use super::plan::Target;
-use super::quiet::Quiet;
-use super::rest::Resting;
-use super::roster::{Asker, Desk};
-use super::steps::{Need, Urgency, View, Why};
-use super::watch::Watch;
-use super::wishes::Want;
+use super::liveness::Liveness;
+use super::node_changes::NodeChange;
+use super::pacing::{HandOverRounds, Pacer};
+use super::plan::Plan;
+use super::proposals::ProposalSlot;
+use super::reports::{NodeIncarnation, ReplicaReports};
+use super::restarts::PlannedRestarts;
+use super::roster::{PendingRequests, Requester};
+use super::settled::SettledRanges;
+use super::steps::{NextStep, StepContext, Urgency, WaitReason};
 
 /// The most chain changes in one command. This is some tens of kilobytes of log, and does not delay the next command for long.
-const BATCH: usize = 256;
+const MAX_BATCH: usize = 256;
 
 /// The most ranges that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
-const LOADING_ALL: usize = 256;
+const MAX_LOADING_IN_MESH: usize = 256;
 
 /// The most heads that are parked at a time. Their clients are blocked meanwhile.
-const PARKED: usize = 160;
+const MAX_PARKED: usize = 160;
 
 /// The most heartbeats for which busy joiners postpone a round, so that a slow joiner does not hold up the others.
-const PUT_OFF: u32 = 3;
+const MAX_POSTPONED_BEATS: u32 = 3;
 
 /// The state of the commander during one term.
 #[derive(Debug)]
-pub(super) struct Reign {
+pub(super) struct LeaderState {
     /// This node.
     pub me: NodeId,
     /// The term in which this node is the commander.
     pub term: Term,
     /// Which nodes are reachable and healthy.
-    pub watch: Watch,
+    pub liveness: Liveness,
     /// What replicas have reported about their ranges.
-    pub evidence: Evidence,
+    pub reports: ReplicaReports,
     /// Pending admissions and orders.
-    pub desk: Desk,
+    pub requests: PendingRequests,
     /// The nodes that have announced a restart.
-    pub resting: Resting,
+    pub restarting: PlannedRestarts,
     /// The highest pinned range that a router has asked for.
     pub wanted_range: Option<RangeId>,
     /// The proposal in flight about anything other than existing chains.
-    nodes: Lane,
+    nodes: ProposalSlot,
     /// The proposal in flight that changes chains.
-    chains: Lane,
+    chains: ProposalSlot,
     /// The placement plan.
-    pub(super) target: Target,
+    pub(super) target: Plan,
     /// The ranges that are known to need no action.
-    pub(super) quiet: Quiet,
+    pub(super) settled_ranges: SettledRanges,
     /// The rate limit on moves.
-    pub(super) pace: Pace,
+    pub(super) pacer: Pacer,
     /// Spaces out the hand-overs of a rebalance.
-    hand_overs: Rounds,
+    hand_overs: HandOverRounds,
     /// When the next round may start. A round is a batch of non-urgent steps.
     next_round: Instant,
     /// When the last round started.
@@ -83,25 +83,25 @@ pub(super) struct Reign {
     /// The last review found nothing to do for any range, and no input has arrived since.
     settled: bool,
     /// Only non-urgent moves are in progress, so follow-up reviews can wait for the next round.
-    is_calm: bool,
+    is_only_rebalancing: bool,
     /// The number of waiting ranges for each reason, as of the last review.
-    waiting: BTreeMap<Why, usize>,
+    waiting: BTreeMap<WaitReason, usize>,
     /// The progress of the current moves.
-    moving: Moving,
+    moving: MoveProgress,
 }
 
 /// The progress of a repair or rebalance, as last reported in `Effect::Moves`.
 #[derive(Debug, Default)]
-struct Moving {
+struct MoveProgress {
     /// The ranges that are still moving.
     left: BTreeSet<RangeId>,
     /// The number of ranges that have finished moving since `left` was last empty.
     done: u32,
 }
 
-impl Moving {
+impl MoveProgress {
     /// Reports the progress if it changed. Ranges that are `stuck`, waiting for a node or an operator, count as neither done nor left.
-    fn tell(&mut self, left: BTreeSet<RangeId>, stuck: &BTreeSet<RangeId>, effects: &mut Vec<Effect>) {
+    fn report(&mut self, left: BTreeSet<RangeId>, stuck: &BTreeSet<RangeId>, effects: &mut Vec<Effect>) {
         if left == self.left {
             return;
         }
@@ -116,14 +116,14 @@ impl Moving {
 
 /// The next steps of all ranges, grouped by kind.
 #[derive(Default)]
-struct Needs {
+struct PendingSteps {
     changes: Vec<(Urgency, SetChain)>,
     joins: Vec<Join>,
     /// The ranges to query each node about.
-    ask: BTreeMap<(Question, NodeId), Vec<(RangeId, Epoch)>>,
+    ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
     /// The heads to park: range, epoch, current head and next head.
     park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
-    waiting: BTreeMap<Why, usize>,
+    waiting: BTreeMap<WaitReason, usize>,
     /// Ranges that make progress without outside help.
     moving: BTreeSet<RangeId>,
     /// Ranges that wait for a node to return, or for an operator.
@@ -131,12 +131,12 @@ struct Needs {
     /// Some range needs an urgent change, possibly after a replica has vouched for it.
     urgent: bool,
     /// Some moving range is under-replicated.
-    short: bool,
+    under_replicated: bool,
 }
 
 /// What the commander asks replicas before it changes a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Question {
+enum QueryKind {
     /// Whether the replica serves the ranges (G19).
     Vouch,
     /// Which copies the node has of ranges that have lost all serving replicas.
@@ -167,22 +167,22 @@ impl Loading {
     }
 }
 
-impl Reign {
-    pub fn new(me: Life, term: Term, pace: Pace, now: Instant) -> Self {
+impl LeaderState {
+    pub fn new(me: NodeIncarnation, term: Term, pacer: Pacer, now: Instant) -> Self {
         Self {
             me: me.node,
             term,
-            watch: Watch::new(me),
-            evidence: Evidence::default(),
-            desk: Desk::default(),
-            resting: Resting::default(),
+            liveness: Liveness::new(me),
+            reports: ReplicaReports::default(),
+            requests: PendingRequests::default(),
+            restarting: PlannedRestarts::default(),
             wanted_range: None,
-            nodes: Lane::default(),
-            chains: Lane::default(),
-            target: Target::default(),
-            quiet: Quiet::default(),
-            pace,
-            hand_overs: Rounds::default(),
+            nodes: ProposalSlot::default(),
+            chains: ProposalSlot::default(),
+            target: Plan::default(),
+            settled_ranges: SettledRanges::default(),
+            pacer,
+            hand_overs: HandOverRounds::default(),
             next_round: now,
             last_round: Instant(0),
             urgent_since: None,
@@ -190,25 +190,28 @@ impl Reign {
             last_review: Instant(0),
             review_at: Some(now),
             settled: false,
-            is_calm: false,
+            is_only_rebalancing: false,
             waiting: BTreeMap::new(),
-            moving: Moving::default(),
+            moving: MoveProgress::default(),
         }
     }
 
-    /// Schedules a review: now, but no sooner than `pace` after the last one.
-    pub fn stir(&mut self, now: Instant, pace: Duration) {
+    /// Schedules a review: now, but no sooner than `delay` after the last one.
+    pub fn schedule_review(&mut self, now: Instant, delay: Duration) {
         self.settled = false;
-        self.look_by(now.max(self.last_review + pace));
+        self.review_by(now.max(self.last_review + delay));
     }
 
     /// Schedules a review after a step has completed. During a non-urgent rebalance the review waits for the next round, because
     /// scanning all ranges after each step would cost more than the moves.
-    pub fn follow(&mut self, now: Instant, pace: Duration) {
-        self.stir(now, if self.is_calm { pace.max(self.next_round.since(self.last_review)) } else { pace });
+    pub fn schedule_follow_up(&mut self, now: Instant, delay: Duration) {
+        self.schedule_review(
+            now,
+            if self.is_only_rebalancing { delay.max(self.next_round.since(self.last_review)) } else { delay },
+        );
     }
 
-    fn look_by(&mut self, at: Instant) {
+    fn review_by(&mut self, at: Instant) {
         self.review_at = Some(self.review_at.map_or(at, |known| known.min(at)));
     }
 
@@ -219,13 +222,13 @@ impl Reign {
 
     /// Handles the outcome of one of this node's proposals.
     pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
-        for lane in [&mut self.nodes, &mut self.chains] {
-            lane.on_proposed(now, request, outcome, pause);
+        for slot in [&mut self.nodes, &mut self.chains] {
+            slot.on_proposed(now, request, outcome, pause);
         }
     }
 
     /// Takes the next step for the roster and for each range, if a review is due.
-    pub fn review(&mut self, now: Instant, published: &Published, numbers: &mut u64, effects: &mut Vec<Effect>) {
+    pub fn review(&mut self, now: Instant, published: &Published, last_id: &mut u64, effects: &mut Vec<Effect>) {
         let dictionary = &*published.dictionary;
         let timing = &dictionary.settings.timing;
         let beat = timing.beat();
@@ -237,170 +240,172 @@ impl Reign {
             self.last_review = now;
         }
         self.next_beat = now + beat;
-        for lane in [&mut self.nodes, &mut self.chains] {
-            lane.give_up_late(now, timing.seat_timeout(), beat);
+        for slot in [&mut self.nodes, &mut self.chains] {
+            slot.time_out(now, timing.seat_timeout(), beat);
         }
-        self.watch.on_roster(now, dictionary);
+        self.liveness.on_roster(now, dictionary);
         let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
-        self.desk.answer(now, dictionary, &self.watch, is_idle, effects);
-        for (asker, result) in self.resting.settle(now, dictionary, &self.watch) {
-            self.desk.reply(asker, result);
+        self.requests.answer(now, dictionary, &self.liveness, is_idle, effects);
+        for (requester, result) in self.restarting.settle(now, dictionary, &self.liveness) {
+            self.requests.reply(requester, result);
         }
-        self.review_roster(now, dictionary, numbers, effects);
+        self.review_roster(now, dictionary, last_id, effects);
         if self.settled {
             return;
         }
-        self.watch.forget_strangers(dictionary);
-        self.evidence.forget(now, dictionary, timing.sole_lease());
+        self.liveness.forget_removed(dictionary);
+        self.reports.forget(now, dictionary, timing.sole_lease());
         self.plan(now, dictionary);
-        self.review_ranges(now, dictionary, numbers, effects);
+        self.review_ranges(now, dictionary, last_id, effects);
     }
 
-    fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, numbers: &mut u64, effects: &mut Vec<Effect>) {
+    fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
         if !self.nodes.is_free(now, dictionary.version) {
             return;
         }
         if let Some(command) =
-            self.desk.next(now, dictionary, &self.watch).or_else(|| self.create_ranges(now, dictionary))
+            self.requests.next(now, dictionary, &self.liveness).or_else(|| self.create_ranges(now, dictionary))
         {
-            self.nodes.propose(now, numbers, command, effects);
+            self.nodes.propose(now, last_id, command, effects);
         }
     }
 
     /// Queues an operator's change to a node.
-    pub fn want(&mut self, asker: Asker, node: NodeId, want: Want, published: &Published) {
-        self.desk.want(asker, (node, want), published, &self.watch);
+    pub fn change_node(&mut self, requester: Requester, node: NodeId, change: NodeChange, published: &Published) {
+        self.requests.change_node(requester, (node, change), published, &self.liveness);
     }
 
-    fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, numbers: &mut u64, effects: &mut Vec<Effect>) {
-        let mut needs = self.gather(now, dictionary);
-        if needs.moving.is_empty() {
-            self.pace.finish();
+    fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        let mut steps = self.gather(now, dictionary);
+        if steps.moving.is_empty() {
+            self.pacer.finish();
         }
-        self.moving.tell(std::mem::take(&mut needs.moving), &needs.stuck, effects);
-        self.settled = needs.is_empty() && self.chains.is_idle() && self.resting.is_empty();
-        self.tell_waiting(dictionary, &needs, effects);
+        self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
+        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
+        self.report_waiting(dictionary, &steps, effects);
         let timing = &dictionary.settings.timing;
         let beat = timing.beat();
-        self.ask_members(now, &needs, beat, numbers, effects);
+        self.send_queries(now, &steps, beat, last_id, effects);
         let is_free = self.chains.is_free(now, dictionary.version);
-        let leaving = dictionary.leavers().next().is_some() || !self.resting.is_empty();
-        let is_busy = !leaving && self.put_off_round(now, &needs, beat);
+        let leaving = dictionary.leavers().next().is_some() || !self.restarting.is_empty();
+        let is_busy = !leaving && self.postpone_round(now, &steps, beat);
         let is_round = is_free && now >= self.next_round;
         // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay the
         // failover, and the failover would delay newly parked heads. The wait is bounded in case a failure cannot be repaired.
-        self.urgent_since = needs.urgent.then(|| self.urgent_since.unwrap_or(now));
+        self.urgent_since = steps.urgent.then(|| self.urgent_since.unwrap_or(now));
         let is_urgent = self.urgent_since.is_some_and(|since| now.since(since) < timing.failure_timeout);
-        let mut goes_on = self.order_to_park(now, dictionary, &needs, is_round && !is_urgent, beat, effects);
+        let mut has_acted = self.order_to_park(now, dictionary, &steps, is_round && !is_urgent, beat, effects);
         // Heads that were told to park together hand over in one command, which no non-urgent change may delay.
-        let parked_by = self.evidence.parked_by(now, dictionary, beat / 32);
-        let gathers = !is_urgent && parked_by.is_none() && (is_round || needs.is_pressing(dictionary));
-        let proposes = is_free && (gathers || needs.has_urgent_change());
+        let park_deadline = self.reports.park_deadline(now, dictionary, beat / 32);
+        let gathers = !is_urgent && park_deadline.is_none() && (is_round || steps.has_blocking_change(dictionary));
+        let proposes = is_free && (gathers || steps.has_urgent_change());
         let again = [self.next_round, self.chains.not_before].into_iter().filter(|at| now < *at);
-        if let Some(at) = parked_by.into_iter().chain(again).min().filter(|_| !needs.is_empty()) {
-            self.look_by(at);
+        if let Some(at) = park_deadline.into_iter().chain(again).min().filter(|_| !steps.is_empty()) {
+            self.review_by(at);
         }
-        let is_moving = !needs.urgent && !needs.short && self.evidence.parking_count() == 0 && self.nodes.is_idle();
+        let is_moving =
+            !steps.urgent && !steps.under_replicated && self.reports.parking_count() == 0 && self.nodes.is_idle();
         // Unpaced moves are reviewed promptly, unless the joiners are busy anyway.
-        self.is_calm = is_moving && (self.pace.is_limited() || is_busy);
+        self.is_only_rebalancing = is_moving && (self.pacer.is_limited() || is_busy);
         if proposes {
-            let changes = self.choose(now, dictionary, needs);
+            let changes = self.choose(now, dictionary, steps);
             if !changes.is_empty() {
-                self.chains.propose(now, numbers, Command::SetChains(changes), effects);
-                goes_on = true;
+                self.chains.propose(now, last_id, Command::SetChains(changes), effects);
+                has_acted = true;
             }
         }
-        if is_round && goes_on && !is_urgent {
-            (self.last_round, self.next_round) = (now, now + self.pace.round(beat, leaving));
+        if is_round && has_acted && !is_urgent {
+            (self.last_round, self.next_round) = (now, now + self.pacer.round_interval(beat, leaving));
         }
     }
 
     /// Postpones a non-urgent round while the joiners are busy. Returns whether they are.
-    fn put_off_round(&mut self, now: Instant, needs: &Needs, beat: Duration) -> bool {
-        let streamed = needs.waiting.get(&Why::Loading).copied().unwrap_or(0);
-        let is_busy = self.pace.is_busy(streamed, needs.changes.iter().filter(|(_, change)| promotes(change)).count());
-        if is_busy && (self.next_round..self.last_round + beat * PUT_OFF).contains(&now) {
+    fn postpone_round(&mut self, now: Instant, steps: &PendingSteps, beat: Duration) -> bool {
+        let streamed = steps.waiting.get(&WaitReason::Loading).copied().unwrap_or(0);
+        let is_busy = self.pacer.is_busy(streamed, steps.changes.iter().filter(|(_, change)| promotes(change)).count());
+        if is_busy && (self.next_round..self.last_round + beat * MAX_POSTPONED_BEATS).contains(&now) {
             self.next_round = now + beat / 2;
         }
         is_busy
     }
 
-    fn gather(&mut self, now: Instant, dictionary: &Dictionary) -> Needs {
-        let able: Vec<Drone> =
-            self.target.able().iter().filter(|drone| !self.resting.contains(drone.node)).cloned().collect();
-        let (watch, evidence, target) = (&self.watch, &self.evidence, &self.target.plan);
-        let sound = watch.sound(dictionary);
-        let view = View { now, dictionary, watch, evidence, target, able: &able, sound: &sound };
-        let mut needs = Needs::default();
-        let mut called_off = Vec::new();
-        self.quiet.begin(dictionary.chains.len(), &sound, evidence.parking());
+    fn gather(&mut self, now: Instant, dictionary: &Dictionary) -> PendingSteps {
+        let eligible: Vec<Drone> =
+            self.target.eligible().iter().filter(|drone| !self.restarting.contains(drone.node)).cloned().collect();
+        let (liveness, reports, target) = (&self.liveness, &self.reports, &self.target.plan);
+        let healthy = liveness.healthy(dictionary);
+        let context =
+            StepContext { now, dictionary, liveness, reports, target, eligible: &eligible, healthy: &healthy };
+        let mut steps = PendingSteps::default();
+        let mut cancelled = Vec::new();
+        self.settled_ranges.begin(dictionary.chains.len(), &healthy, reports.parking());
         for (range, chain) in dictionary.ranges() {
-            if self.quiet.covers(range, chain) {
-                debug_assert_eq!(view.need(range), Need::Nothing, "{range:?} {chain:?}");
+            if self.settled_ranges.contains(range, chain) {
+                debug_assert_eq!(context.next_step(range), NextStep::Nothing, "{range:?} {chain:?}");
                 continue;
             }
-            let need = view.need(range);
-            if need == Need::Nothing && view.is_sound(chain) {
-                self.quiet.note(range, chain);
+            let next_step = context.next_step(range);
+            if next_step == NextStep::Nothing && context.is_chain_healthy(chain) {
+                self.settled_ranges.insert(range, chain);
                 continue;
             }
-            needs.urgent |= need.is_urgent();
-            if need.is_in_hand() {
-                needs.short |= dictionary.is_short(chain);
-                needs.moving.insert(range);
-            } else if need != Need::Nothing {
-                needs.stuck.insert(range);
+            steps.urgent |= next_step.is_urgent();
+            if next_step.is_progressing() {
+                steps.under_replicated |= dictionary.is_short(chain);
+                steps.moving.insert(range);
+            } else if next_step != NextStep::Nothing {
+                steps.stuck.insert(range);
             }
-            match need {
-                Need::Nothing => {}
-                Need::Wait(why) => *needs.waiting.entry(why).or_default() += 1,
-                Need::Change(urgency, change) => needs.changes.push((urgency, change)),
-                Need::Join(change) => needs.joins.push(Join {
+            match next_step {
+                NextStep::Nothing => {}
+                NextStep::Wait(why) => *steps.waiting.entry(why).or_default() += 1,
+                NextStep::Change(urgency, change) => steps.changes.push((urgency, change)),
+                NextStep::Join(change) => steps.joins.push(Join {
                     lacks: dictionary.lacks_copies(chain),
-                    copies: chain.serving().filter(|holder| self.stays(dictionary, holder.node)).count(),
+                    copies: chain.serving().filter(|replica| self.stays(dictionary, replica.node)).count(),
                     change,
                 }),
-                Need::Vouch(_, by) => {
-                    let by = by.iter().map(|holder| holder.node);
-                    needs.ask(Question::Vouch, by, (range, chain.epoch));
+                NextStep::Vouch(_, by) => {
+                    let by = by.iter().map(|replica| replica.node);
+                    steps.ask(QueryKind::Vouch, by, (range, chain.epoch));
                 }
-                Need::Recollect(by) => needs.ask(Question::Recollect, by.into_iter(), (range, chain.epoch)),
-                Need::Park(head, to) => needs.park.push((range, chain.epoch, head.node, to)),
-                Need::CallOff(change) => {
-                    called_off.push(range);
-                    needs.changes.push((Urgency::Lost, change));
+                NextStep::Recollect(by) => steps.ask(QueryKind::Recollect, by.into_iter(), (range, chain.epoch)),
+                NextStep::Park(head, to) => steps.park.push((range, chain.epoch, head.node, to)),
+                NextStep::CancelHandOver(change) => {
+                    cancelled.push(range);
+                    steps.changes.push((Urgency::Lost, change));
                 }
             }
         }
-        called_off.into_iter().for_each(|range| self.evidence.note_balked(now, range));
-        needs
+        cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range));
+        steps
     }
 
     /// Whether a node is neither draining nor restarting.
     fn stays(&self, dictionary: &Dictionary, node: NodeId) -> bool {
-        !dictionary.drains(node) && !self.resting.contains(node)
+        !dictionary.drains(node) && !self.restarting.contains(node)
     }
 
     /// Picks the changes for the next command in order of urgency. Joins come last, least replicated range first, up to the limits
     /// on concurrent loading.
-    fn choose(&mut self, now: Instant, dictionary: &Dictionary, needs: Needs) -> Vec<SetChain> {
-        let Needs { mut changes, mut joins, .. } = needs;
+    fn choose(&mut self, now: Instant, dictionary: &Dictionary, steps: PendingSteps) -> Vec<SetChain> {
+        let PendingSteps { mut changes, mut joins, .. } = steps;
         changes.sort_by_key(|(urgency, change)| (*urgency, change.range));
-        let mut chosen: Vec<SetChain> = changes.into_iter().map(|(_, change)| change).take(BATCH).collect();
+        let mut chosen: Vec<SetChain> = changes.into_iter().map(|(_, change)| change).take(MAX_BATCH).collect();
         joins.sort_by_key(|join| (!join.lacks, join.copies, join.change.range));
         let mut loading = self.loading(dictionary, &chosen);
-        let mut all: usize = loading.values().map(|its| its.all).sum();
+        let mut all: usize = loading.values().map(|load| load.all).sum();
         for Join { lacks, change, .. } in joins {
-            let joiner = change.holders.last().expect("somebody joins").node;
-            let its = loading.entry(joiner).or_default();
-            if chosen.len() >= BATCH || all >= LOADING_ALL {
+            let joiner = change.holders.last().expect("a join appends a replica").node;
+            let load = loading.entry(joiner).or_default();
+            if chosen.len() >= MAX_BATCH || all >= MAX_LOADING_IN_MESH {
                 break;
             }
             let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
             // Paced moves do not count against the limit for exempt copies.
-            let has_room = if is_exempt { its.exempt } else { its.all } < self.pace.at_a_time(is_exempt);
-            if has_room && (is_exempt || self.pace.may_begin(now, lacks)) {
-                its.add(is_exempt);
+            let has_room = if is_exempt { load.exempt } else { load.all } < self.pacer.loading_limit(is_exempt);
+            if has_room && (is_exempt || self.pacer.may_begin(now, lacks)) {
+                load.add(is_exempt);
                 all += 1;
                 chosen.push(change);
             }
@@ -428,33 +433,33 @@ impl Reign {
     }
 
     /// Sends each node one query for all ranges concerned, and repeats it every heartbeat.
-    fn ask_members(
+    fn send_queries(
         &mut self,
         now: Instant,
-        needs: &Needs,
+        steps: &PendingSteps,
         beat: Duration,
-        numbers: &mut u64,
+        last_id: &mut u64,
         effects: &mut Vec<Effect>,
     ) {
-        for ((question, node), ranges) in &needs.ask {
-            let ranges = self.evidence.due(now, *node, ranges, beat);
+        for ((kind, node), ranges) in &steps.ask {
+            let ranges = self.reports.due(now, *node, ranges, beat);
             if ranges.is_empty() {
                 continue;
             }
-            *numbers += 1;
-            let id = *numbers;
-            self.evidence.ask(now, id, *node, &ranges);
-            let message = match question {
-                Question::Vouch if *node == self.me => {
+            *last_id += 1;
+            let id = *last_id;
+            self.reports.record_query(now, id, *node, &ranges);
+            let message = match kind {
+                QueryKind::Vouch if *node == self.me => {
                     effects.push(Effect::Vouch { id, ranges });
                     continue;
                 }
-                Question::Recollect if *node == self.me => {
+                QueryKind::Recollect if *node == self.me => {
                     effects.push(Effect::Recollect { id, ranges });
                     continue;
                 }
-                Question::Vouch => OwnershipMessage::Vouch { id, ranges },
-                Question::Recollect => OwnershipMessage::Recollect { id, ranges },
+                QueryKind::Vouch => OwnershipMessage::Vouch { id, ranges },
+                QueryKind::Recollect => OwnershipMessage::Recollect { id, ranges },
             };
             effects.push(Effect::Send { to: *node, message });
         }
@@ -466,25 +471,26 @@ impl Reign {
         &mut self,
         now: Instant,
         dictionary: &Dictionary,
-        needs: &Needs,
+        steps: &PendingSteps,
         is_round: bool,
         beat: Duration,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let mut given = false;
-        if self.evidence.parking_count() == 0 {
+        if self.reports.parking_count() == 0 {
             self.hand_overs.end(now);
         }
-        let is_limited = self.pace.is_limited();
-        let [may_begin, may_leave] =
+        let is_limited = self.pacer.is_limited();
+        let [may_begin, may_begin_leaving] =
             [false, true].map(|leaving| !is_limited || self.hand_overs.may_begin(now, leaving));
-        for (range, epoch, head, to) in needs.park.iter().copied() {
-            let told = self.evidence.next_head(range, epoch).is_some();
-            let may = if dictionary.drains(head) { may_leave } else { may_begin || self.resting.contains(head) };
-            if !told && (!is_round || !may || self.evidence.parking_count() >= PARKED) {
+        for (range, epoch, head, to) in steps.park.iter().copied() {
+            let told = self.reports.next_head(range, epoch).is_some();
+            let may =
+                if dictionary.drains(head) { may_begin_leaving } else { may_begin || self.restarting.contains(head) };
+            if !told && (!is_round || !may || self.reports.parking_count() >= MAX_PARKED) {
                 continue;
             }
-            if !self.evidence.order_park(now, range, epoch, to, beat) {
+            if !self.reports.order_park(now, range, epoch, to, beat) {
                 continue;
             }
             self.hand_overs.begin(now);
@@ -499,16 +505,19 @@ impl Reign {
     }
 
     /// Emits an event when ranges start to wait for something that may need an operator.
-    fn tell_waiting(&mut self, dictionary: &Dictionary, needs: &Needs, effects: &mut Vec<Effect>) {
-        for (why, ranges) in &needs.waiting {
+    fn report_waiting(&mut self, dictionary: &Dictionary, steps: &PendingSteps, effects: &mut Vec<Effect>) {
+        for (why, ranges) in &steps.waiting {
             if self.waiting.contains_key(why) {
                 continue;
             }
-            if let Some(text) = words(dictionary, *why) {
+            if let Some(text) = describe_wait(dictionary, *why) {
                 let node = match why {
-                    Why::Silent(node) | Why::Absent(node) | Why::Copy(node) | Why::Archive(node) => Some(*node),
-                    Why::Apart(node, _) | Why::ArchiveFailed(node) => Some(*node),
-                    Why::Loading | Why::Busy | Why::Operator | Why::Drones => None,
+                    WaitReason::Silent(node)
+                    | WaitReason::Absent(node)
+                    | WaitReason::Copy(node)
+                    | WaitReason::Archive(node) => Some(*node),
+                    WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
+                    WaitReason::Loading | WaitReason::Busy | WaitReason::Operator | WaitReason::Drones => None,
                 };
                 effects.push(Effect::Note(Event {
                     kind: EventKind::Noticed,
@@ -524,36 +533,36 @@ impl Reign {
                 }));
             }
         }
-        self.waiting.clone_from(&needs.waiting);
+        self.waiting.clone_from(&steps.waiting);
     }
 
     /// What the commander is doing and waiting for, one line each.
-    pub fn doing(&self, dictionary: &Dictionary) -> Vec<String> {
+    pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
         let mut lines: Vec<String> = Vec::new();
         for (why, ranges) in &self.waiting {
-            let text = words(dictionary, *why).unwrap_or_else(|| match why {
-                Why::Busy => "the head was too busy to hand over; retrying soon".into(),
+            let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
+                WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
                 _ => "a joiner is receiving its copy".into(),
             });
             lines.push(format!("{ranges} ranges: {text}"));
         }
-        let parked = self.evidence.parking_count();
+        let parked = self.reports.parking_count();
         if parked > 0 {
             lines.push(format!("{parked} ranges: the head is handing over"));
         }
-        lines.extend(self.desk.doing(dictionary));
+        lines.extend(self.requests.activity(dictionary));
         lines
     }
 }
 
-impl Needs {
-    fn ask(&mut self, question: Question, by: impl Iterator<Item = NodeId>, range: (RangeId, Epoch)) {
-        by.for_each(|node| self.ask.entry((question, node)).or_default().push(range));
+impl PendingSteps {
+    fn ask(&mut self, kind: QueryKind, by: impl Iterator<Item = NodeId>, range: (RangeId, Epoch)) {
+        by.for_each(|node| self.ask.entry((kind, node)).or_default().push(range));
     }
 
     /// Whether a change repairs an under-replicated range or releases a parked head. Other changes wait for the next round
-    /// ([`Pace::round`]).
-    fn is_pressing(&self, dictionary: &Dictionary) -> bool {
+    /// ([`Pacer::round_interval`]).
+    fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
         let lacks = |change: &SetChain| dictionary.is_short(dictionary.chain(change.range));
         let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
         let presses = |(_, change): &(Urgency, SetChain)| hands_over(change) || lacks(change);
@@ -579,15 +588,15 @@ fn promotes(change: &SetChain) -> bool {
 }
 
 /// Describes why ranges wait. None for waits that end without outside help.
-fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
+fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
     Some(match why {
-        Why::Loading | Why::Busy => return None,
-        Why::Apart(one, other) => format!(
+        WaitReason::Loading | WaitReason::Busy => return None,
+        WaitReason::Partitioned(one, other) => format!(
             "{} and {} cannot reach each other; check the network between them",
             dictionary.name_of(one),
             dictionary.name_of(other)
         ),
-        Why::Silent(node) => match dictionary.settings.give_up_after() {
+        WaitReason::Silent(node) => match dictionary.settings.give_up_after() {
             Some(span) => {
                 let span = dictionary.settings.timing.giver(span);
                 format!(
@@ -600,26 +609,26 @@ fn words(dictionary: &Dictionary, why: Why) -> Option<String> {
                 dictionary.name_of(node)
             ),
         },
-        Why::Absent(node) => format!(
+        WaitReason::Absent(node) => format!(
             "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
             dictionary.name_of(node),
             dictionary.settings.repair_after
         ),
-        Why::Copy(node) => format!(
+        WaitReason::Copy(node) => format!(
             "all replicas are lost, and {} may have the newest copy; restart it or drop it",
             dictionary.name_of(node)
         ),
-        Why::Archive(node) => format!(
+        WaitReason::Archive(node) => format!(
             "all replicas restarted, and the archive of {} may have the newest copy; restart it or drop it",
             dictionary.name_of(node)
         ),
-        Why::ArchiveFailed(node) => {
+        WaitReason::ArchiveFailed(node) => {
             format!(
                 "{} cannot take a replica, because its archive has failed; check its disk",
                 dictionary.name_of(node)
             )
         }
-        Why::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
-        Why::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
+        WaitReason::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
+        WaitReason::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
     })
 }

@@ -1,0 +1,139 @@
+//! Planned restarts: prepares the mesh for a node that is about to exit and return, as in a rolling upgrade.
+//!
+//! The node is first removed from every chain that has another serving replica, so that its exit blocks neither clients nor heads
+//! that need its lease. Ranges that only it holds are copied first, if another drone can take them. Its share of ranges is reserved
+//! for a few seconds. None of this is replicated: a new commander treats the exit like any other failure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::dictionary::Dictionary;
+use keyval_messages::ownership::{Chain, Member};
+use keyval_types::{Incarnation, Instant, NodeId};
+
+use super::liveness::Liveness;
+use super::reports::NodeIncarnation;
+use super::roster::{Reply, Requester};
+
+/// The nodes that have announced a restart.
+#[derive(Debug, Default)]
+pub(super) struct PlannedRestarts {
+    restarts: BTreeMap<NodeId, Restart>,
+}
+
+#[derive(Debug)]
+struct Restart {
+    incarnation: Incarnation,
+    since: Instant,
+    requesters: Vec<Requester>,
+}
+
+impl PlannedRestarts {
+    /// Registers an incarnation that is about to exit. Returns the reply if there is nothing to wait for. If writes need all
+    /// replicas, the node stays in its chains until it exits, and is then replaced at once.
+    pub fn begin(
+        &mut self,
+        now: Instant,
+        requester: Requester,
+        process: NodeIncarnation,
+        dictionary: &Dictionary,
+    ) -> Option<Reply> {
+        let NodeIncarnation { node, incarnation } = process;
+        if dictionary.settings.min_copies >= dictionary.settings.factor.max(2) {
+            return Some((
+                requester,
+                Ok(vec!["writes need all replicas: other nodes take over after it has exited".into()]),
+            ));
+        }
+        if dictionary.member(node).is_none_or(|member| member.node.incarnation != incarnation) {
+            return Some((requester, Ok(vec!["no range waits for this node".into()])));
+        }
+        let restart = self.restarts.entry(node).or_insert(Restart { incarnation, since: now, requesters: Vec::new() });
+        if restart.incarnation < incarnation {
+            *restart = Restart { incarnation, since: now, requesters: Vec::new() };
+        }
+        if !restart.requesters.contains(&requester) {
+            restart.requesters.push(requester);
+        }
+        None
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.restarts.is_empty()
+    }
+
+    /// The restarting nodes.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.restarts.keys().copied().collect()
+    }
+
+    /// Whether a node is restarting. Such a node holds no ranges, but its share is reserved.
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.restarts.contains_key(&node)
+    }
+
+    /// Whether a drone can take over ranges that only restarting nodes hold.
+    pub fn can_take_over_ranges(&self, member: &Member, dictionary: &Dictionary, liveness: &Liveness) -> bool {
+        !member.drains && !self.contains(member.node.id) && liveness.can_take_ranges(dictionary, member)
+    }
+
+    /// Replies to the nodes that may now exit, and forgets those that are back or have been away for too long.
+    pub fn settle(&mut self, now: Instant, dictionary: &Dictionary, liveness: &Liveness) -> Vec<Reply> {
+        let restarting: Vec<NodeId> = self.nodes();
+        // With a replication factor of 1, no copy is made for a restart.
+        let has_substitute = dictionary.settings.factor > 1
+            && dictionary.drones().any(|member| self.can_take_over_ranges(member, dictionary, liveness));
+        let mut answers: Vec<Reply> = Vec::new();
+        for (node, restart) in self.restarts.iter_mut().filter(|(_, restart)| !restart.requesters.is_empty()) {
+            let (held, alone) = held_by(
+                NodeIncarnation { node: *node, incarnation: restart.incarnation },
+                dictionary,
+                liveness,
+                &restarting,
+            );
+            if held > 0 && has_substitute && liveness.is_reachable(dictionary, *node, restart.incarnation) {
+                // The reservation counts from when the node may exit.
+                restart.since = now;
+            }
+            if held == alone && (alone == 0 || !has_substitute) {
+                let line = match alone {
+                    0 => "no range waits for this node".to_owned(),
+                    _ => format!("no range waits for this node except {alone}, which have no other replica"),
+                };
+                answers.extend(restart.requesters.drain(..).map(|requester| (requester, Ok(vec![line.clone()]))));
+            }
+        }
+        // A restart takes a second or two. A node that is away for longer is treated as failed.
+        let span = dictionary.settings.repair_after.min(dictionary.settings.timing.seat_timeout());
+        let is_over = |node: &NodeId, restart: &mut Restart| {
+            let is_same = dictionary.member(*node).is_some_and(|member| member.node.incarnation == restart.incarnation);
+            !is_same || now.since(restart.since) >= span
+        };
+        let over: Vec<Requester> =
+            self.restarts.extract_if(.., is_over).flat_map(|(_, restart)| restart.requesters).collect();
+        let line = "the mesh has stopped waiting for this node";
+        answers.extend(over.into_iter().map(|requester| (requester, Ok(vec![line.to_owned()]))));
+        answers
+    }
+}
+
+/// How many chains list an incarnation, and how many of those have no reachable replica, serving or loading, that is not restarting.
+fn held_by(
+    process: NodeIncarnation,
+    dictionary: &Dictionary,
+    liveness: &Liveness,
+    restarting: &[NodeId],
+) -> (usize, usize) {
+    if !dictionary.lists(process.node, process.incarnation) {
+        return (0, 0);
+    }
+    let lists = |chain: &&Arc<Chain>| chain.holder(process.node, process.incarnation).is_some();
+    let is_alone = |chain: &&Arc<Chain>| {
+        !chain
+            .holders
+            .iter()
+            .any(|replica| !restarting.contains(&replica.node) && liveness.is_replica_reachable(dictionary, replica))
+    };
+    let held = dictionary.chains.iter().filter(lists);
+    (held.clone().count(), held.filter(is_alone).count())
+}
