@@ -32,7 +32,7 @@ impl<'a> Availability<'a> {
     /// Whether the range's head is reachable and has the leases that it needs.
     ///
     /// A commander removes a failed replica from a chain at once. Without one, the head needs a lease from every other replica. It
-    /// also needs the commander's lease if it is the only replica, or if silent nodes are given up.
+    /// also needs the commander's lease if it is the only replica, or if `replication.give_up` lets silent nodes be declared dead.
     pub fn is_served(&self, chain: &Chain) -> bool {
         if !chain.head().is_some_and(|head| self.is_reachable(head)) {
             return false;
@@ -65,12 +65,12 @@ impl<'a> Availability<'a> {
     }
 
     fn reachable_replicas(&self, chain: &Chain) -> usize {
-        chain.serving().filter(|holder| self.is_reachable(holder)).count()
+        chain.serving().filter(|replica| self.is_reachable(replica)).count()
     }
 
     /// Whether this node and the commander are in contact with a replica.
-    pub fn is_reachable(&self, holder: &Holder) -> bool {
-        let member = self.dictionary.member(holder.node);
-        member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(holder.node, holder.incarnation)
+    pub fn is_reachable(&self, replica: &Holder) -> bool {
+        let member = self.dictionary.member(replica.node);
+        member.is_some_and(|member| member.serves()) && !self.dictionary.is_dead(replica.node, replica.incarnation)
     }
 }

@@ -1,9 +1,14 @@
-//! Which chain may follow which: each change is one lawful step from the chain it was computed from, or has no effect.
+//! Validates and applies chain changes. A change must be one legal step from the epoch it was computed for, or it has no effect.
 //!
-//! The steps are those of docs/protocol.md: a node joins as Loading behind the tail (G18), is promoted, is dropped while others
-//! keep their order (G5) and one that is not known dead still serves (G19), the head hands over (G20), a hand-over is
-//! called off, or, when every serving life is known to be over (G22), the range is begun anew (G23). What only the
-//! commander can know (has the joiner caught up, has the head parked, has a survivor vouched) is `ownership`'s to heed.
+//! The legal steps are those of docs/protocol.md:
+//!
+//! - A node joins behind the tail as `Loading` (G18), or the loading replica is promoted.
+//! - A replica is dropped. The others keep their order (G5), and one that is not known to be dead still serves (G19).
+//! - The head hands over (G20), or a hand-over is cancelled.
+//! - The range starts a new generation (G23), once all its serving replicas are known to be dead (G22).
+//!
+//! The `ownership` machine checks what only the commander can know: that the joiner has caught up, that the head has parked, and that
+//! a remaining replica has confirmed that it serves the range.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +19,27 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{Cause, Chain, Former, Holder, HolderState, Role, SetChain};
 use keyval_types::{NodeId, RangeId, Version};
 
-/// How many former members of a range are remembered. More copies than this are never needed to find the newest.
+/// How many former replicas of a range are remembered. This is enough to find the newest copy.
 pub const MAX_FORMER: usize = 8;
 
-/// The most members a chain may have: all wanted, and some on their way in and out.
-const MAX_HOLDERS: usize = MAX_FACTOR as usize + 3;
+/// The longest chain: the largest replication factor, plus room for replicas that are joining or leaving.
+const MAX_REPLICAS: usize = MAX_FACTOR as usize + 3;
 
-/// A lawful step from one chain to the next.
+/// A legal step from one chain to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// A node joins as Loading.
     Join(Holder),
-    /// The Loading member serves from now on.
+    /// The loading replica starts serving.
     Promote,
-    /// A member is a member no more.
+    /// A replica is removed.
     Drop(Holder),
-    /// Another member leads.
+    /// Another replica becomes the head.
     HandOver,
-    /// The same members in the same order; at most some are marked Leaving, or no longer.
-    Renew,
-    /// All who served are dead: one holder begins a new generation.
-    Anew,
+    /// The replicas and their order are unchanged. Only `Leaving` marks may differ.
+    Relabel,
+    /// All serving replicas are dead, and a single replica starts a new generation.
+    Recreate,
 }
 
 impl Dictionary {
@@ -43,9 +48,9 @@ impl Dictionary {
         let mut done = Vec::new();
         let mut refusal = None;
         for change in changes {
-            match self.step_of(change) {
+            match self.classify(change) {
                 Ok(step) => {
-                    let chain = self.follow(change, step, version);
+                    let chain = self.next_chain(change, step, version);
                     self.put_chain(change.range, chain);
                     done.push((change.range, &change.cause));
                 }
@@ -55,24 +60,24 @@ impl Dictionary {
         if done.is_empty() {
             return Err(refusal.unwrap_or_else(|| "no chain was named".into()));
         }
-        Ok(self.tell(&done))
+        Ok(self.events_for(&done))
     }
 
-    /// Which lawful step a change is, if any.
-    fn step_of(&self, change: &SetChain) -> Result<Step, String> {
+    /// Classifies a change as a legal step, or explains why it is not one.
+    fn classify(&self, change: &SetChain) -> Result<Step, String> {
         let chain = self.chains.get(change.range.0 as usize).ok_or("there is no such range")?;
-        // G2: what was computed from another epoch has no effect.
+        // G2: a change that was computed for another epoch has no effect.
         if chain.epoch != change.expected {
             return Err(format!("computed from epoch {}, but it is {} now", change.expected, chain.epoch));
         }
         well_formed(&change.holders)?;
         if change.anew {
-            return self.anew(chain, change);
+            return self.recreate(chain, change);
         }
         let old = &chain.holders;
         let new = &change.holders;
-        let (kept, came): (Vec<Holder>, Vec<Holder>) = new.iter().partition(|holder| is_in(old, holder));
-        let left: Vec<Holder> = old.iter().filter(|holder| !is_in(new, holder)).copied().collect();
+        let (kept, came): (Vec<Holder>, Vec<Holder>) = new.iter().partition(|replica| is_in(old, replica));
+        let left: Vec<Holder> = old.iter().filter(|replica| !is_in(new, replica)).copied().collect();
         match (came.as_slice(), left.as_slice()) {
             ([joiner], []) => self.join(old, &kept, *joiner),
             ([], [lost]) => self.drop(&kept, old, *lost),
@@ -89,7 +94,7 @@ impl Dictionary {
         if joiner.state != HolderState::Loading {
             return Err(format!("node {node} has nothing of the range, so it joins as Loading"));
         }
-        if old.iter().any(|holder| !holder.state.serves()) {
+        if old.iter().any(|replica| !replica.state.serves()) {
             return Err("another node is loading the range".into());
         }
         self.can_hold(&joiner)?;
@@ -97,7 +102,7 @@ impl Dictionary {
     }
 
     fn drop(&self, kept: &[Holder], old: &[Holder], lost: Holder) -> Result<Step, String> {
-        let before: Vec<Holder> = old.iter().filter(|holder| **holder != lost).copied().collect();
+        let before: Vec<Holder> = old.iter().filter(|replica| **replica != lost).copied().collect();
         if !same_roles(&before, kept) {
             return Err("the remaining members must keep their order and their states".into());
         }
@@ -108,10 +113,10 @@ impl Dictionary {
         Ok(Step::Drop(lost))
     }
 
-    /// The same members: a promotion, a hand-over, or only other marks.
+    /// Classifies a change that keeps the same replicas: a promotion, a hand-over, or a change of `Leaving` marks.
     fn reorder(&self, old: &[Holder], new: &[Holder]) -> Result<Step, String> {
         if same_roles(old, new) {
-            return Ok(Step::Renew);
+            return Ok(Step::Relabel);
         }
         if same_order(old, new) {
             // Both are well formed, so only the last can differ in whether it serves.
@@ -126,7 +131,7 @@ impl Dictionary {
             };
         }
         let head = new[0];
-        let rest: Vec<Holder> = old.iter().filter(|holder| holder.node != head.node).copied().collect();
+        let rest: Vec<Holder> = old.iter().filter(|replica| replica.node != head.node).copied().collect();
         if !is_serving_in(old, &head) || !same_roles(&rest, &new[1..]) {
             return Err("a hand-over moves one serving member to the front and changes nothing else".into());
         }
@@ -136,22 +141,22 @@ impl Dictionary {
         Ok(Step::HandOver)
     }
 
-    fn anew(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
+    fn recreate(&self, chain: &Chain, change: &SetChain) -> Result<Step, String> {
         let alive = chain.serving().find(|h| !self.is_dead(h.node, h.incarnation));
         if let Some(alive) = alive.filter(|_| !planted::is(Bug::SilentDeath)) {
             return Err(format!("node {} is silent but not known to have exited", alive.node));
         }
-        let [holder] = change.holders.as_slice() else {
+        let [replica] = change.holders.as_slice() else {
             return Err("a new generation must start with one replica".into());
         };
-        if holder.state != HolderState::Serving {
+        if replica.state != HolderState::Serving {
             return Err("the first replica of a new generation must be serving".into());
         }
-        self.can_hold(holder)?;
+        self.can_hold(replica)?;
         let from = match &change.cause {
             Cause::BegunAnew { from, .. } => from,
-            // Whose archive is the newest, the commander has asked.
-            Cause::Recalled { from, .. } if *from == holder.node => return Ok(Step::Anew),
+            // Only the commander can know which archive is the newest.
+            Cause::Recalled { from, .. } if *from == replica.node => return Ok(Step::Recreate),
             Cause::Recalled { .. } => return Err("the archive belongs to another node".into()),
             _ => return Err("a new generation must be recorded in the cause of the change".into()),
         };
@@ -162,33 +167,33 @@ impl Dictionary {
                 None => "no copy of it is left".into(),
             });
         }
-        if from.is_some_and(|node| node != holder.node) {
+        if from.is_some_and(|node| node != replica.node) {
             return Err("another node has the newest copy".into());
         }
-        Ok(Step::Anew)
+        Ok(Step::Recreate)
     }
 
-    /// The newest copy of a former member that is not known to be dead (G22). Whoever has it must begin the range anew; if
-    /// it is out of reach, it is waited for.
+    /// The newest former replica that is not known to be dead (G22). A lost range must be recreated from its copy, so recovery waits
+    /// while that node is unreachable.
     pub fn newest_copy(&self, chain: &Chain) -> Option<Former> {
         chain.former.iter().find(|former| !self.is_dead(former.node, former.incarnation)).copied()
     }
 
-    /// Whether a node may become a holder, in this life.
-    pub(super) fn can_hold(&self, holder: &Holder) -> Result<(), String> {
-        let node = holder.node;
+    /// Checks that this incarnation of a node may become a replica.
+    pub(super) fn can_hold(&self, replica: &Holder) -> Result<(), String> {
+        let node = replica.node;
         let member = self.roster.get(&node).ok_or_else(|| format!("node {node} is not on the roster"))?;
         if member.node.role != Role::Drone {
             return Err(format!("node {node} is a {:?}, and only drones hold data", member.node.role));
         }
-        if member.node.incarnation != holder.incarnation || member.is_over() {
-            return Err(format!("node {node} is not running as incarnation {}", holder.incarnation));
+        if member.node.incarnation != replica.incarnation || member.is_over() {
+            return Err(format!("node {node} is not running as incarnation {}", replica.incarnation));
         }
         Ok(())
     }
 
-    /// The chain after a lawful step.
-    fn follow(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
+    /// Builds the chain that results from a legal step.
+    fn next_chain(&self, change: &SetChain, step: Step, changed: Version) -> Chain {
         let old = self.chain(change.range);
         let mut former = old.former.clone();
         match step {
@@ -198,23 +203,23 @@ impl Dictionary {
                 former.insert(0, Former { node: lost.node, incarnation: lost.incarnation, until: old.epoch });
                 former.truncate(MAX_FORMER);
             }
-            Step::Anew => former.clear(),
-            Step::Drop(_) | Step::Promote | Step::HandOver | Step::Renew => {}
+            Step::Recreate => former.clear(),
+            Step::Drop(_) | Step::Promote | Step::HandOver | Step::Relabel => {}
         }
         if change.holders.iter().filter(|h| h.state.serves()).count() >= self.settings.factor as usize {
             former.clear();
         }
         former.retain(|copy| !self.is_dead(copy.node, copy.incarnation));
         let (generation, revived) = match (&change.cause, step) {
-            (Cause::BegunAnew { from, .. }, Step::Anew) => (old.generation.next(), *from),
-            (Cause::Recalled { from, .. }, Step::Anew) => (old.generation.next(), Some(*from)),
+            (Cause::BegunAnew { from, .. }, Step::Recreate) => (old.generation.next(), *from),
+            (Cause::Recalled { from, .. }, Step::Recreate) => (old.generation.next(), Some(*from)),
             _ => (old.generation, old.revived),
         };
-        let began_empty = step == Step::Anew && revived.is_none();
+        let began_empty = step == Step::Recreate && revived.is_none();
         let begun = if began_empty { old.epoch.next() } else { old.begun };
         let mut holders = change.holders.clone();
         if planted::is(Bug::OrderChanged) && matches!(step, Step::Drop(_)) {
-            let serving = holders.iter().filter(|holder| holder.state.serves()).count();
+            let serving = holders.iter().filter(|replica| replica.state.serves()).count();
             holders[..serving].rotate_right(1);
         }
         Chain {
@@ -229,16 +234,16 @@ impl Dictionary {
         }
     }
 
-    /// One event for each cause, naming its ranges.
-    fn tell(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
-        let mut told: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
+    /// Builds one event per cause, listing the affected ranges.
+    fn events_for(&self, done: &[(RangeId, &Cause)]) -> Vec<Event> {
+        let mut by_cause: BTreeMap<String, (EventKind, Option<NodeId>, Vec<RangeId>)> = BTreeMap::new();
         for (range, cause) in done {
             let kind = match cause {
                 Cause::BegunAnew { .. } => EventKind::RangesLost,
                 Cause::Recalled { from, lost } if !lost.contains(from) => EventKind::RangesLost,
                 _ => EventKind::ChainsChanged,
             };
-            let entry = told.entry(self.words(cause)).or_insert((kind, concerned(cause), Vec::new()));
+            let entry = by_cause.entry(self.words(cause)).or_insert((kind, subject_of(cause), Vec::new()));
             entry.2.push(*range);
         }
         let event = |(text, (kind, node, ranges)): (String, (EventKind, Option<NodeId>, Vec<RangeId>))| {
@@ -248,10 +253,10 @@ impl Dictionary {
             };
             self.event(kind, node, ranges, text)
         };
-        told.into_iter().map(event).collect()
+        by_cause.into_iter().map(event).collect()
     }
 
-    /// A cause in words, with the roster's names.
+    /// Describes a cause for operators, using node names from the roster.
     pub fn words(&self, cause: &Cause) -> String {
         let name = |node: &NodeId| self.name_of(*node);
         match cause {
@@ -291,8 +296,8 @@ impl Dictionary {
     }
 }
 
-/// The one node that a cause is about.
-fn concerned(cause: &Cause) -> Option<NodeId> {
+/// The node that a cause's event is attributed to.
+fn subject_of(cause: &Cause) -> Option<NodeId> {
     match cause {
         Cause::Lost { node, .. }
         | Cause::Restarted(node)
@@ -308,24 +313,24 @@ fn concerned(cause: &Cause) -> Option<NodeId> {
     }
 }
 
-/// What is true of every chain: somebody serves, no node twice, at most one is loading and stands last (G18).
+/// Checks the invariants of every chain: the head serves, no node appears twice, and only the last replica may be loading (G18).
 pub(super) fn well_formed(holders: &[Holder]) -> Result<(), String> {
     let Some(before_last) = holders.len().checked_sub(1) else { return Err("a chain must have a member".into()) };
-    if holders.len() > MAX_HOLDERS {
-        return Err(format!("a chain has at most {MAX_HOLDERS} members"));
+    if holders.len() > MAX_REPLICAS {
+        return Err(format!("a chain has at most {MAX_REPLICAS} members"));
     }
     if !holders[0].state.serves() {
         return Err("the first member of a chain must be serving".into());
     }
-    if holders[..before_last].iter().any(|holder| !holder.state.serves()) {
+    if holders[..before_last].iter().any(|replica| !replica.state.serves()) {
         return Err("only the last member may be loading".into());
     }
-    let twice = holders.iter().enumerate().any(|(place, h)| holders[..place].iter().any(|o| o.node == h.node));
+    let twice = holders.iter().enumerate().any(|(index, h)| holders[..index].iter().any(|o| o.node == h.node));
     if twice { Err("a node is named twice".into()) } else { Ok(()) }
 }
 
 fn is_in(holders: &[Holder], one: &Holder) -> bool {
-    holders.iter().any(|holder| holder.node == one.node && holder.incarnation == one.incarnation)
+    holders.iter().any(|replica| replica.node == one.node && replica.incarnation == one.incarnation)
 }
 
 fn is_serving_in(holders: &[Holder], one: &Holder) -> bool {
@@ -336,8 +341,8 @@ fn same_order(one: &[Holder], other: &[Holder]) -> bool {
     one.len() == other.len() && one.iter().zip(other).all(|(a, b)| a.node == b.node && a.incarnation == b.incarnation)
 }
 
-/// The same members in the same order, serving and loading alike. Leaving is Serving in every guard (G19), so the mark
-/// may come and go with any step.
+/// Whether two chains have the same replicas in the same order, with the same ones serving. Every guard treats `Leaving` as
+/// `Serving` (G19), so any step may set or clear that mark.
 fn same_roles(one: &[Holder], other: &[Holder]) -> bool {
     same_order(one, other) && one.iter().zip(other).all(|(a, b)| a.state.serves() == b.state.serves())
 }

@@ -1,6 +1,7 @@
-//! The mesh-wide settings that may change while the mesh runs.
+//! Applies changes to mesh-wide settings, and pauses of client writes.
 //!
-//! Not the number of ranges, nor the times: both are what running leases and keys rest on, so they are fixed at founding.
+//! The number of ranges and the timing are fixed when the mesh is founded, because the mapping of keys and running leases depend
+//! on them.
 
 use std::time::Duration;
 
@@ -9,18 +10,18 @@ use keyval_messages::events::{Event, EventKind};
 use keyval_messages::ownership::{GiveUp, MeshSettings, OnTotalLoss, Pause, ReplicationMode};
 use keyval_types::{FeatureLevel, Version};
 
-/// The most holders a range may be told to have, and so the largest `replication.factor`.
+/// The largest `replication.factor`.
 pub const MAX_FACTOR: u8 = 9;
 
-/// The most voters a mesh may be told to have.
+/// The largest `election.voters`.
 pub const MAX_VOTERS: u8 = 15;
 
-/// No span is longer: instants are counted from such, and from some times as much.
-const LONGEST: Duration = Duration::from_secs(10 * 366 * 86_400);
+/// The longest duration setting. Small multiples of it must not overflow when added to an instant.
+const MAX_DURATION: Duration = Duration::from_secs(10 * 366 * 86_400);
 
 impl Dictionary {
     pub(super) fn configure(&mut self, key: &str, value: &str) -> Result<Vec<Event>, String> {
-        let changed = with(&self.settings, self.version.next(), key, value)?;
+        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed == self.settings {
             return Err(format!("{key} is {value} already"));
         }
@@ -29,16 +30,16 @@ impl Dictionary {
         Ok(vec![event])
     }
 
-    /// Whether a setting would be changed by this.
+    /// Whether setting `key` to `value` would change anything.
     ///
     /// # Errors
-    /// Why it cannot be so, in words for the operator.
+    /// The reason for the operator, if the key or value is invalid.
     pub fn would_configure(&self, key: &str, value: &str) -> Result<bool, String> {
-        let changed = with(&self.settings, self.version.next(), key, value)?;
+        let changed = with_setting(&self.settings, self.version.next(), key, value)?;
         if changed.pin_zero {
             self.require_feature_level(FeatureLevel::TRANSACTIONS).map_err(|why| format!("{key} {why}"))?;
         }
-        // Refused here and not in `with`, because a command that is already in the log must apply as it did on every node.
+        // Refused here and not in `with_setting`, because a command that is already in the log must apply as it did on every node.
         if value.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
             let (minutes, months) = (value.replace('M', "m"), value.replace('M', "month"));
             return Err(format!("{key}: the unit M is ambiguous: write {minutes} for minutes or {months} for months"));
@@ -46,8 +47,8 @@ impl Dictionary {
         Ok(changed != self.settings)
     }
 
-    /// Whether this would change anything. A pause begins once: who gave it, and when, stays as it was; but one that would end by
-    /// itself gives way to one that lasts.
+    /// Whether pausing (Some) or resuming (None) would change anything. A second pause does not replace the first, except that an
+    /// indefinite pause replaces a timed one.
     pub fn would_pause(&self, pause: Option<Pause>) -> bool {
         match (pause, self.paused) {
             (Some(new), Some(old)) => new.for_ms.is_none() && old.for_ms.is_some(),
@@ -55,7 +56,7 @@ impl Dictionary {
         }
     }
 
-    /// Clients' writes pause, or go on.
+    /// Pauses or resumes client writes.
     pub(super) fn pause(&mut self, pause: Option<Pause>) -> Result<Vec<Event>, String> {
         if !self.would_pause(pause) {
             return Err(self.pause_words().into());
@@ -69,14 +70,14 @@ impl Dictionary {
         )])
     }
 
-    /// Whether clients' writes are paused, in words.
+    /// Describes whether client writes are paused.
     pub fn pause_words(&self) -> &'static str {
         if self.paused.is_some() { "client writes are paused" } else { "client writes are resumed" }
     }
 }
 
-/// The settings with one of them changed by this version, if that is a consistent set.
-fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
+/// The settings after `key` is set to `value` in dictionary version `version`. Fails if the result is inconsistent.
+fn with_setting(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Result<MeshSettings, String> {
     let mut new = settings.clone();
     match key {
         "replication.factor" => new.factor = number(key, value, 1..=MAX_FACTOR)?,
@@ -120,11 +121,11 @@ fn with(settings: &MeshSettings, version: Version, key: &str, value: &str) -> Re
         }
         _ => return Err(format!("{key} is not a mesh-wide setting")),
     }
-    consistent(&new)?;
+    check_consistent(&new)?;
     Ok(new)
 }
 
-fn consistent(settings: &MeshSettings) -> Result<(), String> {
+fn check_consistent(settings: &MeshSettings) -> Result<(), String> {
     let timing = &settings.timing;
     if settings.min_copies > settings.factor {
         return Err(format!(
@@ -152,6 +153,6 @@ fn number(key: &str, value: &str, allowed: std::ops::RangeInclusive<u8>) -> Resu
 }
 
 fn span(key: &str, value: &str) -> Result<Duration, String> {
-    let span = humantime::parse_duration(value).ok().filter(|span| *span <= LONGEST);
+    let span = humantime::parse_duration(value).ok().filter(|span| *span <= MAX_DURATION);
     span.ok_or_else(|| format!("{key} must be a duration like 90s or 15m, ten years at most, not {value}"))
 }

@@ -1,8 +1,8 @@
-//! Nodes that are to leave: whether they may, how far they are, and which moves that means.
+//! Draining nodes: whether a node may drain, how far it has come, and which moves a drain causes.
 //!
-//! That a node is to leave is agreed (`Command::Drain`), so it outlives commanders, and the node's own starts. It is given
-//! nothing from then on, so placement gives what it holds to others, and the usual steps take it out of its chains: who
-//! takes its place serves first. It gives up its vote at once, the command too. Once no chain lists it, it is soon off the roster.
+//! A drain is committed (`Command::Drain`), so it survives changes of commander and restarts of the node. Placement assigns the
+//! node's ranges to other drones, and the usual steps remove it from each chain once its replacement serves. The node gives up its
+//! vote and any leadership at once. It is removed from the roster shortly after the last chain has dropped it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -11,17 +11,18 @@ use crate::dictionary::Dictionary;
 use keyval_messages::ownership::{Cause, Command, Member, Role};
 use keyval_types::{Instant, NodeId};
 
-use super::roster::is_waited_for;
-use super::watch::Watch;
+use super::liveness::Liveness;
+use super::roster::is_needed_by_ranges;
 
-/// Whether a node may leave: others are there to take what it holds.
-pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch) -> Result<(), String> {
+/// Checks that enough other drones are up to take over a node's ranges.
+pub(super) fn may_drain(member: &Member, dictionary: &Dictionary, liveness: &Liveness) -> Result<(), String> {
     if member.node.role == Role::Witness {
         return Ok(());
     }
-    let takes =
-        |other: &&Member| other.node.id != member.node.id && !other.drains && watch.can_be_given(dictionary, other);
-    let others = dictionary.drones().filter(takes).count();
+    let can_take = |other: &&Member| {
+        other.node.id != member.node.id && !other.drains && liveness.can_take_ranges(dictionary, other)
+    };
+    let others = dictionary.drones().filter(can_take).count();
     let least = usize::from(dictionary.settings.min_copies).max(1);
     if others >= least {
         return Ok(());
@@ -32,18 +33,17 @@ pub(super) fn may_leave(member: &Member, dictionary: &Dictionary, watch: &Watch)
     ))
 }
 
-/// For how many failure_timeouts a node that holds nothing any more stays on the roster: clients that know an older map are told
-/// by it where to ask, and it sees them off.
-const LINGERING: u32 = 2;
+/// How many failure timeouts a drained node stays on the roster, so that it can redirect clients that have an outdated slot map.
+const GRACE_TIMEOUTS: u32 = 2;
 
-/// Since when nodes that are to leave hold nothing.
+/// When each draining node was first seen to hold no more ranges.
 #[derive(Debug, Default)]
 pub(super) struct Drained {
     since: BTreeMap<NodeId, Instant>,
 }
 
 impl Drained {
-    pub fn note(&mut self, now: Instant, dictionary: &Dictionary) {
+    pub fn update(&mut self, now: Instant, dictionary: &Dictionary) {
         let is_done = |node: &NodeId| dictionary.member(*node).is_some_and(|member| is_drained(member, dictionary));
         self.since.retain(|node, _| is_done(node));
         for node in dictionary.roster.keys().filter(|node| is_done(node)) {
@@ -51,23 +51,23 @@ impl Drained {
         }
     }
 
-    /// A node that has lingered long enough leaves.
+    /// The command that removes a drained node whose grace period is over.
     pub fn next(&self, now: Instant, dictionary: &Dictionary) -> Option<Command> {
-        let span = dictionary.settings.timing.failure_timeout * LINGERING;
+        let span = dictionary.settings.timing.failure_timeout * GRACE_TIMEOUTS;
         let is_due = |(_, since): &(&NodeId, &Instant)| now.since(**since) >= span;
         let (node, _) = self.since.iter().filter(|_| dictionary.roster.len() > 1).find(is_due)?;
         Some(Command::Remove { node: *node, cause: Cause::Drained(*node) })
     }
 }
 
-/// Whether a node that is to leave has given away all it held, and nobody waits for it.
+/// Whether a draining node has handed over all its ranges, and no range waits for its copy.
 pub(super) fn is_drained(member: &Member, dictionary: &Dictionary) -> bool {
     let node = &member.node;
-    member.drains && !dictionary.needs(member) && !is_waited_for(dictionary, node.id, node.incarnation)
+    member.drains && !dictionary.needs(member) && !is_needed_by_ranges(dictionary, node.id, node.incarnation)
 }
 
-/// How far a node is that was told to leave, or to stay.
-pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
+/// Describes the progress of a node's drain, or that it is not draining.
+pub(super) fn describe_progress(dictionary: &Dictionary, node: NodeId) -> String {
     let Some(member) = dictionary.member(node) else { return format!("node {node} is off the roster") };
     let name = &member.node.name;
     let tally = dictionary.tally(node);
@@ -83,16 +83,16 @@ pub(super) fn words(dictionary: &Dictionary, node: NodeId) -> String {
     }
 }
 
-/// From what is to what should be: a line for each run of ranges that changes alike, and one about all.
-pub(crate) fn moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
+/// Describes the moves from the current chains to `target`: a summary, then a line per run of ranges with the same change.
+pub(crate) fn describe_moves(dictionary: &Dictionary, target: &[Vec<NodeId>]) -> Vec<String> {
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| dictionary.name_of(*node)).collect::<Vec<_>>().join(", ");
     let (mut copies, mut heads, mut changed) = (0, 0, 0);
     let mut runs: Vec<(u16, u16, Vec<NodeId>, &Vec<NodeId>)> = Vec::new();
     for ((range, chain), wanted) in dictionary.ranges().zip(target) {
-        let holders: Vec<NodeId> = chain.holders.iter().map(|holder| holder.node).collect();
-        let is_so = holders.first() == wanted.first() && holders.len() == wanted.len();
+        let holders: Vec<NodeId> = chain.holders.iter().map(|replica| replica.node).collect();
+        let same_head_and_length = holders.first() == wanted.first() && holders.len() == wanted.len();
         let missing = wanted.iter().filter(|node| !holders.contains(node)).count();
-        if is_so && missing == 0 {
+        if same_head_and_length && missing == 0 {
             continue;
         }
         changed += 1;

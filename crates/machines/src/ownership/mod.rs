@@ -1,41 +1,57 @@
-//! Ownership: what the commander does about nodes and ranges, and what every node contributes to it.
+//! The ownership machine: manages the roster and decides which drones replicate each range.
 //!
-//! Every node presents itself until the roster shows it as it is, passes operators' orders to the commander, and answers
-//! for the ranges it serves. The commander compares what is agreed with what it observes and with what placement wants,
-//! and does the next step for each node and each range, one command at a time. It notes nothing down: each step is derived
-//! anew from the dictionary and from what members repeat each beat (docs/protocol.md, "Chains"), so whoever commands next goes
-//! on in the middle. A configuration manager in the manner of PacificA (Microsoft, 2008); where that trusts a primary's
-//! lease to report failures, here only the commander's own verdict counts.
+//! On every node, it announces the node to the commander until the roster entry is up to date, forwards operators' orders to the
+//! commander, and relays the commander's queries to the local stores.
 //!
-//! `reign` is the commander's loop, `lane` has its proposals, `pace` says how soon ranges move; `steps` decides about one range, `quiet` knows which need no look, `roster` decides about nodes; `watch` and `evidence` keep what
-//! was observed; `wishes` keeps what operators want of nodes, `drain` lets them leave, `rest` go and come back; `errands` brings
-//! orders to the commander, `orders` takes them there; `verify` compares copies, whoever commands. Not here: who is heard (`heartbeat`), where things should lie
-//! (`placement`), what a command does (`dictionary`), how data travels (`chain`).
+//! On the commander, it is a reconciliation loop. It compares the dictionary with the failure detector's reports and with the
+//! placement plan, and proposes the next step for each node and range. The design follows the configuration manager of PacificA
+//! (Microsoft, 2008), except that a primary cannot report a failure: only the commander's own failure detector counts.
+//!
+//! - The commander persists no progress. It derives each step from the dictionary and from reports that replicas repeat every
+//!   heartbeat, so a new commander resumes any repair or move (docs/protocol.md, "Chains").
+//! - At most one roster proposal and one chain proposal are in flight.
+//! - A serving replica is dropped only after a remaining one has vouched for the range, that is, confirmed that it serves the range
+//!   in the current epoch (G19).
+//! - A live head hands over only after it has parked, that is, stopped executing requests and finished its pending writes (G20).
+//!
+//! | modules | job |
+//! |---|---|
+//! | `leader`, `proposals`, `pacing` | the commander's loop, its proposals in flight, and the rate limit on moves |
+//! | `plan`, `homes` | the target replicas of each range |
+//! | `steps`, `settled` | the next step for one range, and a cache of the ranges that need none |
+//! | `liveness`, `reports` | what the failure detector and the replicas have reported |
+//! | `roster`, `node_changes`, `drain`, `restarts` | admission, removal, drains and planned restarts of nodes |
+//! | `forwarding`, `orders` | sending orders to the commander, and dispatching them there |
+//! | `settings`, `config`, `scripts`, `users`, `databases` | other changes of the dictionary |
+//! | `verify` | comparing the replicas of ranges, on any node |
+//!
+//! Failure detection is in `heartbeat`, the placement algorithm in `placement`, the effect of each command in `dictionary`, and
+//! replication in `chain`.
 
 mod config;
 mod contract;
 mod databases;
 mod drain;
-mod errands;
-mod evidence;
+mod forwarding;
 mod homes;
-mod lane;
+mod leader;
+mod liveness;
+mod node_changes;
 mod orders;
-mod pace;
+mod pacing;
 mod plan;
-mod quiet;
-mod reign;
-mod rest;
+mod proposals;
+mod reports;
+mod restarts;
 mod roster;
 mod scripts;
 mod settings;
+mod settled;
 mod steps;
 #[cfg(test)]
 mod tests;
 mod users;
 mod verify;
-mod watch;
-mod wishes;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -56,79 +72,86 @@ use keyval_messages::peer::PeerKey;
 use keyval_types::{Epoch, Instant, MeshId, NodeId, Now, RangeId, Stamp, Term};
 
 pub use contract::{Effect, Input};
-pub(crate) use drain::moves;
-use errands::Errands;
-use evidence::Life;
+pub(crate) use drain::describe_moves;
+use forwarding::OrderForwarder;
+use leader::LeaderState;
+use liveness::FailureReport;
 pub(crate) use orders::may_step_down;
-use pace::Pace;
-pub(crate) use plan::{place, present};
-use reign::Reign;
+use pacing::Pacer;
+pub(crate) use plan::{current_replicas, place};
+use reports::NodeIncarnation;
 use verify::Verifications;
-use watch::Missed;
 
-/// How many questions of commanders are remembered until the stores have answered.
-const QUESTIONS: usize = 256;
+/// The most queries from commanders that are remembered so that the stores' replies can be relayed.
+const MAX_RELAYED_QUERIES: usize = 256;
 
 /// The ownership machine of one node.
 #[derive(Debug)]
 pub struct Ownership {
+    /// This node as it announces itself.
     me: Candidate,
+    /// The mesh that this node belongs to, once known.
     mesh: Option<MeshId>,
+    /// Jitters the announcements.
     rng: ChaCha8Rng,
+    /// The latest dictionary, term and commander that this node has adopted.
     published: Option<Arc<Published>>,
-    /// The roster does not show this node as it is, and could. Found out once a version, for it is asked for all the time.
-    is_unknown: bool,
-    /// The last number given to a proposal, a question or an order. Begins at random, so that it is none of a former life.
-    numbers: u64,
-    reign: Option<Reign>,
-    /// How fast ranges move while this node commands.
-    moving: Pace,
+    /// This node's roster entry is missing or outdated, and the node is admissible. Cached per dictionary version.
+    needs_announce: bool,
+    /// The last id given to a proposal, query or order. Starts at random, to avoid the ids of earlier incarnations.
+    last_id: u64,
+    /// Present while this node is the commander.
+    leader: Option<LeaderState>,
+    /// The rate limit on moves with which this node starts a term as commander.
+    pacer: Pacer,
     /// The key that this node proposes as commander if the mesh has none.
     peer_key: Option<PeerKey>,
-    errands: Errands,
+    /// Orders submitted at this node that the commander has not answered yet.
+    forwarder: OrderForwarder,
+    /// Replica comparisons requested at this node.
     verifications: Verifications,
-    /// Questions of commanders that are with the local stores: who asked, and its name for it.
-    questions: BTreeMap<u64, (NodeId, u64)>,
-    /// When this node presents itself next, if the roster does not show it as it is.
-    present_at: Instant,
-    /// That this life is over, or that another process has this identity, is said once.
-    said: bool,
+    /// Queries that were passed to the local stores, by local id: the commander that asked, and its id for the query.
+    relayed_queries: BTreeMap<u64, (NodeId, u64)>,
+    /// When this node next announces itself, if its roster entry is outdated.
+    announce_at: Instant,
+    /// Whether this node has already reported that its incarnation was declared dead, or that another process has its id.
+    reported_dead: bool,
 }
 
 impl Ownership {
-    /// The machine of the node that presents itself so.
+    /// Creates the machine for the node `me`.
     pub fn new(me: Candidate, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let numbers = rng.r#gen::<u64>() >> 16;
+        let last_id = rng.r#gen::<u64>() >> 16;
         Self {
             me,
             mesh: None,
             rng,
             published: None,
-            is_unknown: false,
-            numbers,
-            reign: None,
-            moving: Pace::default(),
+            needs_announce: false,
+            last_id,
+            leader: None,
+            pacer: Pacer::default(),
             peer_key: None,
-            errands: Errands::default(),
+            forwarder: OrderForwarder::default(),
             verifications: Verifications::default(),
-            questions: BTreeMap::new(),
-            present_at: Instant(0),
-            said: false,
+            relayed_queries: BTreeMap::new(),
+            announce_at: Instant(0),
+            reported_dead: false,
         }
     }
 
-    /// The mesh this node belongs to, so that it can name it before it has heard anything of the dictionary.
+    /// Sets the mesh id, so that the node can answer join requests before it has a dictionary.
     #[must_use]
     pub fn of_mesh(mut self, mesh: MeshId) -> Self {
         self.mesh = Some(mesh);
         self
     }
 
-    /// How many bytes a second ranges that merely move may cost while this node commands; none: as many as it takes.
+    /// Limits rebalancing to this many bytes per second while this node is the commander. None is unlimited.
     #[must_use]
     pub fn within(mut self, budget: Option<u64>) -> Self {
-        self.moving = Pace::of(budget);
+        self.pacer = Pacer::new(budget);
         self
     }
 
@@ -139,10 +162,10 @@ impl Ownership {
         self
     }
 
-    /// What the mesh is doing about what is not as it should be, a line each. Known to the commander alone.
+    /// The repairs, moves and roster changes in progress, one line each. Empty unless this node is the commander.
     pub fn doing(&self) -> Vec<String> {
-        match (&self.reign, &self.published) {
-            (Some(reign), Some(published)) => reign.doing(&published.dictionary),
+        match (&self.leader, &self.published) {
+            (Some(leader), Some(published)) => leader.activity(&published.dictionary),
             _ => Vec::new(),
         }
     }
@@ -151,40 +174,42 @@ impl Ownership {
         let published = Arc::clone(&adoption.published);
         self.published = Some(Arc::clone(&published));
         let dictionary = &published.dictionary;
-        self.is_unknown = !dictionary.shows(&self.me) && dictionary.admissible(&self.me).is_ok();
+        self.needs_announce = !dictionary.shows(&self.me) && dictionary.admissible(&self.me).is_ok();
         self.mesh = Some(published.dictionary.mesh);
-        let pace = self.pace();
-        match &mut self.reign {
-            Some(reign) if published.commanding && reign.term == published.term => reign.follow(now, pace),
-            _ if published.commanding => {
-                self.end_reign(effects);
-                let life = self.own_life();
-                let reign = self.reign.insert(Reign::new(life, published.term, self.moving, now));
-                reign.desk.peer_key = self.peer_key;
-                self.present_at = now;
+        let review_delay = self.review_delay();
+        match &mut self.leader {
+            Some(leader) if published.commanding && leader.term == published.term => {
+                leader.schedule_follow_up(now, review_delay)
             }
-            _ => self.end_reign(effects),
+            _ if published.commanding => {
+                self.end_leadership(effects);
+                let me = self.own_incarnation();
+                let leader = self.leader.insert(LeaderState::new(me, published.term, self.pacer, now));
+                leader.requests.peer_key = self.peer_key;
+                self.announce_at = now;
+            }
+            _ => self.end_leadership(effects),
         }
-        self.mind_own_life(&published, effects);
-        self.present(now, effects);
+        self.check_declared_dead(&published, effects);
+        self.announce(now, effects);
     }
 
-    fn end_reign(&mut self, effects: &mut Vec<Effect>) {
-        if let Some(mut reign) = self.reign.take()
-            && let Some(answer) = self.elsewhere()
+    fn end_leadership(&mut self, effects: &mut Vec<Effect>) {
+        if let Some(mut leader) = self.leader.take()
+            && let Some(answer) = self.join_redirect()
         {
-            reign.desk.close(&answer, effects);
+            leader.requests.close(&answer, effects);
         }
     }
 
-    /// Notices when the mesh counts this life as over.
-    fn mind_own_life(&mut self, published: &Published, effects: &mut Vec<Effect>) {
+    /// Reacts, once, when the dictionary shows this incarnation as dead.
+    fn check_declared_dead(&mut self, published: &Published, effects: &mut Vec<Effect>) {
         let Some(member) = published.dictionary.member(self.me.id) else { return };
-        let over = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
-        if self.said || !over {
+        let is_dead = member.dead.is_some_and(|dead| self.me.incarnation <= dead);
+        if self.reported_dead || !is_dead {
             return;
         }
-        self.said = true;
+        self.reported_dead = true;
         if member.node.incarnation > self.me.incarnation {
             let text = format!(
                 "NodeIdInUse: another process is running as node {} (incarnation {}, this one is {}); this process is not a member",
@@ -198,9 +223,9 @@ impl Ownership {
         )));
     }
 
-    /// A node that is heard says of itself that something in it does not work.
-    fn tell_ailing(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
-        if let (Some(published), Some(_), false) = (&self.published, &self.reign, ailing.is_empty()) {
+    /// On the commander, emits an event for a reachable node that reports problems.
+    fn report_unhealthy(&self, node: NodeId, ailing: &[String], effects: &mut Vec<Effect>) {
+        if let (Some(published), Some(_), false) = (&self.published, &self.leader, ailing.is_empty()) {
             let text =
                 format!("{} is reachable but unhealthy: {}", published.dictionary.name_of(node), ailing.join("; "));
             effects.push(Effect::Note(self.event(published, node, text)));
@@ -218,19 +243,19 @@ impl Ownership {
         }
     }
 
-    /// Presents this node to the commander until the roster shows it as it is.
-    fn present(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    /// Announces this node to the commander until its roster entry is up to date.
+    fn announce(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
-        if now < self.present_at || !self.is_unknown {
+        if now < self.announce_at || !self.needs_announce {
             return;
         }
         let pause = published.dictionary.settings.timing.failure_timeout;
-        // Ten nodes that start at once need not speak at once for ever.
-        self.present_at = now + pause.mul_f64(self.rng.gen_range(0.8..1.2));
-        match (&mut self.reign, published.commander) {
+        // Jitter keeps nodes that started together from retrying in lockstep.
+        self.announce_at = now + pause.mul_f64(self.rng.gen_range(0.8..1.2));
+        match (&mut self.leader, published.commander) {
             (Some(_), _) => {
                 let me = self.me.clone();
-                self.on_verdict(now, |reign| reign.desk.visit(now, me, None));
+                self.update_and_review(now, |leader| leader.requests.queue_admission(now, me, None));
             }
             (None, Some(to)) if to != self.me.id => {
                 effects.push(Effect::Send { to, message: OwnershipMessage::Present(self.me.clone()) });
@@ -239,27 +264,27 @@ impl Ownership {
         }
     }
 
-    fn on_peer(&mut self, now: Instant, from: Life, message: OwnershipMessage, effects: &mut Vec<Effect>) {
+    fn on_peer(&mut self, now: Instant, from: NodeIncarnation, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         match message {
-            OwnershipMessage::Present(candidate) => self.on_present(now, from, candidate),
+            OwnershipMessage::Present(candidate) => self.on_announcement(now, from, candidate),
             OwnershipMessage::Order { id, order } => self.on_order(now, (from.node, id), order, effects),
-            OwnershipMessage::Ordered { id, result } => self.errands.finish(id, result, effects),
+            OwnershipMessage::Ordered { id, result } => self.forwarder.finish(id, result, effects),
             OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
-                let joiner = Life { node: joiner, incarnation };
+                let joiner = NodeIncarnation { node: joiner, incarnation };
                 self.on_caught_up(now, (range, epoch, bytes), joiner, from, effects);
             }
             OwnershipMessage::Parked { range, epoch } => self.on_parked(now, range, epoch, from, effects),
             OwnershipMessage::Park { range, epoch } => effects.push(Effect::Park { range, epoch }),
             OwnershipMessage::Vouch { id, ranges } => self.on_vouch(from.node, id, ranges, effects),
             OwnershipMessage::Vouched { id, ranges } => {
-                self.on_word(now, |reign| reign.evidence.on_vouched(id, &ranges, from));
+                self.on_query_reply(now, |leader| leader.reports.on_vouched(id, &ranges, from));
             }
             OwnershipMessage::Recollect { id, ranges } => {
-                let id = self.question(from.node, id);
+                let id = self.relay_query(from.node, id);
                 effects.push(Effect::Recollect { id, ranges });
             }
             OwnershipMessage::Recollected { id, copies } => {
-                self.on_verdict(now, |reign| reign.evidence.on_recollected(id, &copies, from));
+                self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, from));
             }
             OwnershipMessage::Count { id, range, epoch, from: place } => {
                 effects.push(Effect::Count { asker: from.node, id, range, epoch, from: place });
@@ -271,11 +296,11 @@ impl Ownership {
         }
     }
 
-    /// Whoever presents itself speaks for itself alone.
-    fn on_present(&mut self, now: Instant, from: Life, candidate: Candidate) {
+    /// A node may announce only itself, in its current incarnation.
+    fn on_announcement(&mut self, now: Instant, from: NodeIncarnation, candidate: Candidate) {
         let own = candidate.id == from.node && candidate.incarnation == from.incarnation;
         if own {
-            self.on_verdict(now, |reign| reign.desk.visit(now, candidate, None));
+            self.update_and_review(now, |leader| leader.requests.queue_admission(now, candidate, None));
         }
     }
 
@@ -283,36 +308,43 @@ impl Ownership {
         &mut self,
         now: Instant,
         (range, epoch, bytes): (RangeId, Epoch, u64),
-        joiner: Life,
-        by: Life,
+        joiner: NodeIncarnation,
+        by: NodeIncarnation,
         effects: &mut Vec<Effect>,
     ) {
-        let pace = self.pace();
-        if let Some(reign) = &mut self.reign {
-            if reign.evidence.on_caught_up(range, epoch, joiner, by) {
-                reign.pace.learn(bytes);
-                reign.follow(now, pace);
+        let review_delay = self.review_delay();
+        if let Some(leader) = &mut self.leader {
+            if leader.reports.on_caught_up(range, epoch, joiner, by) {
+                leader.pacer.record_size(bytes);
+                leader.schedule_follow_up(now, review_delay);
             }
         } else if by.node == self.me.id {
-            let Life { node: joiner, incarnation } = joiner;
-            self.tell_commander(OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes }, effects);
+            let NodeIncarnation { node: joiner, incarnation } = joiner;
+            self.send_to_commander(OwnershipMessage::CaughtUp { range, epoch, joiner, incarnation, bytes }, effects);
         }
     }
 
-    fn on_parked(&mut self, now: Instant, range: RangeId, epoch: Epoch, by: Life, effects: &mut Vec<Effect>) {
-        // Clients wait for what follows, so it waits for nothing but others that park in the same instant.
-        let pace = self.pace() / 10;
-        if let Some(reign) = &mut self.reign {
-            if reign.evidence.on_parked(range, epoch, by) {
-                reign.stir(now, pace);
+    fn on_parked(
+        &mut self,
+        now: Instant,
+        range: RangeId,
+        epoch: Epoch,
+        by: NodeIncarnation,
+        effects: &mut Vec<Effect>,
+    ) {
+        // Clients are blocked on a parked head, so wait only long enough to batch heads that park at the same time.
+        let review_delay = self.review_delay() / 10;
+        if let Some(leader) = &mut self.leader {
+            if leader.reports.on_parked(range, epoch, by) {
+                leader.schedule_review(now, review_delay);
             }
         } else if by.node == self.me.id {
-            self.tell_commander(OwnershipMessage::Parked { range, epoch }, effects);
+            self.send_to_commander(OwnershipMessage::Parked { range, epoch }, effects);
         }
     }
 
-    /// What is said each beat until it is heard need not be kept while nobody commands.
-    fn tell_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
+    /// Drops the message if no commander is known. That is safe because the sender repeats it every heartbeat.
+    fn send_to_commander(&self, message: OwnershipMessage, effects: &mut Vec<Effect>) {
         let commander = self.published.as_ref().and_then(|published| published.commander);
         if let Some(to) = commander.filter(|commander| *commander != self.me.id) {
             effects.push(Effect::Send { to, message });
@@ -320,31 +352,31 @@ impl Ownership {
     }
 
     fn on_vouch(&mut self, from: NodeId, id: u64, ranges: Vec<(RangeId, Epoch)>, effects: &mut Vec<Effect>) {
-        let id = self.question(from, id);
+        let id = self.relay_query(from, id);
         effects.push(Effect::Vouch { id, ranges });
     }
 
-    /// Notes what a commander asks of the local stores, under a name of our own.
-    fn question(&mut self, from: NodeId, id: u64) -> u64 {
-        self.numbers += 1;
-        self.questions.insert(self.numbers, (from, id));
-        if self.questions.len() > QUESTIONS {
-            self.questions.pop_first();
+    /// Remembers a commander's query for the local stores, and returns a local id for it.
+    fn relay_query(&mut self, from: NodeId, id: u64) -> u64 {
+        self.last_id += 1;
+        self.relayed_queries.insert(self.last_id, (from, id));
+        if self.relayed_queries.len() > MAX_RELAYED_QUERIES {
+            self.relayed_queries.pop_first();
         }
-        self.numbers
+        self.last_id
     }
 
-    /// A store of this node answers. Each store answers for its own ranges, so there may be several answers.
+    /// Handles a local store's reply to `Effect::Vouch`. Each store replies for its own ranges, so a query may get several replies.
     fn on_vouched(&mut self, now: Instant, id: u64, ranges: Vec<RangeId>, effects: &mut Vec<Effect>) {
-        let own = self.own_life();
-        if let Some((to, id)) = self.questions.get(&id).copied() {
+        let own = self.own_incarnation();
+        if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
             effects.push(Effect::Send { to, message: OwnershipMessage::Vouched { id, ranges } });
         } else {
-            self.on_word(now, |reign| reign.evidence.on_vouched(id, &ranges, own));
+            self.on_query_reply(now, |leader| leader.reports.on_vouched(id, &ranges, own));
         }
     }
 
-    /// A store of this node tells what copies it has.
+    /// Handles a local store's report of the copies that it has.
     fn on_recollected(
         &mut self,
         now: Instant,
@@ -352,11 +384,11 @@ impl Ownership {
         copies: Vec<(RangeId, Option<Stamp>)>,
         effects: &mut Vec<Effect>,
     ) {
-        let own = self.own_life();
-        if let Some((to, id)) = self.questions.get(&id).copied() {
+        let own = self.own_incarnation();
+        if let Some((to, id)) = self.relayed_queries.get(&id).copied() {
             effects.push(Effect::Send { to, message: OwnershipMessage::Recollected { id, copies } });
         } else {
-            self.on_verdict(now, |reign| reign.evidence.on_recollected(id, &copies, own));
+            self.update_and_review(now, |leader| leader.reports.on_recollected(id, &copies, own));
         }
     }
 
@@ -367,42 +399,44 @@ impl Ownership {
         self.verifications.begin(id, ranges.map(RangeId), effects);
     }
 
-    /// What a member holds, for a comparison that is made here.
-    fn on_counted(&mut self, by: Life, asking: u64, counted: &Counted) {
+    /// Passes a replica's digest to a comparison that this node runs.
+    fn on_counted(&mut self, by: NodeIncarnation, query: u64, counted: &Counted) {
         if let Some(published) = &self.published {
-            self.verifications.on_counted(by, asking, counted, &published.dictionary);
+            self.verifications.on_counted(by, query, counted, &published.dictionary);
         }
     }
 
-    /// What a store of this node holds, for whoever compares.
-    fn tell_counted(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
+    /// Delivers a local store's digest to the node that runs the comparison.
+    fn deliver_count(&mut self, asker: NodeId, id: u64, counted: Counted, effects: &mut Vec<Effect>) {
         if asker == self.me.id {
-            self.on_counted(self.own_life(), id, &counted);
+            self.on_counted(self.own_incarnation(), id, &counted);
         } else {
             effects.push(Effect::Send { to: asker, message: OwnershipMessage::Counted { id, counted } });
         }
     }
 
-    fn own_life(&self) -> Life {
-        Life { node: self.me.id, incarnation: self.me.incarnation }
+    fn own_incarnation(&self) -> NodeIncarnation {
+        NodeIncarnation { node: self.me.id, incarnation: self.me.incarnation }
     }
 
     fn on_joining(&mut self, now: Instant, connection: u64, candidate: Candidate, effects: &mut Vec<Effect>) {
         let later = self.mesh.map(|mesh| JoinAnswer::Later { mesh });
-        let answer = match &mut self.reign {
-            Some(reign) if reign.desk.has_room() => {
-                return self.on_verdict(now, |reign| reign.desk.visit(now, candidate, Some(connection)));
+        let answer = match &mut self.leader {
+            Some(leader) if leader.requests.has_room() => {
+                return self.update_and_review(now, |leader| {
+                    leader.requests.queue_admission(now, candidate, Some(connection))
+                });
             }
             Some(_) => later,
-            None => self.elsewhere(),
+            None => self.join_redirect(),
         };
         if let Some(answer) = answer {
             effects.push(Effect::Answer { connection, answer });
         }
     }
 
-    /// What one that asks to join is told by a node that does not command.
-    fn elsewhere(&self) -> Option<JoinAnswer> {
+    /// A follower's answer to a join request: a redirect to the commander, or "retry later" if none is known.
+    fn join_redirect(&self) -> Option<JoinAnswer> {
         let mesh = self.mesh?;
         let known = self.published.as_ref().and_then(|published| {
             let commander = published.commander.filter(|commander| *commander != self.me.id)?;
@@ -411,67 +445,67 @@ impl Ownership {
         Some(known.map_or(JoinAnswer::Later { mesh }, |(peer, term)| JoinAnswer::Elsewhere { peer, term }))
     }
 
-    /// What follows every input: the commander's next steps, and orders on their way.
-    fn go_on(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    /// Runs after every input: forwards pending orders, advances comparisons, and takes the commander's next steps.
+    fn advance(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(published) = self.published.clone() else { return };
-        self.run_errands(now, &published, effects);
+        self.forward_orders(now, &published, effects);
         if !self.verifications.is_empty() {
-            self.verifications.run(now, self.me.id, &published.dictionary, &mut self.numbers, effects);
+            self.verifications.run(now, self.me.id, &published.dictionary, &mut self.last_id, effects);
         }
-        if let Some(reign) = &mut self.reign {
-            reign.review(now, &published, &mut self.numbers, effects);
+        if let Some(leader) = &mut self.leader {
+            leader.review(now, &published, &mut self.last_id, effects);
         }
         self.send_replies(effects);
     }
 
-    fn run_errands(&mut self, now: Instant, published: &Published, effects: &mut Vec<Effect>) {
-        if self.errands.is_empty() {
+    fn forward_orders(&mut self, now: Instant, published: &Published, effects: &mut Vec<Effect>) {
+        if self.forwarder.is_empty() {
             return;
         }
-        // A node that is about to command, or has just ceased to, is no one to ask.
-        let ruler = published.commander.filter(|commander| *commander != self.me.id || self.reign.is_some());
-        let ruler: Option<(NodeId, Term)> = ruler.map(|commander| (commander, published.term));
+        // This node counts as the commander only while it has leader state, which it lacks just before and after a term.
+        let leadership = published.commander.filter(|commander| *commander != self.me.id || self.leader.is_some());
+        let leadership: Option<(NodeId, Term)> = leadership.map(|commander| (commander, published.term));
         let pause = published.dictionary.settings.timing.failure_timeout;
-        for own in self.errands.run(now, self.me.id, ruler, pause, effects) {
+        for own in self.forwarder.run(now, self.me.id, leadership, pause, effects) {
             self.on_order(now, (self.me.id, own.number), own.order, effects);
         }
     }
 
     fn send_replies(&mut self, effects: &mut Vec<Effect>) {
-        let Some(reign) = &mut self.reign else { return };
-        for ((asker, id), result) in reign.desk.take_replies() {
+        let Some(leader) = &mut self.leader else { return };
+        for ((asker, id), result) in leader.requests.take_replies() {
             if asker == self.me.id {
-                self.errands.finish(id, result, effects);
+                self.forwarder.finish(id, result, effects);
             } else {
                 effects.push(Effect::Send { to: asker, message: OwnershipMessage::Ordered { id, result } });
             }
         }
     }
 
-    /// Something that a commander takes note of.
-    fn on_verdict(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
-        let pace = self.pace();
-        if let Some(reign) = &mut self.reign {
-            note(reign);
-            reign.stir(now, pace);
+    /// On the commander, applies `update` to the leader state and schedules a review.
+    fn update_and_review(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
+        let review_delay = self.review_delay();
+        if let Some(leader) = &mut self.leader {
+            update(leader);
+            leader.schedule_review(now, review_delay);
         }
     }
 
-    /// Something that it has asked for. Clients may wait for what follows from a member's word, so that waits a tenth as long.
-    fn on_word(&mut self, now: Instant, note: impl FnOnce(&mut Reign)) {
-        self.on_reply(now, self.pace() / 10, note);
+    /// Records a replica's reply to a query. Clients may be blocked until the next step, so the review delay is a tenth of the usual.
+    fn on_query_reply(&mut self, now: Instant, update: impl FnOnce(&mut LeaderState)) {
+        self.on_step_done(now, self.review_delay() / 10, update);
     }
 
-    /// What became of something that it has begun.
-    fn on_reply(&mut self, now: Instant, pace: Duration, note: impl FnOnce(&mut Reign)) {
-        if let Some(reign) = &mut self.reign {
-            note(reign);
-            reign.follow(now, pace);
+    /// Records the outcome of a step that the commander started, and schedules the follow-up review.
+    fn on_step_done(&mut self, now: Instant, review_delay: Duration, update: impl FnOnce(&mut LeaderState)) {
+        if let Some(leader) = &mut self.leader {
+            update(leader);
+            leader.schedule_follow_up(now, review_delay);
         }
     }
 
-    /// T/50: observations that come closer together are looked at together.
-    fn pace(&self) -> Duration {
+    /// The minimum time between reviews, `failure_timeout` / 50. Reports that arrive within it are handled together.
+    fn review_delay(&self) -> Duration {
         self.beat() / 10
     }
 
@@ -487,34 +521,39 @@ impl Machine for Ownership {
     fn step(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         let now = now.instant;
         match input {
-            Input::Timer => self.present(now, effects),
+            Input::Timer => self.announce(now, effects),
             Input::Peer { from, incarnation, message } => {
-                self.on_peer(now, Life { node: from, incarnation }, message, effects);
+                self.on_peer(now, NodeIncarnation { node: from, incarnation }, message, effects);
             }
             Input::Adopt(adoption) => self.on_adopt(now, &adoption, effects),
             Input::Joining { connection, candidate } => self.on_joining(now, connection, candidate, effects),
             Input::Suspect { node, incarnation, evidence, gone, heard } => {
-                self.on_verdict(now, |reign| {
-                    reign.watch.on_suspect(now, node, incarnation, Missed { evidence, gone, heard })
+                self.update_and_review(now, |leader| {
+                    leader.liveness.on_suspect(
+                        now,
+                        node,
+                        incarnation,
+                        FailureReport { evidence, gone, reachable: heard },
+                    )
                 });
             }
             Input::Alive { node, incarnation, ailing } => {
-                self.tell_ailing(node, &ailing, effects);
-                self.on_verdict(now, |reign| {
-                    reign.watch.on_alive(now, node, incarnation);
-                    reign.watch.on_problems(node, incarnation, &ailing);
+                self.report_unhealthy(node, &ailing, effects);
+                self.update_and_review(now, |leader| {
+                    leader.liveness.on_alive(now, node, incarnation);
+                    leader.liveness.on_problems(node, incarnation, &ailing);
                 });
             }
             Input::Apart { by, about, lasting } => {
                 let timing = self.published.as_ref().map(|known| known.dictionary.settings.timing).unwrap_or_default();
-                self.on_verdict(now, |reign| reign.watch.on_apart(now, by, about, lasting, &timing));
+                self.update_and_review(now, |leader| leader.liveness.on_partition(now, by, about, lasting, &timing));
             }
             Input::Expired { node, incarnation, silent_for } => {
-                self.on_verdict(now, |reign| reign.watch.on_expired(now, node, incarnation, silent_for));
+                self.update_and_review(now, |leader| leader.liveness.on_expired(now, node, incarnation, silent_for));
             }
             Input::Proposed { request, outcome } => {
                 let beat = self.beat();
-                self.on_reply(now, self.pace(), |reign| reign.on_proposed(now, request, &outcome, beat));
+                self.on_step_done(now, self.review_delay(), |leader| leader.on_proposed(now, request, &outcome, beat));
             }
             Input::Order { id, order: Order::TakeOver { version } } => {
                 let result = self.may_take_over(version);
@@ -522,32 +561,32 @@ impl Machine for Ownership {
                 effects.push(Effect::Ordered { id, result });
             }
             Input::Order { id, order } => {
-                self.numbers += 1;
-                self.errands.begin(now, id, self.numbers, order, effects);
+                self.last_id += 1;
+                self.forwarder.begin(now, id, self.last_id, order, effects);
             }
             Input::CaughtUp { range, epoch, joiner, incarnation, bytes } => {
-                let joiner = Life { node: joiner, incarnation };
-                self.on_caught_up(now, (range, epoch, bytes), joiner, self.own_life(), effects);
+                let joiner = NodeIncarnation { node: joiner, incarnation };
+                self.on_caught_up(now, (range, epoch, bytes), joiner, self.own_incarnation(), effects);
             }
-            Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_life(), effects),
+            Input::Parked { range, epoch } => self.on_parked(now, range, epoch, self.own_incarnation(), effects),
             Input::Vouched { id, ranges } => self.on_vouched(now, id, ranges, effects),
             Input::Recollected { id, copies } => self.on_recollected(now, id, copies, effects),
             Input::Verify { id, range } => {
                 self.on_verify(id, range.map(|range| range.0..range.0.saturating_add(1)), effects)
             }
             Input::VerifyRanges { id, ranges } => self.on_verify(id, Some(ranges), effects),
-            Input::Counted { asker, id, counted } => self.tell_counted(asker, id, counted, effects),
+            Input::Counted { asker, id, counted } => self.deliver_count(asker, id, counted, effects),
             Input::CreateRange(range) => self.on_create_range(now, range, true, effects),
         }
-        self.go_on(now, effects);
+        self.advance(now, effects);
     }
 
     fn deadline(&self) -> Option<Instant> {
         let published = self.published.as_ref()?;
-        let reign = self.reign.as_ref().map(Reign::deadline);
-        let errands = (!self.errands.is_empty()).then(|| self.errands.next(self.beat()));
-        let present = self.is_unknown.then_some(self.present_at);
+        let leader = self.leader.as_ref().map(LeaderState::deadline);
+        let forwarder = (!self.forwarder.is_empty()).then(|| self.forwarder.next(self.beat()));
+        let announce = self.needs_announce.then_some(self.announce_at);
         let verify = self.verifications.deadline(published.dictionary.settings.timing.failure_timeout);
-        [reign, errands, present, verify].into_iter().flatten().min()
+        [leader, forwarder, announce, verify].into_iter().flatten().min()
     }
 }

@@ -1,13 +1,13 @@
-//! Operators change settings of the mesh: one after the other, each answered once it is agreed.
+//! Commits operators' changes to mesh-wide settings one at a time, and answers each once it is applied.
 
 use std::collections::VecDeque;
 
 use crate::dictionary::Dictionary;
 use keyval_messages::ownership::Command;
 
-use super::roster::{Asker, Reply};
+use super::roster::{Reply, Requester};
 
-/// What may be changed while a mesh runs. No chain and no lease rests on these.
+/// The settings that can change at runtime. No chain or lease depends on them for safety.
 const CHANGEABLE: [&str; 5] = [
     "archive.wait_for_members",
     "databases.pin_zero",
@@ -16,19 +16,19 @@ const CHANGEABLE: [&str; 5] = [
     "replication.repair_after",
 ];
 
-/// Changes that are not agreed yet, the oldest first.
+/// The changes that are not committed yet, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Settings(VecDeque<Change>);
+pub(super) struct SettingOrders(VecDeque<Change>);
 
 #[derive(Debug)]
 struct Change {
-    asker: Asker,
+    requester: Requester,
     key: String,
     value: String,
 }
 
 impl Change {
-    /// What its operator is told, unless it is still to be agreed.
+    /// The answer to the order. None while the change still has to be committed.
     fn outcome(&self, dictionary: &Dictionary) -> Option<Result<Vec<String>, String>> {
         let Self { key, value, .. } = self;
         if !CHANGEABLE.contains(&key.as_str()) {
@@ -39,34 +39,34 @@ impl Change {
     }
 }
 
-impl Settings {
-    /// An operator's word. One that comes again is not carried out again: another may have followed it.
-    pub fn hear(
+impl SettingOrders {
+    /// Queues a change. A duplicate order is answered but not queued again, because it could undo a later change.
+    pub fn receive(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         is_first: bool,
         (key, value): (String, String),
         dictionary: &Dictionary,
     ) -> Option<Reply> {
-        let change = Change { asker, key, value };
+        let change = Change { requester, key, value };
         if is_first {
             self.0.push_back(change);
-        } else if self.0.iter().all(|waiting| waiting.asker != asker) {
+        } else if self.0.iter().all(|waiting| waiting.requester != requester) {
             let overruled = || Err(format!("{} was changed again since", change.key));
-            return Some((asker, change.outcome(dictionary).unwrap_or_else(overruled)));
+            return Some((requester, change.outcome(dictionary).unwrap_or_else(overruled)));
         }
         None
     }
 
-    /// Answers those whose turn is over. Nothing of it may be on its way into the log.
+    /// Answers the orders that are done or refused. No proposal may be in flight.
     pub fn settle(&mut self, dictionary: &Dictionary) -> Vec<Reply> {
-        let over = |change: &Change| Some((change.asker, change.outcome(dictionary)?));
+        let over = |change: &Change| Some((change.requester, change.outcome(dictionary)?));
         let replies: Vec<Reply> = self.0.iter().map_while(over).collect();
         self.0.drain(..replies.len());
         replies
     }
 
-    /// What is to be agreed next.
+    /// The command to propose next.
     pub fn next(&self, dictionary: &Dictionary) -> Option<Command> {
         let Change { key, value, .. } = self.0.front().filter(|change| change.outcome(dictionary).is_none())?;
         Some(Command::Configure { key: key.clone(), value: value.clone() })

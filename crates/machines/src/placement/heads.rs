@@ -1,12 +1,12 @@
-//! Who heads each range: whoever does now, unless it heads more than its share.
+//! Chooses each range's head. The current head stays unless its drone is over quota.
 
 use std::collections::VecDeque;
 
 use super::Draft;
 
 impl Draft {
-    /// Gives every range a head, and every drone its share of them.
-    pub(super) fn settle_heads(&mut self) {
+    /// Gives every range a head, and every drone its quota of heads.
+    pub(super) fn assign_heads(&mut self) {
         self.hand_over_surplus();
         for drone in 0..self.drones.len() {
             self.release_surplus(drone);
@@ -18,7 +18,7 @@ impl Draft {
         }
     }
 
-    /// First by hand-over alone, which moves no data: from a drone with too many, over others, to one with too few.
+    /// Balances heads as far as possible with hand-overs alone, which move no data.
     fn hand_over_surplus(&mut self) {
         if self.factor == 1 {
             return;
@@ -28,8 +28,8 @@ impl Draft {
         }
     }
 
-    /// What is left of a drone's surplus loses its head: short runs first, then the end of the longest, so that what stays
-    /// and what goes are long runs both.
+    /// Unassigns the heads that a drone still has above its quota. Short runs of adjacent ranges go first, then the end of a longer
+    /// one, so that both the kept and the released ranges form long runs.
     fn release_surplus(&mut self, drone: usize) {
         let mut surplus = self.headed[drone].saturating_sub(self.quotas.headed[drone]);
         if surplus == 0 {
@@ -42,9 +42,9 @@ impl Draft {
             for range in run.end - taken..run.end {
                 self.ranges[range].head = None;
                 self.headed[drone] -= 1;
-                // Whoever gave a range away as its only holder has no reason to keep it.
+                // With a single replica, giving up the head means giving up the range.
                 if self.factor == 1 {
-                    self.remove_holder(range, drone);
+                    self.remove_replica(range, drone);
                 }
             }
             surplus -= taken;
@@ -53,13 +53,13 @@ impl Draft {
 
     fn runs_of(&self, drone: usize) -> Vec<std::ops::Range<usize>> {
         let mut runs: Vec<std::ops::Range<usize>> = Vec::new();
-        for (place, range) in self.ranges.iter().enumerate() {
+        for (index, range) in self.ranges.iter().enumerate() {
             if range.head != Some(drone) {
                 continue;
             }
             match runs.last_mut() {
-                Some(run) if run.end == place => run.end += 1,
-                _ => runs.push(place..place + 1),
+                Some(run) if run.end == index => run.end += 1,
+                _ => runs.push(index..index + 1),
             }
         }
         runs
@@ -70,20 +70,20 @@ impl Draft {
         self.ranges[range].head = Some(drone);
         self.headed[drone] += 1;
         if !self.ranges[range].holders.contains(&drone) {
-            self.add_holder(range, drone);
+            self.add_replica(range, drone);
         }
     }
 
     fn choose_head(&mut self, range: usize) -> usize {
         let lacks = |draft: &Self, drone: usize| draft.headed[drone] < draft.quotas.headed[drone];
         let has_room = |draft: &Self, drone: usize| lacks(draft, drone) && draft.held[drone] < draft.quotas.held[drone];
-        if let Some(holder) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
-            return *holder;
+        if let Some(replica) = self.ranges[range].holders.iter().find(|drone| lacks(self, **drone)) {
+            return *replica;
         }
-        // A holder that has its share may head this range if it can hand another one over.
-        for holder in self.ranges[range].holders.clone() {
-            if self.factor > 1 && self.shift_head(holder) {
-                return holder;
+        // A replica at its quota may still head this range if it can hand over another.
+        for replica in self.ranges[range].holders.clone() {
+            if self.factor > 1 && self.shift_head(replica) {
+                return replica;
             }
         }
         let neighbours = [range.checked_sub(1), Some(range + 1)].into_iter().flatten();
@@ -95,16 +95,16 @@ impl Draft {
         let proposed = |suits: &dyn Fn(usize) -> bool| self.ring.walk(range).find(|drone| suits(*drone));
         proposed(&|drone| has_room(self, drone))
             .or_else(|| proposed(&|drone| lacks(self, drone)))
-            .expect("shares add up to all ranges, so while one has no head some drone lacks one")
+            .expect("quotas add up to all ranges, so some drone is below its quota")
     }
 
-    /// Hands heads along a shortest path of drones, each step from a head to another holder of the same range, so that
-    /// `drone` heads one range fewer and one that heads too few heads one more. False if there is no such path.
+    /// Shifts one head from `drone` to a drone below its quota, along a shortest path of hand-overs between replicas of the same
+    /// range. Returns false if there is no such path.
     fn shift_head(&mut self, drone: usize) -> bool {
         let mut reached_by: Vec<Option<(usize, usize)>> = vec![None; self.drones.len()];
         let mut headed: Vec<Vec<usize>> = vec![Vec::new(); self.drones.len()];
-        for (place, range) in self.ranges.iter().enumerate() {
-            range.head.into_iter().for_each(|head| headed[head].push(place));
+        for (index, range) in self.ranges.iter().enumerate() {
+            range.head.into_iter().for_each(|head| headed[head].push(index));
         }
         let mut queue = VecDeque::from([drone]);
         while let Some(from) = queue.pop_front() {

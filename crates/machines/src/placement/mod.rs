@@ -1,57 +1,57 @@
-//! Placement: which drones should hold what, and the fewest moves to get there.
+//! Computes which drones should replicate each range, with as few moves as possible.
 //!
-//! A consistent hash ring (Karger and others, STOC 1997; bounded loads after Mirrokni and others, 2016) *proposes* an order
-//! of drones for each range. The shares decide: each drone holds and heads what its weight asks for, to within one range,
-//! as far as copies must lie in different zones. Whatever lies well stays where it is; what must move goes, if it can, to
-//! the drone that heads the neighbouring range, because map replies to clients list runs of slots.
+//! Each drone gets a quota of replicas and of heads in proportion to its weight, to within one range, unless spreading replicas
+//! over zones requires otherwise. Replicas stay where they are if they fit the quotas. A head that must move goes to the head of
+//! an adjacent range if possible, because the slot maps sent to clients list runs of slots. Otherwise a consistent hash ring
+//! orders the candidates (Karger et al., STOC 1997; bounded loads after Mirrokni et al., 2016).
 //!
-//! [`plan`] is a pure function of who may hold what and where things lie now. Planned again after each step it goes on to
-//! the same end, so a new commander needs no notes of the old one's. Not here: when a move is safe (`ownership`).
+//! [`plan`] is a pure function of the eligible drones and the current replicas. Planning again after each move converges on the same
+//! result, so a new commander needs no state from the old one. The `ownership` machine decides when each move is safe.
 
-mod copies;
 mod heads;
+mod quotas;
+mod replicas;
 mod ring;
-mod share;
 #[cfg(test)]
 mod tests;
 
 use keyval_types::NodeId;
 
+use quotas::{Quotas, Zones};
 use ring::Ring;
-use share::{Quotas, Zones};
 
-/// A drone that may hold ranges: heard, and not about to leave.
+/// A drone that is eligible to hold ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Drone {
-    /// Which node.
+    /// The drone's id.
     pub node: NodeId,
-    /// Its share, relative to others' weights.
+    /// The drone's share of the ranges, relative to the other weights.
     pub weight: u32,
-    /// Its zone; a drone without one is a zone of its own.
+    /// The drone's zone. If empty, the drone counts as a zone of its own.
     pub zone: String,
 }
 
-/// Where one range lies now.
+/// The current replicas of one range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Present {
-    /// Who holds it and is to go on holding it, head first. Drones that are not offered to [`plan`] are passed over.
+    /// The replicas that are not leaving, head first. Drones that are missing from [`PlacementInput::drones`] are ignored.
     pub holders: Vec<NodeId>,
-    /// Who has a copy of it but was to give it up: preferred where somebody new is needed.
+    /// Leaving and former replicas. They still have a copy, so they are preferred when the range needs a new replica.
     pub traces: Vec<NodeId>,
 }
 
-/// What a plan follows from.
+/// The input of [`plan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementInput {
-    /// Who may hold ranges.
+    /// The drones that are eligible to hold ranges.
     pub drones: Vec<Drone>,
-    /// How many holders a range should have; fewer drones than this hold everything.
+    /// The replication factor. If there are fewer drones than this, each holds every range.
     pub factor: usize,
-    /// Range by range.
+    /// The current replicas, indexed by range.
     pub present: Vec<Present>,
 }
 
-/// Who should hold each range, head first. Empty where there is no drone at all.
+/// Returns the target replicas of each range, head first. The lists are empty if there are no drones.
 pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
     let mut drones = input.drones.clone();
     drones.sort_by_key(|drone| drone.node);
@@ -60,19 +60,24 @@ pub fn plan(input: &PlacementInput) -> Vec<Vec<NodeId>> {
         return vec![Vec::new(); input.present.len()];
     }
     let mut draft = Draft::new(input, drones);
-    draft.settle_heads();
-    draft.settle_copies();
+    draft.assign_heads();
+    draft.assign_replicas();
     draft.finished()
 }
 
-/// A plan in the making. Drones are named by their place in `drones`.
+/// A plan under construction. Drones are identified by their index in `drones`.
 struct Draft {
+    /// The eligible drones, sorted by id.
     drones: Vec<Drone>,
+    /// The drones grouped by zone.
     zones: Zones,
+    /// How many ranges each drone should hold and head.
     quotas: Quotas,
+    /// Orders the candidates for each range.
     ring: Ring,
-    /// Holders a range gets: the factor, or all drones if there are fewer.
+    /// The replicas per range: the replication factor, or the number of drones if that is less.
     factor: usize,
+    /// The assignment so far, indexed by range.
     ranges: Vec<Range>,
     /// How many ranges each drone heads, as planned so far.
     headed: Vec<usize>,
@@ -80,22 +85,22 @@ struct Draft {
     held: Vec<usize>,
 }
 
-/// One range of a plan in the making.
+/// The assignment of one range in a [`Draft`].
 struct Range {
     head: Option<usize>,
-    /// All holders, the head among them.
+    /// All replicas, including the head.
     holders: Vec<usize>,
-    /// Who held it before this plan.
+    /// The replicas before this plan.
     had: Vec<usize>,
     traces: Vec<usize>,
 }
 
 impl Draft {
     fn new(input: &PlacementInput, drones: Vec<Drone>) -> Self {
-        let place = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
+        let index_of = |node: &NodeId| drones.binary_search_by_key(node, |drone| drone.node).ok();
         let range = |present: &Present| {
-            let holders: Vec<usize> = present.holders.iter().filter_map(place).collect();
-            let traces = present.traces.iter().filter_map(place).collect();
+            let holders: Vec<usize> = present.holders.iter().filter_map(index_of).collect();
+            let traces = present.traces.iter().filter_map(index_of).collect();
             Range { head: holders.first().copied(), had: holders.clone(), holders, traces }
         };
         let ranges: Vec<Range> = input.present.iter().map(range).collect();
@@ -122,14 +127,14 @@ impl Draft {
         self.ranges.iter().map(named).collect()
     }
 
-    fn add_holder(&mut self, range: usize, drone: usize) {
+    fn add_replica(&mut self, range: usize, drone: usize) {
         assert!(!self.ranges[range].holders.contains(&drone), "a drone holds a range once");
         self.ranges[range].holders.push(drone);
         self.held[drone] += 1;
     }
 
-    fn remove_holder(&mut self, range: usize, drone: usize) {
-        self.ranges[range].holders.retain(|holder| *holder != drone);
+    fn remove_replica(&mut self, range: usize, drone: usize) {
+        self.ranges[range].holders.retain(|replica| *replica != drone);
         self.held[drone] -= 1;
     }
 }

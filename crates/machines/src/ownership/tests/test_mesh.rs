@@ -1,5 +1,5 @@
-//! A small world for the ownership machine: a log that applies at once, stores that catch up, park and vouch, a heartbeat
-//! that notices who is down. After each change it is checked that whoever serves has the data.
+//! A simulated mesh for the ownership machine, with a Raft log that commits at once, fake stores and a fake failure detector.
+//! After each change it checks that every serving replica has the data.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use keyval_wire::codec;
 
 pub const RANGES: u16 = 64;
 
-/// After so long a silence the heartbeat machine speaks.
-const SUSPECTED: Duration = Duration::from_millis(600);
+/// The failure detector suspects a node after this much silence.
+const SUSPECT_AFTER: Duration = Duration::from_millis(600);
 
-pub fn candidate(id: u64, life: u64) -> Candidate {
+pub fn candidate(id: u64, incarnation: u64) -> Candidate {
     Candidate {
         id: NodeId(id),
-        incarnation: Incarnation(life),
+        incarnation: Incarnation(incarnation),
         name: format!("n{id}"),
         addresses: Addresses { peer: format!("10.0.0.{id}:16234"), ..Addresses::default() },
         zone: String::new(),
@@ -38,77 +38,77 @@ pub fn candidate(id: u64, life: u64) -> Candidate {
     }
 }
 
-/// One node: its machine, and what its fake stores remember.
-pub struct Fake {
+/// One node: its ownership machine and the state of its fake stores.
+pub struct FakeNode {
     machine: Ownership,
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     pub up: bool,
-    /// What it has complete, and of which generation.
+    /// The ranges of which the node has a complete copy, with their generations.
     data: BTreeMap<RangeId, Generation>,
     parked: BTreeMap<RangeId, Epoch>,
     silent_since: Instant,
-    pub begun_again: bool,
+    pub must_restart: bool,
     killed: bool,
 }
 
-impl Fake {
-    /// A process that was paused and not killed.
+impl FakeNode {
+    /// Whether the process still has its data, because it was not killed.
     pub fn has_memory(&self) -> bool {
         !self.killed
     }
 }
 
-pub struct World {
+pub struct TestMesh {
     pub now: Instant,
     pub dictionary: Arc<Dictionary>,
     pub term: Term,
     pub commander: NodeId,
-    reign_since: Instant,
-    told: BTreeSet<(NodeId, Incarnation, &'static str)>,
-    pub nodes: BTreeMap<NodeId, Fake>,
+    elected_at: Instant,
+    reported: BTreeSet<(NodeId, Incarnation, &'static str)>,
+    pub nodes: BTreeMap<NodeId, FakeNode>,
     queue: VecDeque<(NodeId, Input)>,
     pub events: Vec<Event>,
     pub notes: Vec<String>,
     pub answers: BTreeMap<u64, JoinAnswer>,
     pub ordered: BTreeMap<u64, Result<Vec<String>, String>>,
     pub stepped_down: Vec<(NodeId, Option<NodeId>)>,
-    /// Commands that changed something.
+    /// The number of commands that changed the dictionary.
     pub applied: usize,
-    /// As the log has them.
+    /// The encoded size of those commands.
     pub bytes: usize,
-    /// How far moves have come, as told.
+    /// Each `Effect::Moves` so far, as (done, left).
     pub moves: Vec<(u32, u32)>,
-    /// So many of the next proposals have an unknown outcome; every other one is applied nevertheless.
+    /// The number of upcoming proposals whose outcome is reported as unknown. Every second one is still applied.
     pub unknown: usize,
-    pub deaf_stores: bool,
+    pub mute_stores: bool,
     pub never_park: bool,
-    /// For so many ranges at most a joiner catches up in one beat.
-    pub copies_a_beat: usize,
+    /// The most ranges that are copied per heartbeat.
+    pub copies_per_beat: usize,
     /// The size that stores report for every range.
     pub range_bytes: u64,
-    /// How often a command about chains left a head parked that was so before it.
+    /// How often a chain command left an already parked head waiting.
     pub passed_over: usize,
-    /// Two nodes that do not reach each other, lower id first.
+    /// Pairs of nodes that cannot reach each other, lower id first.
     pub cut: BTreeSet<(u64, u64)>,
     orders: u64,
 }
 
-impl World {
+impl TestMesh {
     pub fn found(factor: u8) -> Self {
         let settings = MeshSettings { ranges: RANGES, factor, ..MeshSettings::default() };
         Self::of(Dictionary::found(MeshId(7), settings, candidate(1, 1)))
     }
 
-    /// A mesh in which all on the roster are up and have what the dictionary says, commanded by the first of them.
+    /// A mesh whose nodes are all up and hold the ranges that the dictionary lists. The lowest id is the commander.
     pub fn of(dictionary: Dictionary) -> Self {
         let first = *dictionary.roster.keys().next().expect("a mesh has a node");
-        let mut world = Self {
+        let mut mesh = Self {
             now: Instant(0),
             dictionary: Arc::new(dictionary),
             term: Term(1),
             commander: first,
-            reign_since: Instant(0),
-            told: BTreeSet::new(),
+            elected_at: Instant(0),
+            reported: BTreeSet::new(),
             nodes: BTreeMap::new(),
             queue: VecDeque::new(),
             events: Vec::new(),
@@ -120,39 +120,39 @@ impl World {
             bytes: 0,
             moves: Vec::new(),
             unknown: 0,
-            deaf_stores: false,
+            mute_stores: false,
             never_park: false,
-            copies_a_beat: usize::MAX,
+            copies_per_beat: usize::MAX,
             range_bytes: 8 << 10,
             passed_over: 0,
             cut: BTreeSet::new(),
             orders: 0,
         };
-        let dictionary = Arc::clone(&world.dictionary);
-        dictionary.roster.values().for_each(|member| world.start_as(member.node.clone()));
+        let dictionary = Arc::clone(&mesh.dictionary);
+        dictionary.roster.values().for_each(|member| mesh.start_as(member.node.clone()));
         for (range, chain) in dictionary.ranges() {
-            for holder in chain.serving() {
-                let fake = world.nodes.get_mut(&holder.node).expect("a holder is on the roster");
+            for replica in chain.serving() {
+                let fake = mesh.nodes.get_mut(&replica.node).expect("a replica is on the roster");
                 fake.data.insert(range, chain.generation);
             }
         }
-        world.adopt_all();
-        world
+        mesh.adopt_all();
+        mesh
     }
 
-    /// A mesh of so many nodes that has come to rest.
+    /// A balanced mesh of `nodes` nodes.
     pub fn grown(nodes: u64, factor: u8) -> Self {
-        let mut world = Self::found(factor);
-        (2..=nodes).for_each(|id| world.join(id));
-        world.settle();
-        world
+        let mut mesh = Self::found(factor);
+        (2..=nodes).for_each(|id| mesh.join(id));
+        mesh.settle();
+        mesh
     }
 
-    fn fake(&mut self, id: u64) -> &mut Fake {
+    fn fake(&mut self, id: u64) -> &mut FakeNode {
         self.nodes.get_mut(&NodeId(id)).expect("a node")
     }
 
-    /// From when it is elected next, this node has this `placement.budget`.
+    /// Sets a node's `placement.budget`. It takes effect when the node is next elected.
     pub fn set_budget(&mut self, id: u64, budget: Option<u64>) {
         let mut fake = self.nodes.remove(&NodeId(id)).expect("a node");
         fake.machine = fake.machine.within(budget);
@@ -160,20 +160,20 @@ impl World {
     }
 
     /// A process starts, with empty memory.
-    pub fn start(&mut self, id: u64, life: u64) {
-        self.start_as(candidate(id, life));
+    pub fn start(&mut self, id: u64, incarnation: u64) {
+        self.start_as(candidate(id, incarnation));
     }
 
     pub fn start_as(&mut self, candidate: Candidate) {
-        let (id, life) = (candidate.id, candidate.incarnation);
-        let fake = Fake {
+        let (id, incarnation) = (candidate.id, candidate.incarnation);
+        let fake = FakeNode {
             machine: Ownership::new(candidate, id.0).of_mesh(MeshId(7)),
-            life,
+            incarnation,
             up: true,
             data: BTreeMap::new(),
             parked: BTreeMap::new(),
             silent_since: self.now,
-            begun_again: false,
+            must_restart: false,
             killed: false,
         };
         self.nodes.insert(id, fake);
@@ -196,7 +196,7 @@ impl World {
         fake.killed = true;
     }
 
-    /// Cut off or paused: its memory stays.
+    /// Makes a node unreachable without losing its memory.
     pub fn pause(&mut self, id: u64) {
         let now = self.now;
         let fake = self.fake(id);
@@ -206,23 +206,23 @@ impl World {
 
     pub fn resume(&mut self, id: u64) {
         self.fake(id).up = true;
-        self.told.retain(|(node, ..)| *node != NodeId(id));
+        self.reported.retain(|(node, ..)| *node != NodeId(id));
         self.adopt(NodeId(id));
         self.drain();
     }
 
     /// The commander receives a heartbeat with these problems.
     pub fn report(&mut self, id: u64, problems: &[&str]) {
-        let (node, incarnation) = (NodeId(id), self.fake(id).life);
+        let (node, incarnation) = (NodeId(id), self.fake(id).incarnation);
         let ailing = problems.iter().map(ToString::to_string).collect();
         self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing }));
         self.drain();
     }
 
     pub fn restart(&mut self, id: u64) {
-        let life = self.nodes[&NodeId(id)].life.next();
+        let incarnation = self.nodes[&NodeId(id)].incarnation.next();
         let archives = self.dictionary.member(NodeId(id)).is_some_and(|member| member.node.archives);
-        self.start_as(Candidate { archives, ..candidate(id, life.0) });
+        self.start_as(Candidate { archives, ..candidate(id, incarnation.0) });
         self.adopt(NodeId(id));
         self.drain();
     }
@@ -231,8 +231,8 @@ impl World {
     pub fn elect(&mut self, id: u64) {
         self.term = self.term.next();
         self.commander = NodeId(id);
-        self.reign_since = self.now;
-        self.told.clear();
+        self.elected_at = self.now;
+        self.reported.clear();
         self.adopt_all();
         self.drain();
     }
@@ -250,22 +250,22 @@ impl World {
         self.drain();
     }
 
-    /// Goes on until nothing has changed for three seconds, and nobody is waited for who is merely silent; at most for a
-    /// minute.
+    /// Runs until nothing has changed for three seconds and no paused node is still expected back. Panics after a minute.
     pub fn settle(&mut self) {
         let mut quiet = 0;
         for _ in 0..600 {
             let before = self.applied;
             self.beat();
             let repair_after = self.dictionary.settings.repair_after;
-            let since = |fake: &Fake| self.now.since(fake.silent_since.max(self.reign_since));
-            let waits = self.nodes.values().any(|it| !it.up && it.has_memory() && since(it) < repair_after + SUSPECTED);
+            let since = |fake: &FakeNode| self.now.since(fake.silent_since.max(self.elected_at));
+            let waits =
+                self.nodes.values().any(|it| !it.up && it.has_memory() && since(it) < repair_after + SUSPECT_AFTER);
             quiet = if self.applied == before && !waits { quiet + 1 } else { 0 };
             if quiet >= 30 {
                 return;
             }
         }
-        panic!("it does not come to rest: {:?}", self.events.iter().rev().take(5).collect::<Vec<_>>());
+        panic!("the mesh does not settle: {:?}", self.events.iter().rev().take(5).collect::<Vec<_>>());
     }
 
     pub fn run(&mut self, span: Duration) {
@@ -275,13 +275,13 @@ impl World {
         }
     }
 
-    /// A tenth of a second: heartbeats, stores, timers.
+    /// Runs one heartbeat interval of 100 ms: the failure detector, the stores and the timers.
     pub fn beat(&mut self) {
         let end = self.now + Duration::from_millis(100);
-        self.judge();
+        self.detect_failures();
         self.report_cuts();
-        if !self.deaf_stores {
-            self.stores_speak();
+        if !self.mute_stores {
+            self.report_from_stores();
         }
         self.drain();
         while let Some((at, node)) = self.next_timer().filter(|(at, _)| *at <= end) {
@@ -297,23 +297,22 @@ impl World {
         up.filter_map(|(node, fake)| Some((fake.machine.deadline()?, *node))).min()
     }
 
-    /// What the commander's heartbeat machine says.
-    fn judge(&mut self) {
+    /// Delivers the failure detector's reports to the commander.
+    fn detect_failures(&mut self) {
         let settings = self.dictionary.settings.clone();
         for member in self.dictionary.clone().roster.values() {
             let node = member.node.id;
             let Some(fake) = self.nodes.get(&node) else { continue };
-            let (life, listed) = (fake.life, member.node.incarnation);
+            let (incarnation, listed) = (fake.incarnation, member.node.incarnation);
             if fake.up {
-                if self.told.insert((node, life, "alive")) {
-                    self.queue
-                        .push_back((self.commander, Input::Alive { node, incarnation: life, ailing: Vec::new() }));
+                if self.reported.insert((node, incarnation, "alive")) {
+                    self.queue.push_back((self.commander, Input::Alive { node, incarnation, ailing: Vec::new() }));
                 }
                 continue;
             }
-            let silent = self.now.since(fake.silent_since.max(self.reign_since));
-            if silent >= SUSPECTED && self.told.insert((node, listed, "suspect")) {
-                let evidence = "no beacon; probe unanswered".into();
+            let silent = self.now.since(fake.silent_since.max(self.elected_at));
+            if silent >= SUSPECT_AFTER && self.reported.insert((node, listed, "suspect")) {
+                let evidence = "no heartbeat; probe unanswered".into();
                 let gone = fake.killed;
                 self.queue.push_back((
                     self.commander,
@@ -321,14 +320,14 @@ impl World {
                 ));
             }
             let give_up = settings.give_up_after().map(|span| settings.timing.giver(span));
-            if give_up.is_some_and(|span| silent >= span) && self.told.insert((node, listed, "expired")) {
+            if give_up.is_some_and(|span| silent >= span) && self.reported.insert((node, listed, "expired")) {
                 let expired = Input::Expired { node, incarnation: listed, silent_for: silent };
                 self.queue.push_back((self.commander, expired));
             }
         }
     }
 
-    /// Neighbours in chains that do not reach each other report it.
+    /// Reports the partitions between nodes that share a chain.
     fn report_cuts(&mut self) {
         for (one, other) in self.cut.clone() {
             let (by, about) = (NodeId(one), NodeId(other));
@@ -344,26 +343,26 @@ impl World {
         self.cut.contains(&(one.0.min(other.0), one.0.max(other.0)))
     }
 
-    /// What stores repeat each beat.
-    fn stores_speak(&mut self) {
+    /// Delivers the reports that stores repeat every heartbeat.
+    fn report_from_stores(&mut self) {
         for (node, fake) in self.nodes.iter().filter(|(_, fake)| fake.up) {
             let parked = fake.parked.iter().filter(|(range, epoch)| self.dictionary.chain(**range).epoch == **epoch);
             self.queue.extend(parked.map(|(range, epoch)| (*node, Input::Parked { range: *range, epoch: *epoch })));
         }
-        let mut copies = self.copies_a_beat;
+        let mut copies = self.copies_per_beat;
         for (range, chain) in self.dictionary.clone().ranges() {
             self.catch_up(range, chain, &mut copies);
         }
     }
 
-    /// The last member that serves sends all it has to the joiner, and says so; it makes one of so many `copies` for that.
+    /// Copies the range from the last serving replica to the joiner and reports that. A new copy uses up one of `copies`.
     fn catch_up(&mut self, range: RangeId, chain: &Chain, copies: &mut usize) {
-        let Some(joiner) = chain.holders.last().filter(|holder| holder.state == HolderState::Loading) else { return };
+        let Some(joiner) = chain.holders.last().filter(|replica| replica.state == HolderState::Loading) else { return };
         let Some(source) = chain.serving().last() else { return };
         let node = source.node;
         let Some(fake) = self.nodes.get(&node).filter(|fake| fake.up) else { return };
-        let is_source = fake.life == source.incarnation;
-        let there = |fake: &&Fake| fake.up && fake.life == joiner.incarnation;
+        let is_source = fake.incarnation == source.incarnation;
+        let there = |fake: &&FakeNode| fake.up && fake.incarnation == joiner.incarnation;
         if !is_source || self.is_cut(node, joiner.node) || self.nodes.get(&joiner.node).filter(there).is_none() {
             return;
         }
@@ -390,10 +389,10 @@ impl World {
     }
 
     fn perform(&mut self, node: NodeId, effect: Effect) {
-        let life = self.nodes[&node].life;
+        let incarnation = self.nodes[&node].incarnation;
         match effect {
             Effect::Send { to, message } => {
-                self.queue.push_back((to, Input::Peer { from: node, incarnation: life, message }));
+                self.queue.push_back((to, Input::Peer { from: node, incarnation, message }));
             }
             Effect::Propose { request, command } => {
                 let outcome = if node != self.commander {
@@ -423,34 +422,34 @@ impl World {
             Effect::Park { range, epoch } => self.park(node, range, epoch),
             Effect::Vouch { id, ranges } => self.vouch(node, id, &ranges),
             Effect::Note(event) => self.notes.push(event.text),
-            // No operator compares copies here.
+            // These tests neither compare replicas nor read archives.
             Effect::Count { .. } | Effect::Verified { .. } | Effect::Recollect { .. } => {}
             Effect::Moves { done, left } => self.moves.push((done, left)),
-            Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("it spoke").begun_again = true,
+            Effect::BeginAgain(_) => self.nodes.get_mut(&node).expect("the node exists").must_restart = true,
         }
     }
 
     pub fn park(&mut self, node: NodeId, range: RangeId, epoch: Epoch) {
         let chain = self.dictionary.chain(range).clone();
-        let life = self.nodes[&node].life;
-        let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == life);
+        let incarnation = self.nodes[&node].incarnation;
+        let heads = chain.head().is_some_and(|head| head.node == node && head.incarnation == incarnation);
         if heads && chain.epoch == epoch && !self.never_park {
-            self.nodes.get_mut(&node).expect("it heard").parked.insert(range, epoch);
+            self.nodes.get_mut(&node).expect("the node exists").parked.insert(range, epoch);
             self.queue.push_back((node, Input::Parked { range, epoch }));
         }
     }
 
     fn vouch(&mut self, node: NodeId, id: u64, ranges: &[(RangeId, Epoch)]) {
-        if self.deaf_stores {
+        if self.mute_stores {
             return;
         }
-        let life = self.nodes[&node].life;
+        let incarnation = self.nodes[&node].incarnation;
         let serves = |(range, epoch): &(RangeId, Epoch)| {
             let chain = self.dictionary.chain(*range);
-            let serves = chain.holder(node, life).is_some_and(|holder| holder.state.serves());
+            let serves = chain.holder(node, incarnation).is_some_and(|replica| replica.state.serves());
             (chain.epoch == *epoch && serves).then_some(*range)
         };
-        // Two stores, each for its half.
+        // Reply as two stores would, each for half of the ranges.
         let (even, odd): (Vec<RangeId>, Vec<RangeId>) =
             ranges.iter().filter_map(serves).partition(|range| range.0 % 2 == 0);
         self.queue.push_back((node, Input::Vouched { id, ranges: even }));
@@ -480,7 +479,7 @@ impl World {
         applied
     }
 
-    /// A range begun anew has what its holder kept, or is empty.
+    /// Gives the first replica of each recreated range its data: the copy that it kept, or an empty one.
     fn begin_generations(&mut self, before: &Dictionary) {
         for (range, chain) in self.dictionary.clone().ranges() {
             let old = before.chain(range).generation;
@@ -497,13 +496,14 @@ impl World {
         }
     }
 
-    /// Whoever is listed as serving and lives in its listed life has the data.
+    /// Asserts that every live serving replica has the data.
     fn check(&self) {
         for (range, chain) in self.dictionary.ranges() {
-            for holder in chain.serving() {
-                let fake = self.nodes.get(&holder.node).filter(|fake| fake.up && fake.life == holder.incarnation);
+            for replica in chain.serving() {
+                let fake =
+                    self.nodes.get(&replica.node).filter(|fake| fake.up && fake.incarnation == replica.incarnation);
                 let has = fake.is_none_or(|fake| fake.data.get(&range) == Some(&chain.generation));
-                assert!(has, "range {range}: {holder:?} serves without data: {chain:?}");
+                assert!(has, "range {range}: {replica:?} serves without data: {chain:?}");
             }
         }
     }
@@ -527,7 +527,7 @@ impl World {
         self.queue.push_back((node, Input::Adopt(Arc::new(adoption))));
     }
 
-    // What tests look at.
+    // Queries for tests.
 
     pub fn headed(&self, id: u64) -> usize {
         self.dictionary.tally(NodeId(id)).headed
@@ -537,17 +537,17 @@ impl World {
         self.dictionary.tally(NodeId(id)).held
     }
 
-    /// Ranges that were begun anew at least once.
+    /// The number of ranges that were recreated at least once.
     pub fn lost(&self) -> usize {
         self.dictionary.chains.iter().filter(|chain| chain.generation > Generation(1)).count()
     }
 
-    /// Every range has its holders, all alive and heard, nobody on the way, and each node its share.
+    /// Asserts that every range is fully replicated and served, that no move is in progress, and that each node has its share.
     pub fn assert_balanced(&self, ids: &[u64]) {
         let factor = usize::from(self.dictionary.settings.factor).min(ids.len());
         for (range, chain) in self.dictionary.ranges() {
             assert_eq!(chain.holders.len(), factor, "range {range}: {chain:?}");
-            assert!(chain.holders.iter().all(|holder| holder.state == HolderState::Serving), "{chain:?}");
+            assert!(chain.holders.iter().all(|replica| replica.state == HolderState::Serving), "{chain:?}");
         }
         assert_eq!(self.dictionary.unserved(), 0);
         let share = usize::from(RANGES) / ids.len();

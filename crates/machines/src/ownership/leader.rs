@@ -1,0 +1,634 @@
+//! The commander's state for one term, and its reconciliation loop.
+//!
+//! [`LeaderState::review`] takes the next step for the roster and for each range. It runs after dictionary changes and reports,
+//! batching those that arrive close together, and once per heartbeat to resend queries and orders. One roster proposal and one
+//! chain proposal may be in flight. Each is computed from the result of the previous one, so nothing is proposed twice, and a
+//! proposal with an unknown outcome needs no special handling.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::dictionary::Dictionary;
+use crate::election::{Proposed, Published};
+use crate::placement::Drone;
+use keyval_messages::events::{Event, EventKind};
+use keyval_messages::ownership::{Cause, Chain, Command, OwnershipMessage, SetChain};
+use keyval_types::{Epoch, Instant, NodeId, RangeId, Term};
+
+use super::Effect;
+use super::liveness::Liveness;
+use super::node_changes::NodeChange;
+use super::pacing::{HandOverRounds, Pacer};
+use super::plan::Plan;
+use super::proposals::ProposalSlot;
+use super::reports::{NodeIncarnation, ReplicaReports};
+use super::restarts::PlannedRestarts;
+use super::roster::{PendingRequests, Requester};
+use super::settled::SettledRanges;
+use super::steps::{NextStep, StepContext, Urgency, WaitReason};
+
+/// The most chain changes in one command. This is some tens of kilobytes of log, and does not delay the next command for long.
+const MAX_BATCH: usize = 256;
+
+/// The most ranges that load at a time in the whole mesh, so that the commander's log is not filled by moves alone.
+const MAX_LOADING_IN_MESH: usize = 256;
+
+/// The most heads that are parked at a time. Their clients are blocked meanwhile.
+const MAX_PARKED: usize = 160;
+
+/// The most heartbeats for which busy joiners postpone a round, so that a slow joiner does not hold up the others.
+const MAX_POSTPONED_BEATS: u32 = 3;
+
+/// The state of the commander during one term.
+#[derive(Debug)]
+pub(super) struct LeaderState {
+    /// This node.
+    pub me: NodeId,
+    /// The term in which this node is the commander.
+    pub term: Term,
+    /// Which nodes are reachable and healthy.
+    pub liveness: Liveness,
+    /// What replicas have reported about their ranges.
+    pub reports: ReplicaReports,
+    /// Pending admissions and orders.
+    pub requests: PendingRequests,
+    /// The nodes that have announced a restart.
+    pub restarting: PlannedRestarts,
+    /// The highest pinned range that a router has asked for.
+    pub wanted_range: Option<RangeId>,
+    /// The proposal in flight about anything other than existing chains.
+    nodes: ProposalSlot,
+    /// The proposal in flight that changes chains.
+    chains: ProposalSlot,
+    /// The placement plan.
+    pub(super) target: Plan,
+    /// The ranges that are known to need no action.
+    pub(super) settled_ranges: SettledRanges,
+    /// The rate limit on moves.
+    pub(super) pacer: Pacer,
+    /// Spaces out the hand-overs of a rebalance.
+    hand_overs: HandOverRounds,
+    /// When the next round may start. A round is a batch of non-urgent steps.
+    next_round: Instant,
+    /// When the last round started.
+    last_round: Instant,
+    /// Since when every review has found urgent work.
+    urgent_since: Option<Instant>,
+    /// When the next periodic review is due.
+    next_beat: Instant,
+    /// When the last review that an input triggered took place.
+    last_review: Instant,
+    /// When the review that an input triggered is due.
+    review_at: Option<Instant>,
+    /// The last review found nothing to do for any range, and no input has arrived since.
+    settled: bool,
+    /// Only non-urgent moves are in progress, so follow-up reviews can wait for the next round.
+    is_only_rebalancing: bool,
+    /// The number of waiting ranges for each reason, as of the last review.
+    waiting: BTreeMap<WaitReason, usize>,
+    /// The progress of the current moves.
+    moving: MoveProgress,
+}
+
+/// The progress of a repair or rebalance, as last reported in `Effect::Moves`.
+#[derive(Debug, Default)]
+struct MoveProgress {
+    /// The ranges that are still moving.
+    left: BTreeSet<RangeId>,
+    /// The number of ranges that have finished moving since `left` was last empty.
+    done: u32,
+}
+
+impl MoveProgress {
+    /// Reports the progress if it changed. Ranges that are `stuck`, waiting for a node or an operator, count as neither done nor left.
+    fn report(&mut self, left: BTreeSet<RangeId>, stuck: &BTreeSet<RangeId>, effects: &mut Vec<Effect>) {
+        if left == self.left {
+            return;
+        }
+        self.done += self.left.difference(&left).filter(|range| !stuck.contains(range)).count() as u32;
+        self.left = left;
+        effects.push(Effect::Moves { done: self.done, left: self.left.len() as u32 });
+        if self.left.is_empty() {
+            self.done = 0;
+        }
+    }
+}
+
+/// The next steps of all ranges, grouped by kind.
+#[derive(Default)]
+struct PendingSteps {
+    changes: Vec<(Urgency, SetChain)>,
+    joins: Vec<Join>,
+    /// The ranges to query each node about.
+    ask: BTreeMap<(QueryKind, NodeId), Vec<(RangeId, Epoch)>>,
+    /// The heads to park: range, epoch, current head and next head.
+    park: Vec<(RangeId, Epoch, NodeId, NodeId)>,
+    waiting: BTreeMap<WaitReason, usize>,
+    /// Ranges that make progress without outside help.
+    moving: BTreeSet<RangeId>,
+    /// Ranges that wait for a node to return, or for an operator.
+    stuck: BTreeSet<RangeId>,
+    /// Some range needs an urgent change, possibly after a replica has vouched for it.
+    urgent: bool,
+    /// Some moving range is under-replicated.
+    under_replicated: bool,
+}
+
+/// What the commander asks replicas before it changes a chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum QueryKind {
+    /// Whether the replica serves the ranges (G19).
+    Vouch,
+    /// Which copies the node has of ranges that have lost all serving replicas.
+    Recollect,
+}
+
+/// A pending change that adds a replica to a range.
+struct Join {
+    /// The range is under-replicated, or will be once the draining nodes have left.
+    lacks: bool,
+    /// The number of serving replicas that are neither draining nor restarting.
+    copies: usize,
+    change: SetChain,
+}
+
+/// The number of ranges that one drone is loading.
+#[derive(Default)]
+struct Loading {
+    all: usize,
+    /// How many of them are exempt from pacing.
+    exempt: usize,
+}
+
+impl Loading {
+    fn add(&mut self, is_exempt: bool) {
+        self.all += 1;
+        self.exempt += usize::from(is_exempt);
+    }
+}
+
+impl LeaderState {
+    pub fn new(me: NodeIncarnation, term: Term, pacer: Pacer, now: Instant) -> Self {
+        Self {
+            me: me.node,
+            term,
+            liveness: Liveness::new(me),
+            reports: ReplicaReports::default(),
+            requests: PendingRequests::default(),
+            restarting: PlannedRestarts::default(),
+            wanted_range: None,
+            nodes: ProposalSlot::default(),
+            chains: ProposalSlot::default(),
+            target: Plan::default(),
+            settled_ranges: SettledRanges::default(),
+            pacer,
+            hand_overs: HandOverRounds::default(),
+            next_round: now,
+            last_round: Instant(0),
+            urgent_since: None,
+            next_beat: now,
+            last_review: Instant(0),
+            review_at: Some(now),
+            settled: false,
+            is_only_rebalancing: false,
+            waiting: BTreeMap::new(),
+            moving: MoveProgress::default(),
+        }
+    }
+
+    /// Schedules a review: now, but no sooner than `delay` after the last one.
+    pub fn schedule_review(&mut self, now: Instant, delay: Duration) {
+        self.settled = false;
+        self.review_by(now.max(self.last_review + delay));
+    }
+
+    /// Schedules a review after a step has completed. During a non-urgent rebalance the review waits for the next round, because
+    /// scanning all ranges after each step would cost more than the moves.
+    pub fn schedule_follow_up(&mut self, now: Instant, delay: Duration) {
+        self.schedule_review(
+            now,
+            if self.is_only_rebalancing { delay.max(self.next_round.since(self.last_review)) } else { delay },
+        );
+    }
+
+    fn review_by(&mut self, at: Instant) {
+        self.review_at = Some(self.review_at.map_or(at, |known| known.min(at)));
+    }
+
+    /// When the next review is due.
+    pub fn deadline(&self) -> Instant {
+        self.review_at.map_or(self.next_beat, |at| at.min(self.next_beat))
+    }
+
+    /// Handles the outcome of one of this node's proposals.
+    pub fn on_proposed(&mut self, now: Instant, request: u64, outcome: &Proposed, pause: Duration) {
+        for slot in [&mut self.nodes, &mut self.chains] {
+            slot.on_proposed(now, request, outcome, pause);
+        }
+    }
+
+    /// Takes the next step for the roster and for each range, if a review is due.
+    pub fn review(&mut self, now: Instant, published: &Published, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        let dictionary = &*published.dictionary;
+        let timing = &dictionary.settings.timing;
+        let beat = timing.beat();
+        if now < self.deadline() {
+            return;
+        }
+        if self.review_at.is_some_and(|at| at <= now) {
+            self.review_at = None;
+            self.last_review = now;
+        }
+        self.next_beat = now + beat;
+        for slot in [&mut self.nodes, &mut self.chains] {
+            slot.time_out(now, timing.seat_timeout(), beat);
+        }
+        self.liveness.on_roster(now, dictionary);
+        let is_idle = self.nodes.is_idle() && dictionary.version >= self.nodes.wait_for;
+        self.requests.answer(now, dictionary, &self.liveness, is_idle, effects);
+        for (requester, result) in self.restarting.settle(now, dictionary, &self.liveness) {
+            self.requests.reply(requester, result);
+        }
+        self.review_roster(now, dictionary, last_id, effects);
+        if self.settled {
+            return;
+        }
+        self.liveness.forget_removed(dictionary);
+        self.reports.forget(now, dictionary, timing.sole_lease());
+        self.plan(now, dictionary);
+        self.review_ranges(now, dictionary, last_id, effects);
+    }
+
+    fn review_roster(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        if !self.nodes.is_free(now, dictionary.version) {
+            return;
+        }
+        if let Some(command) =
+            self.requests.next(now, dictionary, &self.liveness).or_else(|| self.create_ranges(now, dictionary))
+        {
+            self.nodes.propose(now, last_id, command, effects);
+        }
+    }
+
+    /// Queues an operator's change to a node.
+    pub fn change_node(&mut self, requester: Requester, node: NodeId, change: NodeChange, published: &Published) {
+        self.requests.change_node(requester, (node, change), published, &self.liveness);
+    }
+
+    fn review_ranges(&mut self, now: Instant, dictionary: &Dictionary, last_id: &mut u64, effects: &mut Vec<Effect>) {
+        let mut steps = self.gather(now, dictionary);
+        if steps.moving.is_empty() {
+            self.pacer.finish();
+        }
+        self.moving.report(std::mem::take(&mut steps.moving), &steps.stuck, effects);
+        self.settled = steps.is_empty() && self.chains.is_idle() && self.restarting.is_empty();
+        self.report_waiting(dictionary, &steps, effects);
+        let timing = &dictionary.settings.timing;
+        let beat = timing.beat();
+        self.send_queries(now, &steps, beat, last_id, effects);
+        let is_free = self.chains.is_free(now, dictionary.version);
+        let leaving = dictionary.leavers().next().is_some() || !self.restarting.is_empty();
+        let is_busy = !leaving && self.postpone_round(now, &steps, beat);
+        let is_round = is_free && now >= self.next_round;
+        // Non-urgent work waits until all failed replicas are dropped, which may take several commands. Otherwise it would delay the
+        // failover, and the failover would delay newly parked heads. The wait is bounded in case a failure cannot be repaired.
+        self.urgent_since = steps.urgent.then(|| self.urgent_since.unwrap_or(now));
+        let is_urgent = self.urgent_since.is_some_and(|since| now.since(since) < timing.failure_timeout);
+        let mut has_acted = self.order_to_park(now, dictionary, &steps, is_round && !is_urgent, beat, effects);
+        // Heads that were told to park together hand over in one command, which no non-urgent change may delay.
+        let park_deadline = self.reports.park_deadline(now, dictionary, beat / 32);
+        let gathers = !is_urgent && park_deadline.is_none() && (is_round || steps.has_blocking_change(dictionary));
+        let proposes = is_free && (gathers || steps.has_urgent_change());
+        let again = [self.next_round, self.chains.not_before].into_iter().filter(|at| now < *at);
+        if let Some(at) = park_deadline.into_iter().chain(again).min().filter(|_| !steps.is_empty()) {
+            self.review_by(at);
+        }
+        let is_moving =
+            !steps.urgent && !steps.under_replicated && self.reports.parking_count() == 0 && self.nodes.is_idle();
+        // Unpaced moves are reviewed promptly, unless the joiners are busy anyway.
+        self.is_only_rebalancing = is_moving && (self.pacer.is_limited() || is_busy);
+        if proposes {
+            let changes = self.choose(now, dictionary, steps);
+            if !changes.is_empty() {
+                self.chains.propose(now, last_id, Command::SetChains(changes), effects);
+                has_acted = true;
+            }
+        }
+        if is_round && has_acted && !is_urgent {
+            (self.last_round, self.next_round) = (now, now + self.pacer.round_interval(beat, leaving));
+        }
+    }
+
+    /// Postpones a non-urgent round while the joiners are busy. Returns whether they are.
+    fn postpone_round(&mut self, now: Instant, steps: &PendingSteps, beat: Duration) -> bool {
+        let streamed = steps.waiting.get(&WaitReason::Loading).copied().unwrap_or(0);
+        let is_busy = self.pacer.is_busy(streamed, steps.changes.iter().filter(|(_, change)| promotes(change)).count());
+        if is_busy && (self.next_round..self.last_round + beat * MAX_POSTPONED_BEATS).contains(&now) {
+            self.next_round = now + beat / 2;
+        }
+        is_busy
+    }
+
+    fn gather(&mut self, now: Instant, dictionary: &Dictionary) -> PendingSteps {
+        let eligible: Vec<Drone> =
+            self.target.eligible().iter().filter(|drone| !self.restarting.contains(drone.node)).cloned().collect();
+        let (liveness, reports, target) = (&self.liveness, &self.reports, &self.target.plan);
+        let healthy = liveness.healthy(dictionary);
+        let context =
+            StepContext { now, dictionary, liveness, reports, target, eligible: &eligible, healthy: &healthy };
+        let mut steps = PendingSteps::default();
+        let mut cancelled = Vec::new();
+        self.settled_ranges.begin(dictionary.chains.len(), &healthy, reports.parking());
+        for (range, chain) in dictionary.ranges() {
+            if self.settled_ranges.contains(range, chain) {
+                debug_assert_eq!(context.next_step(range), NextStep::Nothing, "{range:?} {chain:?}");
+                continue;
+            }
+            let next_step = context.next_step(range);
+            if next_step == NextStep::Nothing && context.is_chain_healthy(chain) {
+                self.settled_ranges.insert(range, chain);
+                continue;
+            }
+            steps.urgent |= next_step.is_urgent();
+            if next_step.is_progressing() {
+                steps.under_replicated |= dictionary.is_short(chain);
+                steps.moving.insert(range);
+            } else if next_step != NextStep::Nothing {
+                steps.stuck.insert(range);
+            }
+            match next_step {
+                NextStep::Nothing => {}
+                NextStep::Wait(why) => *steps.waiting.entry(why).or_default() += 1,
+                NextStep::Change(urgency, change) => steps.changes.push((urgency, change)),
+                NextStep::Join(change) => steps.joins.push(Join {
+                    lacks: dictionary.lacks_copies(chain),
+                    copies: chain.serving().filter(|replica| self.stays(dictionary, replica.node)).count(),
+                    change,
+                }),
+                NextStep::Vouch(_, by) => {
+                    let by = by.iter().map(|replica| replica.node);
+                    steps.ask(QueryKind::Vouch, by, (range, chain.epoch));
+                }
+                NextStep::Recollect(by) => steps.ask(QueryKind::Recollect, by.into_iter(), (range, chain.epoch)),
+                NextStep::Park(head, to) => steps.park.push((range, chain.epoch, head.node, to)),
+                NextStep::CancelHandOver(change) => {
+                    cancelled.push(range);
+                    steps.changes.push((Urgency::Lost, change));
+                }
+            }
+        }
+        cancelled.into_iter().for_each(|range| self.reports.record_park_timeout(now, range));
+        steps
+    }
+
+    /// Whether a node is neither draining nor restarting.
+    fn stays(&self, dictionary: &Dictionary, node: NodeId) -> bool {
+        !dictionary.drains(node) && !self.restarting.contains(node)
+    }
+
+    /// Picks the changes for the next command in order of urgency. Joins come last, least replicated range first, up to the limits
+    /// on concurrent loading.
+    fn choose(&mut self, now: Instant, dictionary: &Dictionary, steps: PendingSteps) -> Vec<SetChain> {
+        let PendingSteps { mut changes, mut joins, .. } = steps;
+        changes.sort_by_key(|(urgency, change)| (*urgency, change.range));
+        let mut chosen: Vec<SetChain> = changes.into_iter().map(|(_, change)| change).take(MAX_BATCH).collect();
+        joins.sort_by_key(|join| (!join.lacks, join.copies, join.change.range));
+        let mut loading = self.loading(dictionary, &chosen);
+        let mut all: usize = loading.values().map(|load| load.all).sum();
+        for Join { lacks, change, .. } in joins {
+            let joiner = change.holders.last().expect("a join appends a replica").node;
+            let load = loading.entry(joiner).or_default();
+            if chosen.len() >= MAX_BATCH || all >= MAX_LOADING_IN_MESH {
+                break;
+            }
+            let is_exempt = self.is_exempt(dictionary, dictionary.chain(change.range));
+            // Paced moves do not count against the limit for exempt copies.
+            let has_room = if is_exempt { load.exempt } else { load.all } < self.pacer.loading_limit(is_exempt);
+            if has_room && (is_exempt || self.pacer.may_begin(now, lacks)) {
+                load.add(is_exempt);
+                all += 1;
+                chosen.push(change);
+            }
+        }
+        chosen
+    }
+
+    /// Counts the ranges that each drone is loading, without those that `chosen` promotes.
+    fn loading(&self, dictionary: &Dictionary, chosen: &[SetChain]) -> BTreeMap<NodeId, Loading> {
+        let promoted: BTreeSet<RangeId> = chosen.iter().filter(|it| promotes(it)).map(|it| it.range).collect();
+        let mut loading: BTreeMap<NodeId, Loading> = BTreeMap::new();
+        for (range, chain) in dictionary.ranges() {
+            if let Some(joiner) = chain.holders.last().filter(|it| !it.state.serves() && !promoted.contains(&range)) {
+                loading.entry(joiner.node).or_default().add(self.is_exempt(dictionary, chain));
+            }
+        }
+        loading
+    }
+
+    /// Whether copying a range is exempt from pacing: it is under-replicated, or all its replicas are about to leave or restart and
+    /// would take its data with them.
+    fn is_exempt(&self, dictionary: &Dictionary, chain: &Chain) -> bool {
+        let is_leaving = chain.serving().count() > 1 && !chain.serving().any(|it| self.stays(dictionary, it.node));
+        is_leaving || dictionary.is_short(chain)
+    }
+
+    /// Sends each node one query for all ranges concerned, and repeats it every heartbeat.
+    fn send_queries(
+        &mut self,
+        now: Instant,
+        steps: &PendingSteps,
+        beat: Duration,
+        last_id: &mut u64,
+        effects: &mut Vec<Effect>,
+    ) {
+        for ((kind, node), ranges) in &steps.ask {
+            let ranges = self.reports.due(now, *node, ranges, beat);
+            if ranges.is_empty() {
+                continue;
+            }
+            *last_id += 1;
+            let id = *last_id;
+            self.reports.record_query(now, id, *node, &ranges);
+            let message = match kind {
+                QueryKind::Vouch if *node == self.me => {
+                    effects.push(Effect::Vouch { id, ranges });
+                    continue;
+                }
+                QueryKind::Recollect if *node == self.me => {
+                    effects.push(Effect::Recollect { id, ranges });
+                    continue;
+                }
+                QueryKind::Vouch => OwnershipMessage::Vouch { id, ranges },
+                QueryKind::Recollect => OwnershipMessage::Recollect { id, ranges },
+            };
+            effects.push(Effect::Send { to: *node, message });
+        }
+    }
+
+    /// Tells heads to park (G20), and repeats that every heartbeat until the hand-over is done or cancelled. New orders go out only
+    /// in a round, to many heads together. Returns whether any order was sent.
+    fn order_to_park(
+        &mut self,
+        now: Instant,
+        dictionary: &Dictionary,
+        steps: &PendingSteps,
+        is_round: bool,
+        beat: Duration,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let mut given = false;
+        if self.reports.parking_count() == 0 {
+            self.hand_overs.end(now);
+        }
+        let is_limited = self.pacer.is_limited();
+        let [may_begin, may_begin_leaving] =
+            [false, true].map(|leaving| !is_limited || self.hand_overs.may_begin(now, leaving));
+        for (range, epoch, head, to) in steps.park.iter().copied() {
+            let told = self.reports.next_head(range, epoch).is_some();
+            let may =
+                if dictionary.drains(head) { may_begin_leaving } else { may_begin || self.restarting.contains(head) };
+            if !told && (!is_round || !may || self.reports.parking_count() >= MAX_PARKED) {
+                continue;
+            }
+            if !self.reports.order_park(now, range, epoch, to, beat) {
+                continue;
+            }
+            self.hand_overs.begin(now);
+            effects.push(if head == self.me {
+                Effect::Park { range, epoch }
+            } else {
+                Effect::Send { to: head, message: OwnershipMessage::Park { range, epoch } }
+            });
+            given = true;
+        }
+        given
+    }
+
+    /// Emits an event when ranges start to wait for something that may need an operator.
+    fn report_waiting(&mut self, dictionary: &Dictionary, steps: &PendingSteps, effects: &mut Vec<Effect>) {
+        for (why, ranges) in &steps.waiting {
+            if self.waiting.contains_key(why) {
+                continue;
+            }
+            if let Some(text) = describe_wait(dictionary, *why) {
+                let node = match why {
+                    WaitReason::Silent(node)
+                    | WaitReason::Absent(node)
+                    | WaitReason::Copy(node)
+                    | WaitReason::Archive(node) => Some(*node),
+                    WaitReason::Partitioned(node, _) | WaitReason::ArchiveFailed(node) => Some(*node),
+                    WaitReason::Loading | WaitReason::Busy | WaitReason::Operator | WaitReason::Drones => None,
+                };
+                effects.push(Effect::Note(Event {
+                    kind: EventKind::Noticed,
+                    term: self.term,
+                    version: dictionary.version,
+                    node,
+                    ranges: Vec::new(),
+                    text: if *ranges == 1 {
+                        format!("1 range waits: {text}")
+                    } else {
+                        format!("{ranges} ranges wait: {text}")
+                    },
+                }));
+            }
+        }
+        self.waiting.clone_from(&steps.waiting);
+    }
+
+    /// What the commander is doing and waiting for, one line each.
+    pub fn activity(&self, dictionary: &Dictionary) -> Vec<String> {
+        let mut lines: Vec<String> = Vec::new();
+        for (why, ranges) in &self.waiting {
+            let text = describe_wait(dictionary, *why).unwrap_or_else(|| match why {
+                WaitReason::Busy => "the head was too busy to hand over; retrying soon".into(),
+                _ => "a joiner is receiving its copy".into(),
+            });
+            lines.push(format!("{ranges} ranges: {text}"));
+        }
+        let parked = self.reports.parking_count();
+        if parked > 0 {
+            lines.push(format!("{parked} ranges: the head is handing over"));
+        }
+        lines.extend(self.requests.activity(dictionary));
+        lines
+    }
+}
+
+impl PendingSteps {
+    fn ask(&mut self, kind: QueryKind, by: impl Iterator<Item = NodeId>, range: (RangeId, Epoch)) {
+        by.for_each(|node| self.ask.entry((kind, node)).or_default().push(range));
+    }
+
+    /// Whether a change repairs an under-replicated range or releases a parked head. Other changes wait for the next round
+    /// ([`Pacer::round_interval`]).
+    fn has_blocking_change(&self, dictionary: &Dictionary) -> bool {
+        let lacks = |change: &SetChain| dictionary.is_short(dictionary.chain(change.range));
+        let hands_over = |change: &SetChain| matches!(change.cause, Cause::HandedOver { .. });
+        let presses = |(_, change): &(Urgency, SetChain)| hands_over(change) || lacks(change);
+        self.changes.iter().any(presses) || self.joins.iter().any(|join| lacks(&join.change))
+    }
+
+    fn has_urgent_change(&self) -> bool {
+        self.changes.iter().any(|(urgency, _)| *urgency < Urgency::Progress)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+            && self.joins.is_empty()
+            && self.ask.is_empty()
+            && self.park.is_empty()
+            && self.waiting.is_empty()
+    }
+}
+
+/// Whether a change lets a joiner serve.
+fn promotes(change: &SetChain) -> bool {
+    matches!(change.cause, Cause::CaughtUp(_))
+}
+
+/// Describes why ranges wait. None for waits that end without outside help.
+fn describe_wait(dictionary: &Dictionary, why: WaitReason) -> Option<String> {
+    Some(match why {
+        WaitReason::Loading | WaitReason::Busy => return None,
+        WaitReason::Partitioned(one, other) => format!(
+            "{} and {} cannot reach each other; check the network between them",
+            dictionary.name_of(one),
+            dictionary.name_of(other)
+        ),
+        WaitReason::Silent(node) => match dictionary.settings.give_up_after() {
+            Some(span) => {
+                let span = dictionary.settings.timing.giver(span);
+                format!(
+                    "{} has the only replica and does not answer; it is given up after {span:?} of silence",
+                    dictionary.name_of(node)
+                )
+            }
+            None => format!(
+                "{} has the last replica and is silent; if its process has exited, restart it or drop it",
+                dictionary.name_of(node)
+            ),
+        },
+        WaitReason::Absent(node) => format!(
+            "{} is silent and may return soon with most of the data; after {:?} another drone receives a copy",
+            dictionary.name_of(node),
+            dictionary.settings.repair_after
+        ),
+        WaitReason::Copy(node) => format!(
+            "all replicas are lost, and {} may have the newest copy; restart it or drop it",
+            dictionary.name_of(node)
+        ),
+        WaitReason::Archive(node) => format!(
+            "all replicas restarted, and the archive of {} may have the newest copy; restart it or drop it",
+            dictionary.name_of(node)
+        ),
+        WaitReason::ArchiveFailed(node) => {
+            format!(
+                "{} cannot take a replica, because its archive has failed; check its disk",
+                dictionary.name_of(node)
+            )
+        }
+        WaitReason::Operator => "all replicas are lost, and replication.on_total_loss is wait".into(),
+        WaitReason::Drones => "all replicas are lost, and no drone is up to take the ranges".into(),
+    })
+}

@@ -1,0 +1,43 @@
+//! Caches which ranges need no action, so that the commander does not re-examine all ranges while a few are moving.
+//!
+//! A range's next step depends only on its chain, the plan, the set of healthy incarnations and, if its head was told to park, the
+//! replicas' reports. A cache entry is valid until one of these changes.
+
+use std::sync::Arc;
+
+use keyval_messages::ownership::Chain;
+use keyval_types::{Incarnation, NodeId, RangeId};
+
+#[derive(Debug, Default)]
+pub(super) struct SettledRanges {
+    /// The healthy incarnations for which the entries were computed.
+    healthy: Vec<(NodeId, Incarnation)>,
+    /// For each range, the chain that was found to need no action.
+    chains: Vec<Option<Arc<Chain>>>,
+}
+
+impl SettledRanges {
+    /// Clears the cache, because the plan has changed.
+    pub fn forget(&mut self) {
+        self.chains.clear();
+    }
+
+    /// Prepares for a review. Clears the cache if the healthy incarnations have changed, and the entries of `parking` ranges always.
+    pub fn begin(&mut self, ranges: usize, healthy: &[(NodeId, Incarnation)], parking: impl Iterator<Item = RangeId>) {
+        if self.healthy != healthy {
+            self.healthy = healthy.to_vec();
+            self.chains.clear();
+        }
+        self.chains.resize(ranges, None);
+        parking.for_each(|range| self.chains[range.0 as usize] = None);
+    }
+
+    /// Whether the range is known to need no action with this chain.
+    pub fn contains(&self, range: RangeId, chain: &Arc<Chain>) -> bool {
+        self.chains[range.0 as usize].as_ref().is_some_and(|known| Arc::ptr_eq(known, chain))
+    }
+
+    pub fn insert(&mut self, range: RangeId, chain: &Arc<Chain>) {
+        self.chains[range.0 as usize] = Some(Arc::clone(chain));
+    }
+}
