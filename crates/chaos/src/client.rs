@@ -15,35 +15,35 @@ use keyval_sim::checker::Kind;
 use keyval_sim::clock::Time;
 use keyval_types::Slot;
 
-/// Something that a client asked, and what it learnt.
+/// One operation of a client, with its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Which client.
+    /// The client's number.
     pub client: u32,
-    /// Of which key.
+    /// The index of the key in the workload.
     pub key: usize,
-    /// What came of what.
+    /// The operation and its outcome.
     pub what: Outcome,
-    /// When it was asked.
+    /// When the command was sent.
     pub start: Time,
-    /// When the reply was there, or was no longer waited for.
+    /// When the reply arrived, or the client stopped waiting for it.
     pub end: Time,
 }
 
-/// What was done, with what is known of its outcome.
+/// An operation, with what the client knows of its outcome.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// To a register.
+    /// A read or a write of a register.
     Register(Kind),
-    /// INCR was answered with this number.
+    /// INCR returned this number.
     Counted(u64),
-    /// INCR may have counted, or may yet.
+    /// INCR may have been applied, or may still be.
     MayCount,
-    /// INCR surely did not count.
+    /// INCR was certainly not applied.
     NotCounted,
-    /// A counter was read.
+    /// A read of a counter returned this number.
     Stood(u64),
-    /// There was what no client of ours wrote; or, of a counter, nothing.
+    /// The key held a value that no client of this run wrote, or a counter was missing.
     Strange(String),
 }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Event {
 }
 
 impl Event {
-    /// The command without its key, and what came of it.
+    /// The command without its key, and its outcome, as text for the report.
     pub fn told(&self) -> (String, String) {
         let told = |command: String, outcome: &str| (command, outcome.to_owned());
         match &self.what {
@@ -74,16 +74,16 @@ impl Event {
     }
 }
 
-/// What has become of one command.
+/// The result of sending one command.
 enum Asked {
     Answered(Reply),
-    /// No byte of it has left.
+    /// No byte of the command was sent.
     NotSent,
-    /// It was sent, and no reply came.
+    /// The command was sent, but no reply arrived.
     Unknown,
 }
 
-/// What one client has to do with one key.
+/// Runs and records one client's operations on one key.
 pub(super) struct KeyClient {
     client: u32,
     key: usize,
@@ -91,9 +91,9 @@ pub(super) struct KeyClient {
     slot: u16,
     began: Instant,
     route: Arc<SlotMap>,
-    /// Connections that stand, by door.
+    /// The open connections, by address.
     lines: BTreeMap<String, Client>,
-    /// What it has done.
+    /// The operations so far.
     pub(super) history: Vec<Event>,
 }
 
@@ -107,7 +107,7 @@ impl KeyClient {
         Time(self.began.elapsed().as_nanos() as u64)
     }
 
-    /// Sets a register, which ends by itself after so many milliseconds. True: acknowledged.
+    /// Sets the register with a TTL. Returns whether the write was acknowledged.
     pub(super) fn write(&mut self, value: u64, ttl_ms: &str) -> bool {
         let start = self.now();
         let kind = match self.ask(&["SET", &self.name.clone(), &value.to_string(), "PX", ttl_ms]) {
@@ -120,12 +120,12 @@ impl KeyClient {
         matches!(kind, Kind::Wrote(_))
     }
 
-    /// Reads a register. True: it was told.
+    /// Reads the register. Returns whether a result was recorded.
     pub(super) fn read(&mut self) -> bool {
         self.look(|value| Outcome::Register(Kind::Read(value)))
     }
 
-    /// Reads a counter. True: it was told.
+    /// Reads the counter. Returns whether a result was recorded.
     pub(super) fn stand(&mut self) -> bool {
         self.look(|value| value.map_or(Outcome::Strange("nothing".into()), Outcome::Stood))
     }
@@ -147,13 +147,13 @@ impl KeyClient {
         true
     }
 
-    /// Begins a counter, which ends by itself after so many milliseconds. True: it is there.
+    /// Creates the counter with a TTL, unless it exists. Returns whether it is now known to exist.
     pub(super) fn begin_counter(&mut self, ttl_ms: &str) -> bool {
         let asked = self.ask(&["SET", &self.name.clone(), "0", "PX", ttl_ms, "NX"]);
         matches!(asked, Asked::Answered(Reply::Simple(_) | Reply::Null))
     }
 
-    /// Counts once.
+    /// Increments the counter once.
     pub(super) fn count(&mut self) {
         let start = self.now();
         let what = match self.ask(&["INCR", &self.name.clone()]) {
@@ -169,7 +169,7 @@ impl KeyClient {
         self.note(what, start);
     }
 
-    /// Deletes the key. True: it is gone.
+    /// Deletes the key. Returns whether the deletion was acknowledged.
     pub(super) fn delete(&mut self) -> bool {
         matches!(self.ask(&["DEL", &self.name.clone()]), Asked::Answered(Reply::Integer(_)))
     }
@@ -178,7 +178,7 @@ impl KeyClient {
         self.history.push(Event { client: self.client, key: self.key, what, start, end: self.now() });
     }
 
-    /// One command to the door that should have the key, and what is to be learnt from the reply.
+    /// Sends a command to the node that the slot map names for the key, and updates the map after a redirect or a failure.
     fn ask(&mut self, words: &[&str]) -> Asked {
         let (edition, door) = self.route.door(self.slot);
         let Some(door) = door else {
@@ -208,7 +208,7 @@ impl KeyClient {
                 self.lines.insert(door.to_owned(), line);
                 Asked::Answered(reply)
             }
-            // The connection goes with the reply that did not come: it would be taken for the next one's.
+            // Drop the connection, or a late reply would be mistaken for that of the next command.
             Err(_) => Asked::Unknown,
         }
     }

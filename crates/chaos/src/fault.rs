@@ -8,48 +8,48 @@ use serde::Serialize;
 
 use super::proxy::{LinkState, Proxy};
 
-/// Kinds of faults, as a user chooses them.
+/// The categories of faults that `--faults` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Fault {
-    /// A process ends without a word (SIGKILL) and is started again.
+    /// A process is killed with SIGKILL and restarted.
     Kill,
-    /// A process stands still for a while (SIGSTOP, SIGCONT).
+    /// A process is stopped with SIGSTOP and later resumed with SIGCONT.
     Pause,
-    /// Links between nodes are cut, both ways or one way, or break.
+    /// Links between nodes are cut in one or both directions, or their connections are closed.
     Cut,
-    /// All that a node says and hears comes late.
+    /// All peer traffic to and from a node is delayed.
     Slow,
 }
 
-/// What befalls one node.
+/// A specific fault that is injected into one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Harm {
-    /// Its process is killed, and started again.
+    /// The node's process is killed and restarted.
     Killed,
-    /// Its process is stopped, and goes on.
+    /// The node's process is stopped and resumed.
     Paused,
-    /// Neither says anything to the others nor hears them.
+    /// The node can neither send to its peers nor receive from them.
     CutOff,
-    /// Hears the others, and is not heard.
+    /// The node receives from its peers but cannot send to them.
     Mute,
-    /// Is heard, and does not hear the others.
+    /// The node sends to its peers but cannot receive from them.
     Deaf,
-    /// It and one other do not reach each other; the third ones reach both.
+    /// The link between the node and one peer is cut. All other nodes reach both.
     Apart,
-    /// All it says and hears comes late.
+    /// All peer traffic to and from the node is delayed.
     Slow,
-    /// All its connections break at once.
+    /// All of the node's peer connections are closed at once.
     Disconnected,
 }
 
 impl Harm {
-    /// All there are.
+    /// Every variant.
     pub const ALL: [Harm; 8] =
         [Harm::Killed, Harm::Paused, Harm::CutOff, Harm::Mute, Harm::Deaf, Harm::Apart, Harm::Slow, Harm::Disconnected];
 
-    /// Of which kind it is.
+    /// The category of this fault.
     pub fn fault(self) -> Fault {
         match self {
             Self::Killed => Fault::Kill,
@@ -59,7 +59,7 @@ impl Harm {
         }
     }
 
-    /// For people.
+    /// The description that the report prints after the node's name.
     pub fn told(self) -> &'static str {
         match self {
             Self::Killed => "killed",
@@ -73,7 +73,7 @@ impl Harm {
         }
     }
 
-    /// Begins what concerns the links of the node at this place, in a mesh of so many.
+    /// Applies a network fault to the links of node `victim`, in a mesh of `nodes` nodes. `other` is the peer for `Apart`.
     pub fn begin(self, proxy: &Proxy, (victim, other): (usize, usize), nodes: usize, random: &mut ChaCha8Rng) {
         let others = || (0..nodes).filter(|node| *node != victim);
         let both = |one: usize, link_state: LinkState| {
@@ -95,7 +95,7 @@ impl Harm {
         }
     }
 
-    /// Mends what `begin` did. Half of the time what was held arrives after all; else the connections do not outlive it.
+    /// Undoes `begin`. Half of the time the buffered data is then delivered; otherwise the victim's connections are closed first.
     pub fn end(proxy: &Proxy, victim: usize, nodes: usize, random: &mut ChaCha8Rng) {
         if random.gen_bool(0.5) {
             (0..nodes).filter(|node| *node != victim).for_each(|one| proxy.break_links(victim, one));

@@ -10,53 +10,53 @@ use super::client::{Event, Outcome};
 use keyval_sim::checker::Kind;
 use keyval_sim::clock::Time;
 
-/// A key that clients work on.
+/// A key of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// Its name.
+    /// The full name, including the run's prefix.
     pub name: String,
-    /// Whether it is a counter, else a register.
+    /// True for a counter, false for a register.
     pub counts: bool,
 }
 
 /// The history of a workload.
 pub struct History {
     pub(super) keys: Vec<Key>,
-    /// When it began, by the clock on the wall.
+    /// The wall-clock time at which the workload started.
     wall: SystemTime,
-    /// Per key, by the end of operations.
+    /// The operations on each key, by index in `keys`, sorted by end time.
     pub(super) histories: BTreeMap<usize, Vec<Event>>,
-    /// Keys that could not be deleted, and will end by themselves.
+    /// The keys that could not be deleted. They expire through their TTL.
     pub left: Vec<String>,
 }
 
-/// A time in which no write of a register was acknowledged.
+/// An interval in which no write to a register was acknowledged.
 #[derive(Clone, Debug)]
 pub struct Gap {
-    /// Its key.
+    /// The register's key.
     pub key: String,
-    /// When the last write before it was acknowledged.
+    /// When the last write before the gap was acknowledged.
     pub from: Time,
-    /// When the first one after it was.
+    /// When the first write after the gap was acknowledged.
     pub to: Time,
-    /// The same by the clock on the wall, in milliseconds since 1970.
+    /// `from` and `to` as Unix time in milliseconds.
     pub wall_ms: (u64, u64),
 }
 
 impl Gap {
-    /// How long it was.
+    /// The duration of the gap.
     pub fn length(&self) -> Duration {
         self.to.since(self.from)
     }
 }
 
 impl History {
-    /// Of a workload of these keys that began then.
+    /// Creates an empty history for a workload that started at `wall`.
     pub fn new(keys: Vec<Key>, wall: SystemTime) -> Self {
         Self { keys, wall, histories: BTreeMap::new(), left: Vec::new() }
     }
 
-    /// Adds what a client did.
+    /// Adds the operations of one client.
     pub fn enter(&mut self, events: Vec<Event>) {
         for event in events {
             self.histories.entry(event.key).or_default().push(event);
@@ -66,7 +66,7 @@ impl History {
         }
     }
 
-    /// How many operations of a kind there were.
+    /// Counts the operations by outcome.
     pub fn counts(&self) -> Counts {
         let mut counts = Counts::default();
         for event in self.histories.values().flatten() {
@@ -83,8 +83,7 @@ impl History {
         counts
     }
 
-    /// Every time longer than `limit` in which no write of a register was acknowledged, and that had not ended before `after`;
-    /// the longest first.
+    /// All gaps longer than `limit` that ended at or after `after`, longest first.
     pub fn gaps(&self, after: Time, limit: Duration) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for (key, history) in self.histories.iter().filter(|(key, _)| !self.keys[**key].counts) {
@@ -93,7 +92,7 @@ impl History {
                 .filter(|event| matches!(event.what, Outcome::Register(Kind::Wrote(_))))
                 .map(|event| event.end)
                 .collect();
-            // A key that was never written again has a gap that never ended.
+            // If the key was never written again, its last gap extends to the end of its history.
             acknowledged.extend(history.last().map(|last| last.end));
             let pairs = acknowledged.windows(2).filter(|pair| pair[1] >= after && pair[1].since(pair[0]) > limit);
             gaps.extend(pairs.map(|pair| self.gap(*key, pair[0], pair[1])));
@@ -102,7 +101,7 @@ impl History {
         gaps
     }
 
-    /// The longest time in which no write of one register was acknowledged, of those that had not ended before `after`.
+    /// The longest gap on any register that ended at or after `after`.
     pub fn longest_gap(&self, after: Time) -> Option<Gap> {
         self.gaps(after, Duration::ZERO).into_iter().next()
     }
@@ -113,7 +112,7 @@ impl History {
         Gap { key: self.keys[key].name.clone(), from, to, wall_ms: (wall(from), wall(to)) }
     }
 
-    /// What was done to a key around a gap, for whoever has to find out why it was so long.
+    /// Lists the writes to the key around a gap, to help explain its length.
     pub fn tell(&self, gap: &Gap) -> String {
         let key = self.keys.iter().position(|key| key.name == gap.key);
         let mut told = format!("{gap}:");
@@ -127,23 +126,23 @@ impl History {
     }
 }
 
-/// Operations by kind.
+/// The number of operations with each outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counts {
     /// Writes that were acknowledged.
     pub acknowledged: usize,
-    /// Counts (INCR) that were answered.
+    /// Increments that were acknowledged.
     pub counted: usize,
     /// Reads that were answered.
     pub reads: usize,
-    /// Writes and counts of unknown outcome.
+    /// Writes and increments whose outcome is unknown.
     pub unknown: usize,
-    /// Writes and counts that surely did not happen.
+    /// Writes and increments that were certainly not applied.
     pub refused: usize,
 }
 
 impl Counts {
-    /// All of them.
+    /// The number of all operations.
     pub fn total(&self) -> usize {
         self.acknowledged + self.counted + self.reads + self.unknown + self.refused
     }

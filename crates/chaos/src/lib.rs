@@ -40,10 +40,10 @@ use transfers::Transfers;
 use verdict::Verdict;
 use workload::{Load, Workload};
 
-/// A key that nobody deletes outlives the run by so much.
+/// How long after the planned end of the run a key expires if it was not deleted.
 const REMAINS: Duration = Duration::from_secs(600);
 
-/// Between a fault and the next one, so that what clients notice without any is seen, too.
+/// The pause between faults, in which the write gap without any fault is measured.
 const CALM: Duration = Duration::from_millis(500);
 
 /// How long a fault lasts, in milliseconds.
@@ -110,7 +110,7 @@ pub struct Arguments {
     tls: keyval_client::TlsArguments,
 }
 
-/// A kind of faults, or none.
+/// A value of `--faults`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Wanted {
     /// Kill a node with SIGKILL, then restart it.
@@ -150,7 +150,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 }
 
 impl Arguments {
-    /// Those asked for, if they can be had with this mesh.
+    /// The faults to inject. Fails if the target mesh does not support a requested one.
     fn faults(&self) -> Result<Vec<Fault>, String> {
         let can_be_had: &[Wanted] = match (&self.dir, &self.at) {
             (_, Some(_)) => &[],
@@ -219,7 +219,7 @@ impl Arguments {
     }
 }
 
-/// What is said while it goes on: lines on the standard output, progress on a terminal's standard error.
+/// The output during a run: lines on stdout, and a progress bar on stderr if that is a terminal.
 struct Progress {
     bar: ProgressBar,
     quiet: bool,
@@ -296,10 +296,10 @@ fn play(arguments: &Arguments, faults: &[Fault]) -> Result<Report, String> {
     Ok(report)
 }
 
-/// One fault after the other.
+/// Injects one fault at a time, and waits for the mesh to recover after each.
 struct Injector<'a> {
     faults: &'a [Fault],
-    /// What of all harms is still to come before each may come again.
+    /// The faults not yet drawn in this cycle. Each is injected once before any repeats.
     bag: Vec<Harm>,
     random: ChaCha8Rng,
     stop: &'a Stop,
@@ -308,7 +308,7 @@ struct Injector<'a> {
 }
 
 impl Injector<'_> {
-    /// Goes on for so long. The error speaks against the mesh.
+    /// Injects faults for `span`. An error means that the mesh failed the test.
     fn run(&mut self, span: Duration, target: &mut Target, workload: &Workload, run: &mut Run) -> Result<(), String> {
         until_written_after(workload, Time(0), self.stop)?;
         let began = Instant::now();
@@ -348,7 +348,7 @@ impl Injector<'_> {
             .until_well(None)
             .map_err(|why| format!("{node} {} for {:.1} s: {why}", harm.told(), lasted.as_secs_f64()))?;
         let well = start.elapsed();
-        // What has a gap still is written again before it is told how long that was.
+        // Wait for a write to every register, so that all gaps have ended before they are measured.
         until_written_after(workload, at + lasted, self.stop)?;
         let is_unlocked = || self.transfers.is_none_or(|transfers| transfers.is_audited_since(start + lasted));
         if !workload::try_until(Instant::now() + WELL, is_unlocked) {
@@ -368,7 +368,7 @@ impl Injector<'_> {
     }
 }
 
-/// Waits until a write of each register has been acknowledged after an instant.
+/// Waits until every register has had a write acknowledged after `at`.
 fn until_written_after(workload: &Workload, at: Time, stop: &Stop) -> Result<(), String> {
     let start = Instant::now();
     loop {

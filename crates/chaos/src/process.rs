@@ -12,7 +12,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use keyval_local::layout::NodeInfo;
 
-/// A process that was looked at.
+/// A process whose identity has been verified.
 pub(super) struct Process {
     pid: u32,
     hold: OwnedFd,
@@ -27,14 +27,14 @@ impl Process {
         Self::hold(node.pid, is_it).ok_or(why)
     }
 
-    /// The `keyval local` that started a node, if it is one that starts ended nodes again when it is asked to.
+    /// The `keyval local` process that started a node, provided that it handles SIGUSR1, which asks it to restart exited nodes.
     pub(super) fn of_local(node: &NodeInfo) -> Result<Self, String> {
         let why = format!("{} was not started by `keyval local`, so it would not be restarted", node.name);
         let parent = status(node.pid, "PPid").and_then(|pid| pid.parse().ok()).ok_or_else(|| why.clone())?;
         let local =
             Self::hold(parent, |words| words.get(1).is_some_and(|word| word == "local")).ok_or_else(|| why.clone())?;
         let caught = status(parent, "SigCgt").and_then(|mask| u64::from_str_radix(&mask, 16).ok()).unwrap_or_default();
-        // The system ends who does not expect this signal.
+        // SIGUSR1 would terminate a process that has no handler for it.
         let expects = caught & 1 << (Signal::USR1.as_raw() - 1) != 0;
         if expects { Ok(local) } else { Err(why) }
     }
@@ -42,7 +42,7 @@ impl Process {
     fn hold(pid: u32, is_it: impl Fn(&[String]) -> bool) -> Option<Self> {
         let hold = pidfd_open(Pid::from_raw(i32::try_from(pid).ok()?)?, PidfdFlags::empty()).ok()?;
         let exe = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
-        // One that was built anew meanwhile.
+        // The kernel appends " (deleted)" if the binary was rebuilt after the process started.
         let name = exe.file_name()?.to_str()?.trim_end_matches(" (deleted)");
         let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let words: Vec<String> =
@@ -50,12 +50,12 @@ impl Process {
         (name == "keyval" && is_it(&words)).then_some(Self { pid, hold })
     }
 
-    /// Sends it a signal.
+    /// Sends a signal through the pidfd.
     pub(super) fn signal(&self, signal: Signal) -> Result<(), String> {
         pidfd_send_signal(&self.hold, signal).map_err(|error| format!("process {}: {error}", self.pid))
     }
 
-    /// Whether it has ended and let go of its doors. Its memory goes before its sockets do.
+    /// Whether the process has exited and closed its client port. The kernel releases its memory before its sockets.
     pub(super) fn is_gone(&self, node: &NodeInfo) -> bool {
         let exe = format!("/proc/{}/exe", self.pid);
         fs::read_link(Path::new(&exe)).is_err() && TcpStream::connect(&node.client).is_err()
@@ -69,14 +69,14 @@ fn status(pid: u32, field: &str) -> Option<String> {
     value.map(|value| value.trim().to_owned())
 }
 
-/// What still has to be done if this ends before its time.
+/// The action that undoes the current fault, in case this process exits early.
 static OWED: Mutex<Option<Box<dyn Fn() + Send>>> = Mutex::new(None);
 
-/// Something that is made good when this is dropped, and else by [`undo_faults`].
+/// A guard that undoes a fault when it is dropped, unless [`undo_faults`] already has.
 pub(super) struct Undo;
 
 impl Undo {
-    /// Only one is owed at a time, since only one node is harmed at a time.
+    /// Registers the undo action. There is only one at a time, since only one node has a fault at a time.
     pub(super) fn owe(act: impl Fn() + Send + 'static) -> Self {
         *OWED.lock().unwrap_or_else(PoisonError::into_inner) = Some(Box::new(act));
         Self
@@ -89,7 +89,7 @@ impl Drop for Undo {
     }
 }
 
-/// Makes good what is owed: for whoever is about to end the process.
+/// Runs the pending undo action, if any. Call this before exiting the process.
 pub(super) fn undo_faults() {
     let owed = OWED.lock().unwrap_or_else(PoisonError::into_inner).take();
     owed.into_iter().for_each(|act| act());

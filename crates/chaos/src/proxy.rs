@@ -22,26 +22,26 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// What is read at once, and how many such pieces are held in one direction, about as much as a system's buffers.
+/// The size of one read. Each direction buffers `MAX_BUFFERED_CHUNKS` of them, about as much as the kernel's socket buffers.
 const PIECE: usize = 64 << 10;
 const HELD: usize = 16;
 
-/// How one direction of one pair is.
+/// The state of one direction of the link between two nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkState {
-    /// Nothing arrives.
+    /// Whether all data is held back.
     pub cut: bool,
-    /// Everything arrives this much later at most.
+    /// The maximum delay that is added to the data.
     pub delay: Duration,
 }
 
-/// Between whom it is how, and who is who.
+/// The current faults of all links. Nodes are identified by their index in the mesh.
 #[derive(Clone, Debug, Default)]
 struct Rules {
     places: BTreeMap<NodeId, usize>,
-    /// By the places of who speaks and who hears.
+    /// The state of each direction, by sender and receiver.
     link_state: BTreeMap<(usize, usize), LinkState>,
-    /// How often the connections of a pair have been broken, lower place first.
+    /// How often the connections of each pair have been broken, with the lower index first.
     broken: BTreeMap<(usize, usize), u64>,
 }
 
@@ -55,7 +55,7 @@ impl Rules {
     }
 }
 
-/// The doors of one mesh, all kept by one thread.
+/// The proxy for all peer links of one mesh. It runs on one background thread.
 pub struct Proxy {
     rules: watch::Sender<Rules>,
     doors: Option<mpsc::UnboundedSender<Door>>,
@@ -69,7 +69,7 @@ struct Door {
 }
 
 impl Proxy {
-    /// Without any door yet.
+    /// Starts a proxy without listeners. `seed` determines its random delays.
     pub fn new(seed: u64) -> Self {
         let (rules, seen) = watch::channel(Rules::default());
         let (doors, opened) = mpsc::unbounded_channel();
@@ -78,7 +78,7 @@ impl Proxy {
         Self { rules, doors: Some(doors), keeper: Some(keeper) }
     }
 
-    /// Opens the door of the node at this place, whose own peer door is `target`. Returns its address.
+    /// Opens a listener that forwards to `target`, the peer port of node `index`. Returns the listener's address.
     pub fn open(&self, place: usize, target: &str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket that does not block");
@@ -88,26 +88,26 @@ impl Proxy {
         address
     }
 
-    /// The node at this place is called so. Before that, nothing happens to what it says.
+    /// Registers the id of node `index`. Until then, no faults apply to the connections that this node opens.
     pub fn name(&self, place: usize, node: NodeId) {
         self.rules.send_modify(|rules| {
             rules.places.insert(node, place);
         });
     }
 
-    /// From now on it is so for what `from` says to `to`.
+    /// Sets the state of the direction from node `from` to node `to`.
     pub fn set(&self, from: usize, to: usize, link_state: LinkState) {
         self.rules.send_modify(|rules| {
             rules.link_state.insert((from, to), link_state);
         });
     }
 
-    /// Every connection between the two ends now.
+    /// Closes every connection between two nodes.
     pub fn break_links(&self, one: usize, other: usize) {
         self.rules.send_modify(|rules| *rules.broken.entry(sorted(one, other)).or_default() += 1);
     }
 
-    /// The sun shines everywhere.
+    /// Removes all cuts and delays.
     pub fn heal(&self) {
         self.rules.send_modify(|rules| rules.link_state.clear());
     }
@@ -120,7 +120,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Keeps all doors until no more can come.
+/// Accepts connections on every listener until the `Proxy` is dropped.
 async fn keep(seed: u64, mut doors: mpsc::UnboundedReceiver<Door>, rules: watch::Receiver<Rules>) {
     while let Some(Door { listener, place, target }) = doors.recv().await {
         let rules = rules.clone();
@@ -135,7 +135,7 @@ async fn keep(seed: u64, mut doors: mpsc::UnboundedReceiver<Door>, rules: watch:
     }
 }
 
-/// One connection, from the caller's first word to its end.
+/// Forwards one connection in both directions until it closes or is broken.
 async fn connect(
     mut caller: TcpStream,
     target: String,
@@ -157,7 +157,7 @@ async fn connect(
     }
 }
 
-/// Who calls, as far as it says so, and all it has said up to then.
+/// Reads until the caller has identified itself. Returns its id, if it sent one, and all bytes read so far.
 async fn greeted(caller: &mut TcpStream) -> io::Result<(Option<NodeId>, BytesMut)> {
     let mut said = BytesMut::new();
     loop {
@@ -177,13 +177,13 @@ async fn greeted(caller: &mut TcpStream) -> io::Result<(Option<NodeId>, BytesMut
                 let greeting = frame::value::<Greeting>(&first).ok();
                 return Ok((greeting.map(|greeting| greeting.node), said));
             }
-            // Somebody else's words: they are not for us to judge.
+            // Not the peer protocol: forward it unchanged, and leave the refusal to the node.
             Err(_) => return Ok((None, said)),
         }
     }
 }
 
-/// Who called whom.
+/// The two ends of a connection: the caller's id, if known, and the index of the called node.
 #[derive(Clone, Copy)]
 struct Ends {
     node: Option<NodeId>,
@@ -212,7 +212,7 @@ impl Ends {
 async fn is_broken(ends: Ends, mut rules: watch::Receiver<Rules>) {
     let count = |rules: &Rules| rules.broken(ends.caller(rules), Some(ends.place));
     let before = count(&rules.borrow());
-    // Who is named meanwhile has been broken as often as it has: only a later break counts.
+    // If the caller is registered only later, its count at that time is the baseline, so that only a later break closes the connection.
     let mut named = ends.caller(&rules.borrow()).is_some();
     let mut before = before;
     while rules.changed().await.is_ok() {
@@ -227,7 +227,7 @@ async fn is_broken(ends: Ends, mut rules: watch::Receiver<Rules>) {
     }
 }
 
-/// One direction, until its reader or its writer ends, and what was said before the end has been delivered.
+/// Forwards one direction until the writer fails, or the reader closes and all its data has been delivered.
 async fn carry(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
@@ -261,7 +261,7 @@ async fn carry(
             clear(ends, way, &mut seen).await;
             writer.write_all_buf(&mut piece).await?;
         }
-        // The end is said no earlier than anything before it.
+        // A cut link also holds back the close.
         clear(ends, way, &mut seen).await;
         Ok(())
     };

@@ -13,27 +13,27 @@ use super::verdict::{Finding, Rule, Verdict};
 use keyval_os::output::table;
 use keyval_sim::clock::Time;
 
-/// So many findings are printed whole; JSON has all.
+/// The text report prints at most this many findings. The JSON report has all.
 const PRINTED: usize = 5;
 
-/// A fault, and what clients noticed of it.
+/// An injected fault and its effect on the clients.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Struck {
-    /// When it began, in seconds since clients did.
+    /// When the fault started, in seconds since the start of the workload.
     pub(super) at_s: f64,
     pub(super) fault: Fault,
     pub(super) harm: Harm,
     pub(super) node: String,
     pub(super) lasted_s: f64,
-    /// The longest time in which no write of one key was acknowledged, and which key.
+    /// The longest time without an acknowledged write to one register, which `key` names.
     pub(super) gap_s: f64,
     pub(super) key: String,
-    /// From its beginning until all was well again.
+    /// The time from the start of the fault until the mesh was healthy again.
     pub(super) well_after_s: f64,
 }
 
 impl Struck {
-    /// As it is printed when it is over.
+    /// The line that is printed once the mesh has recovered from the fault.
     pub(super) fn line(&self) -> String {
         let Self { at_s, fault, harm, node, lasted_s, gap_s, key, well_after_s } = self;
         let what = format!("{node} {} for {lasted_s:.1} s", harm.told());
@@ -44,7 +44,7 @@ impl Struck {
     }
 }
 
-/// All faults of one kind.
+/// The summary of all faults of one category.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 struct Sum {
     times: usize,
@@ -69,38 +69,38 @@ struct Found {
     excerpt: Vec<Line>,
 }
 
-/// Everything.
+/// The final report of a run. Its field names are the keys of the JSON output.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Report {
-    /// Whether nothing speaks against the mesh.
+    /// Whether the mesh passed every check.
     pub(super) good: bool,
     pub(super) mesh: String,
-    /// What the names of all keys began with.
+    /// The prefix of all key names.
     pub(super) keys: String,
     pub(super) seed: u64,
     pub(super) seconds: f64,
     operations: usize,
     outcomes: Counts,
     by_fault: BTreeMap<Fault, Sum>,
-    /// The longest gap while nothing was done to the mesh.
+    /// The longest write gap while no fault was active.
     pub(super) calm_gap_s: f64,
     lost: usize,
     uncertain: usize,
     linearizable: bool,
-    /// Why the run ended early, if it did for a reason that speaks against the mesh.
+    /// The failure that ended the run early, such as a mesh that did not recover.
     trouble: Option<String>,
     interrupted: bool,
     findings: Vec<Found>,
     /// None if the transfer workload did not run.
     transfers: Option<transfers::Verdict>,
-    /// Keys that could not be deleted, and end by themselves.
+    /// The keys that could not be deleted. They expire through their TTL.
     left: Vec<String>,
     faults: Vec<Struck>,
     #[serde(skip)]
     excerpts: Vec<Finding>,
 }
 
-/// What a run has brought.
+/// The facts that are collected during a run, for the [`Report`].
 pub(super) struct Run {
     pub(super) mesh: String,
     pub(super) keys: String,
@@ -146,7 +146,7 @@ impl Report {
         }
     }
 
-    /// For people.
+    /// Renders the report as text.
     pub(super) fn text(&self) -> String {
         let mut rows = vec![["fault", "times", "longest gap"].map(str::to_owned).to_vec()];
         let row = |fault, times: String, gap: f64| vec![told(fault).to_owned(), times, format!("{gap:.3} s")];

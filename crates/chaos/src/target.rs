@@ -23,34 +23,34 @@ use keyval_local::stop::Stop;
 use keyval_messages::status::{Map, Status};
 use keyval_types::NodeId;
 
-/// How long a mesh may take until it is well, at the beginning and after each fault.
+/// How long the mesh may take to become healthy, at the start and after each fault.
 pub(super) const WELL: Duration = Duration::from_secs(60);
 
-/// How long a process may take to end, or to be started again.
+/// How long a process may take to exit or to be restarted.
 const PROCESS: Duration = Duration::from_secs(10);
 
-/// Between two looks.
+/// The pause between two checks of a condition.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// From where ports of a mesh of our own are drawn: all its doors lie below those that the system hands out.
+/// The range from which a temporary mesh draws its base port. It keeps all of the mesh's ports below the ephemeral range.
 const PORTS: std::ops::Range<u16> = 10_000..20_000;
 
-/// A mesh.
+/// The mesh under test.
 pub(super) struct Target {
     pub(super) nodes: Vec<NodeInfo>,
     manners: ConnectOptions,
     keeper: Keeper,
 }
 
-/// Who started it.
+/// Who runs the mesh: this tool, `keyval local` in a directory, or someone else.
 enum Keeper {
     Own(Box<Own>),
     Local(PathBuf),
-    /// Somebody else; its plain door.
+    /// An existing mesh, given by the address of a client port.
     Somebody(String),
 }
 
-/// A mesh of our own.
+/// A mesh that this tool has started.
 struct Own {
     nodes: Vec<Node>,
     running: Running,
@@ -60,7 +60,7 @@ struct Own {
 }
 
 impl Target {
-    /// Starts a mesh of so many nodes with so many copies, behind a proxy whose chance begins with this seed.
+    /// Starts a mesh of `count` nodes with `copies` replicas per range, behind a proxy whose delays are seeded with `seed`.
     pub(super) fn own(
         count: u16,
         copies: u8,
@@ -77,7 +77,7 @@ impl Target {
         layout::behind(&mut nodes, &doors);
         let running = nodes::start(&nodes, Some(copies))?;
         let described = running.described();
-        // The nodes have it from the environment.
+        // The nodes inherit the password from the environment.
         let password = keyval_client::password_from_environment();
         let own = Own { nodes, running, copies, proxy, dir };
         let mut target = Self { nodes: described, manners: near(password), keeper: Keeper::Own(Box::new(own)) };
@@ -103,14 +103,14 @@ impl Target {
         Ok(target)
     }
 
-    /// Whatever answers there.
+    /// The existing mesh that has a client port at `address`.
     pub(super) fn at(door: &str, password: Option<String>) -> Result<Self, String> {
         let manners = ConnectOptions { password, patience: Duration::from_secs(2) };
         manners.connect(door).map_err(|error| error.to_string())?;
         Ok(Self { nodes: Vec::new(), manners, keeper: Keeper::Somebody(door.to_owned()) })
     }
 
-    /// The way to its keys, and what there is to say about it.
+    /// The slot map for the clients, and a warning if they cannot use the cluster ports.
     pub(super) fn route(&self) -> (SlotMap, Option<String>) {
         let manners = self.manners.clone();
         match &self.keeper {
@@ -135,7 +135,7 @@ impl Target {
         (addresses, self.manners.clone())
     }
 
-    /// For people.
+    /// Describes the mesh for the report.
     pub(super) fn told(&self) -> String {
         let count = self.nodes.len();
         match &self.keeper {
@@ -145,7 +145,7 @@ impl Target {
         }
     }
 
-    /// Where logs are.
+    /// The directory with the nodes' logs, if it is known.
     pub(super) fn folder(&self) -> Option<String> {
         match &self.keeper {
             Keeper::Own(own) => Some(own.dir.display().to_string()),
@@ -154,7 +154,7 @@ impl Target {
         }
     }
 
-    /// Tells the proxy who is who.
+    /// Tells the proxy the id of each node, so that it can identify callers.
     fn introduce(&self) -> Result<(), String> {
         let Keeper::Own(own) = &self.keeper else { return Ok(()) };
         for (place, node) in self.nodes.iter().enumerate() {
@@ -165,7 +165,7 @@ impl Target {
         Ok(())
     }
 
-    /// With one copy a killed node takes with it what it held last, as it should, and there would be nothing to judge.
+    /// Refuses to inject faults if a range has only one replica. Losing its writes would be expected, so the check would prove nothing.
     fn bears(&self, faults: &[Fault]) -> Result<(), String> {
         let Some(node) = self.nodes.first().filter(|_| !faults.is_empty()) else { return Ok(()) };
         let map = self.manners.connect(&node.client).and_then(|mut client| client.json::<Map>(&["MESH", "MAP"]));
@@ -180,7 +180,7 @@ impl Target {
         }
     }
 
-    /// Lets one node suffer for a while. Returns when that is over; the mesh is still to recover.
+    /// Injects a fault into node `victim` for `span`. Returns when the fault is undone, without waiting for the mesh to recover.
     pub(super) fn strike(
         &mut self,
         harm: Harm,
@@ -245,7 +245,7 @@ impl Target {
         Ok(())
     }
 
-    /// Waits until every node sees all others as up and nothing as wrong, and not as long if somebody wants it to end.
+    /// Waits until every node sees all others as up and reports itself healthy. Fails on a timeout, on `stop`, or if a node exits by itself.
     pub(super) fn until_well(&mut self, stop: Option<&Stop>) -> Result<(), String> {
         let start = Instant::now();
         loop {
@@ -273,7 +273,7 @@ impl Target {
         missing.or_else(|| self.nodes.iter().find_map(|node| ails(node, &self.manners)))
     }
 
-    /// Ends a mesh of our own, and removes its folder if nobody has to look into it.
+    /// Stops a temporary mesh. Its directory is removed after a good run, and kept for debugging otherwise.
     pub(super) fn end(self, is_good: bool) {
         if let Keeper::Own(own) = self.keeper {
             let Own { mut running, proxy, dir, .. } = *own;
@@ -286,7 +286,7 @@ impl Target {
     }
 }
 
-/// What a node says is gravely wrong.
+/// The first problem that an unhealthy node reports, or the error from asking it.
 fn ails(node: &NodeInfo, manners: &ConnectOptions) -> Option<String> {
     let status = manners.connect(&node.client).and_then(|mut client| client.json::<Status>(&["MESH", "STATUS"]));
     match status {
@@ -299,12 +299,12 @@ fn ails(node: &NodeInfo, manners: &ConnectOptions) -> Option<String> {
     }
 }
 
-/// How clients get to a mesh on this machine.
+/// The connection options for a mesh on this machine, with a short timeout.
 fn near(password: Option<String>) -> ConnectOptions {
     ConnectOptions { password, patience: Duration::from_millis(300) }
 }
 
-/// Looks again and again. None when it does not come true in time.
+/// Polls until the condition holds. Returns `None` if that takes longer than `limit`.
 fn within(limit: Duration, mut condition: impl FnMut() -> bool) -> Option<()> {
     let start = Instant::now();
     while !condition() {

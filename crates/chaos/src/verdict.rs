@@ -15,20 +15,20 @@ use keyval_types::Generation;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
-    /// What was acknowledged is there at the end.
+    /// Every acknowledged write is reflected in the final value.
     NothingLost,
-    /// Some order of all operations, which time agrees with, explains every answer.
+    /// Some order of all operations that respects real time explains every reply.
     Linearizable,
-    /// The answers of a counter are one order.
+    /// The replies to a counter's increments are unique, and increase in real time.
     OneOrder,
-    /// Nothing happens that nobody asked for.
+    /// A key never holds a value that no client wrote.
     NothingElse,
     /// At the end every key can be read.
     Answered,
 }
 
 impl Rule {
-    /// For people.
+    /// The label of a violation of this rule in the report.
     pub fn named(self) -> &'static str {
         match self {
             Self::NothingLost => "lost",
@@ -40,30 +40,30 @@ impl Rule {
     }
 }
 
-/// Something that speaks against the mesh.
+/// A violation that was found in the history.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
-    /// Which rule.
+    /// The rule that was broken.
     pub rule: Rule,
-    /// Of which key.
+    /// The affected key.
     pub key: String,
-    /// How, in words.
+    /// A description of the violation.
     pub what: String,
-    /// The few operations that show it, by the time of their answers.
+    /// The few operations that demonstrate the violation, sorted by end time.
     pub excerpt: Vec<Event>,
 }
 
-/// What a history comes to.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Verdict {
-    /// How many acknowledged writes and counts are gone at the end, with nothing of them left.
+    /// How many acknowledged writes and increments the final values do not reflect.
     pub lost: usize,
-    /// Everything that speaks against the mesh.
+    /// All violations.
     pub findings: Vec<Finding>,
 }
 
 impl Verdict {
-    /// Of a history.
+    /// Checks the history of every key.
     pub fn of(history: &History) -> Self {
         let mut verdict = Self::default();
         for (key, known) in history.keys.iter().enumerate() {
@@ -75,13 +75,13 @@ impl Verdict {
         verdict
     }
 
-    /// Whether some order explains every answer; what is lost at the end has none either.
+    /// Whether the history is linearizable. A lost write counts as a violation, and an unreadable key does not.
     pub fn is_linearizable(&self) -> bool {
         self.findings.iter().all(|finding| finding.rule == Rule::Answered)
     }
 }
 
-/// One key under judgement.
+/// The check of one key's history.
 struct KeyCheck<'a> {
     key: &'a str,
     history: &'a [Event],
@@ -95,7 +95,7 @@ impl<'a> KeyCheck<'a> {
         self.verdict.findings.push(Finding { rule, key: self.key.to_owned(), what, excerpt });
     }
 
-    /// What was there that no client of ours can have brought about.
+    /// Reports the first value that no client of this run can have written.
     fn strange(&mut self) {
         let history = self.history;
         let Some(at) = history.iter().position(|event| matches!(event.what, Outcome::Strange(_))) else { return };
@@ -115,13 +115,13 @@ impl<'a> KeyCheck<'a> {
         let concerned: Vec<(&Event, Operation)> =
             operations.into_iter().filter(|(_, it)| contradiction.values.contains(&value(it))).collect();
         let excerpt = shortest(&concerned);
-        // What is lost at the end contradicts the rest, too; that need not be told twice.
+        // A lost write also breaks linearizability, but is reported only once.
         if lost.is_none_or(|read| !excerpt.contains(&read)) {
             self.find(Rule::Linearizable, contradiction.what, &excerpt);
         }
     }
 
-    /// Looks for writes of which nothing is left at the end. The last read, if it shows that.
+    /// Reports acknowledged writes that are newer than the final value. Returns the final read if there are any.
     fn lost(&mut self) -> Option<&'a Event> {
         let history = self.history;
         let Some(last) = history.last().filter(|event| matches!(event.what, Outcome::Register(Kind::Read(_)))) else {
@@ -189,7 +189,7 @@ impl<'a> KeyCheck<'a> {
     }
 }
 
-/// Of operations that contradict each other as few as still do. What a read told comes with the write of that value.
+/// Shrinks contradictory operations to a small subset that is still contradictory. A read keeps the write of its value in the subset.
 fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
     let mut forth = concerned.to_vec();
     let mut back: Vec<_> = concerned.iter().rev().copied().collect();
@@ -198,8 +198,8 @@ fn shortest<'a>(concerned: &[(&'a Event, Operation)]) -> Vec<&'a Event> {
     few.into_iter().map(|(event, _)| event).collect()
 }
 
-/// Takes out one operation after the other, as long as what is left is contradictory; again, since a write stays until the last
-/// read of its value has gone.
+/// Removes each operation without which the rest is still contradictory. It repeats until nothing changes, because a write can be removed
+/// only after all reads of its value.
 fn thin(operations: &mut Vec<(&Event, Operation)>) {
     let before = operations.len();
     let mut at = 0;
@@ -234,7 +234,7 @@ fn is_acknowledged(event: &Event) -> bool {
 
 fn operation(event: &Event) -> Option<Operation> {
     let Outcome::Register(kind) = event.what else { return None };
-    // What is lost with a range that was begun anew counts as lost: the mesh is never harmed so much that it may be.
+    // The generation is constant, so writes lost to a range reset count as lost. No injected fault is severe enough to justify a reset.
     let generation = Generation(0);
     Some(Operation { key: event.key as u32, kind, start: (event.start, generation), end: (event.end, generation) })
 }
@@ -256,7 +256,7 @@ mod tests {
 
     use Kind::{MayWrite, Read, Refused, Wrote};
 
-    /// Of a history of one key, each operation with its client and the seconds at which it began and ended.
+    /// Checks the history of one key. Each operation has its client, its outcome, and its start and end in seconds.
     fn judge(counts: bool, history: Vec<(u32, Outcome, u64, u64)>) -> Verdict {
         let second = |at: u64| Time(at * 1_000_000_000);
         let event = |(client, what, start, end)| Event { client, key: 0, what, start: second(start), end: second(end) };
@@ -271,7 +271,7 @@ mod tests {
         judge(false, history.iter().map(event).collect())
     }
 
-    /// The one finding: its rule, its words, and its excerpt, a line each without times.
+    /// The rule, the description and the excerpt lines (without times) of the verdict's only finding.
     fn only(verdict: &Verdict) -> (Rule, &str, Vec<String>) {
         let [finding] = verdict.findings.as_slice() else { panic!("{:?}", verdict.findings) };
         let line = |event: &Event| format!("{}: {} {}", event.client, event.told().0, event.told().1);
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn a_stale_read_is_shown_by_the_fewest_operations() {
         let mut history = vec![(0, Wrote(1), 0, 1), (0, Wrote(2), 2, 3), (0, Wrote(3), 9, 10)];
-        // Many reads that say nothing new around the one that is stale.
+        // Surround the stale read with many irrelevant reads.
         history.extend((0..50).map(|_| (1, Read(Some(2)), 4, 5)));
         history.push((2, Read(Some(1)), 6, 7));
         history.extend((0..50).map(|_| (1, Read(Some(2)), 6, 8)));

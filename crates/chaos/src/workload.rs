@@ -14,40 +14,40 @@ use super::history::{History, Key};
 use keyval_client::SlotMap;
 use keyval_sim::clock::Time;
 
-/// Between two tries of what has to succeed in the end.
+/// The pause before retrying an operation that must eventually succeed.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// How long a writer tries to end with a write that is acknowledged, and how long it is tried to read and to delete all keys.
+/// The time limit for each final phase: the writers' last acknowledged write, the reads of all keys, and their deletion.
 pub(crate) const LAST: Duration = Duration::from_secs(20);
 
-/// How many clients count at one counter.
+/// How many clients increment each counter.
 pub const COUNTING: usize = 2;
 
-/// How much clients ask for.
+/// The size and rate of a workload.
 #[derive(Clone, Debug)]
 pub struct Load {
-    /// What the names of all keys begin with.
+    /// The prefix of all key names.
     pub prefix: String,
     /// How many registers there are, each with a writer.
     pub registers: usize,
-    /// How many readers there are; each goes around its share of the registers.
+    /// How many readers there are. Each cycles through its share of the registers.
     pub readers: usize,
     /// How many counters there are.
     pub counters: usize,
-    /// Between two operations of one client.
+    /// The pause between two operations of one client.
     pub pace: Duration,
-    /// After so long a key that nobody deletes ends by itself.
+    /// The TTL of every key, in case it is not deleted.
     pub ttl: Duration,
 }
 
 impl Load {
-    /// How many clients that makes.
+    /// The total number of clients.
     pub fn clients(&self) -> usize {
         self.registers + self.readers + COUNTING * self.counters
     }
 }
 
-/// When registers were last written, and the longest time in which one was not.
+/// Tracks when each register was last written, and the longest gap between two acknowledged writes to one register.
 #[derive(Debug, Default)]
 struct Pulse {
     written: Vec<Time>,
@@ -65,21 +65,21 @@ impl Pulse {
     }
 }
 
-/// A mesh under workload. One that is dropped and not lifted leaves its keys there, and writes no more.
+/// The running clients. If this is dropped without a call to `lift`, they stop and leave their keys in the mesh.
 pub struct Workload {
     keys: Vec<Key>,
     ttl_ms: String,
     began: Instant,
     wall: SystemTime,
     route: Arc<SlotMap>,
-    /// Once it is over: until when writers try to end well.
+    /// Set to stop the clients. Writers keep trying for a last acknowledged write until this deadline.
     over: Arc<OnceLock<Instant>>,
     pulse: Arc<Mutex<Pulse>>,
     clients: Vec<JoinHandle<Vec<Event>>>,
 }
 
 impl Workload {
-    /// Begins. What clients cannot do yet they try again and again.
+    /// Starts the clients. They keep retrying if the mesh is not ready yet.
     pub fn lay(route: SlotMap, load: &Load) -> Self {
         let (began, wall) = (Instant::now(), SystemTime::now());
         let named = |sort: &str, number: usize| format!("{}:{sort}{number}", load.prefix);
@@ -113,8 +113,8 @@ impl Workload {
         let (over, pulse, ttl_ms) = (Arc::clone(&self.over), Arc::clone(&self.pulse), self.ttl_ms.clone());
         let patience = self.route.manners.patience;
         self.clients.push(thread::spawn(move || {
-            // The last write of each is one that was acknowledged, so that the end of every gap is seen; a mesh that
-            // never answers again is noticed too.
+            // A writer stops only after an acknowledged write, so that every gap has an end. The deadline covers a mesh that never
+            // recovers.
             for value in 1.. {
                 let asked = hand.now();
                 let done = hand.write(value, &ttl_ms);
@@ -124,7 +124,7 @@ impl Workload {
                 if over.get().is_some_and(|last| done || Instant::now() >= *last) {
                     break;
                 }
-                // Whoever has waited for a reply in vain has waited enough.
+                // After a timeout, retry without a further pause.
                 if hand.now().since(asked) < patience {
                     thread::sleep(pace); // not a guess: the pace itself
                 }
@@ -163,20 +163,20 @@ impl Workload {
         }));
     }
 
-    /// Which registers no write of has been acknowledged after an instant.
+    /// The registers that have had no write acknowledged after `at`.
     pub fn unwritten_after(&self, at: Time) -> Vec<&str> {
         let pulse = lock(&self.pulse);
         let late = pulse.written.iter().enumerate().filter(|(_, written)| **written <= at);
         late.map(|(key, _)| self.keys[key].name.as_str()).collect()
     }
 
-    /// The longest time without an acknowledged write of one register that has ended since the last call, and whose.
+    /// The longest gap between acknowledged writes that has ended since the last call, and its key.
     pub fn longest_since(&self) -> Option<(Duration, &str)> {
         let (key, from, to) = lock(&self.pulse).longest.take()?;
         Some((to.since(from), &self.keys[key].name))
     }
 
-    /// How long it has lasted.
+    /// The time since the workload started.
     pub fn now(&self) -> Time {
         Time(self.began.elapsed().as_nanos() as u64)
     }
@@ -186,7 +186,7 @@ impl Workload {
         &self.keys[key].name
     }
 
-    /// Ends, reads every key once more, deletes all, and gives history.
+    /// Stops the clients, reads every key a last time, deletes all keys, and returns the history.
     pub fn lift(mut self) -> History {
         self.over.get_or_init(|| Instant::now() + LAST);
         let mut history = History::new(self.keys.clone(), self.wall);
@@ -216,7 +216,7 @@ impl Drop for Workload {
     }
 }
 
-/// Tries at least once. Whether it succeeded.
+/// Retries `act` until it succeeds or the deadline passes, and returns whether it succeeded. It runs at least once.
 pub(crate) fn try_until(deadline: Instant, mut act: impl FnMut() -> bool) -> bool {
     loop {
         if act() {

@@ -1,13 +1,13 @@
-//! Joining: how a node that belongs to no mesh yet comes into one, or founds one.
+//! How a node without a mesh joins one or founds one.
 //!
-//! It asks at each address it was given, round by round, until somebody admits it; who does not command names the
-//! commander, who is asked next. A node with nobody to ask founds a mesh at once. One that was told to found (`mesh.found`)
-//! does so after 5 s in which nobody it could ask knew a mesh; once anybody has, it never does, however long it takes. Any
-//! other node asks for ever, so the order in which nodes are started does not matter.
+//! The node sends a join request to each configured address in turn, round after round, until it is admitted. A node that is not the
+//! commander replies with the commander's address, which is tried next. A node with no addresses founds a mesh at once. A node with
+//! `mesh.found` set founds one after 5 s in which no peer reported a mesh, and never once a peer has. Any other node retries forever, so
+//! the order in which nodes start does not matter.
 //!
-//! Should two nodes that were told to found meet, both say so, and the one with the lower id does: the other counts its
-//! 5 s anew from the last time it heard the first. Not here: names and addresses of the network (`actors`), what the
-//! commander does with one who asks (`ownership`).
+//! If two nodes with `mesh.found` meet, the one with the lower id founds the mesh. The other restarts its 5 s on every reply from it.
+//!
+//! Name resolution and sockets belong to the actors. The commander's side of joining is in `ownership`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,81 +17,87 @@ use keyval_messages::joining::JoinAnswer;
 use keyval_messages::ownership::{Candidate, MeshSettings};
 use keyval_types::{Instant, MeshId, Now, Term};
 
-/// For how long a founder looks for a mesh before it makes one.
+/// How long a founder looks for an existing mesh before it creates one.
 const LOOKING: Duration = Duration::from_secs(5);
 
-/// How long the first round of askings takes; each later one takes half as long again, up to [`SLOWEST`].
+/// The duration of the first round of join requests. Each later round takes 1.5 times as long, up to [`MAX_ROUND`].
 const FIRST_ROUND: Duration = Duration::from_millis(300);
 
-/// How long a round of askings takes at most.
+/// The longest duration of a round of join requests.
 const SLOWEST: Duration = Duration::from_secs(1);
 
-/// All nodes behind a name have been asked again in so long.
+/// How long a reply outranks worse ones from the same host name. All nodes behind the name are asked again within this time.
 const LATELY: Duration = Duration::from_secs(2);
 
-/// Between two askings at least, however many addresses there are.
+/// The minimum interval between two requests of a round, however many addresses there are.
 const PACE: Duration = Duration::from_millis(20);
 
-/// How often one is sent elsewhere before the next address is asked instead.
+/// How many redirects are followed before the node returns to its configured addresses.
 const HOPS: u32 = 3;
 
-/// After so long the operator is told the same again; then after ten times as long.
+/// An unchanged status is logged again after this long, and then at intervals that grow tenfold.
 const REMINDER: Duration = Duration::from_secs(15);
 
-/// What the joining machine can be told.
+/// The inputs of the joining machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The deadline has passed.
     Timer,
-    /// What came of asking at an address; an error in words if nobody answered there.
+    /// The result of a join request.
     Answered {
-        /// Where.
+        /// The address that was asked.
         address: String,
-        /// What.
+        /// The reply, or an error message if there was none.
         answer: Result<JoinAnswer, String>,
     },
 }
 
-/// What the joining machine can ask for.
+/// The effects of the joining machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Ask at this address (a name may stand for many: the postman asks at each and reports each by its own name).
+    /// Send a join request to this address. If a host name resolves to many nodes, the actor asks each and reports every reply.
     Ask(String),
     /// Found a mesh.
     Found,
-    /// Admitted: keep the mesh id, and wait for the log.
+    /// The node is admitted. It must store the mesh id and wait for the Raft log.
     Joined {
-        /// Which mesh.
+        /// The id of the mesh.
         mesh: MeshId,
-        /// Its settings.
+        /// The mesh-wide settings.
         settings: MeshSettings,
     },
-    /// Say this to the operator.
+    /// Log this message for the operator.
     Note(String),
-    /// Give up: refused for good, and why.
+    /// The node was permanently refused, and must exit with this reason.
     End(String),
 }
 
 /// The joining machine of one node.
 #[derive(Debug)]
 pub struct Joining {
+    /// The configured addresses to ask.
     join: Vec<String>,
+    /// Whether `mesh.found` is set.
     found: bool,
+    /// This node, as it applies for admission.
     me: Candidate,
-    /// How long the present round takes.
+    /// The duration of the current round.
     round: Duration,
-    /// The address that is asked next.
+    /// The index in `join` of the next address to ask.
     next: usize,
+    /// When the next request is due.
     ask_at: Instant,
-    /// Where the commander is said to be.
+    /// The commander's address according to the latest redirect.
     hint: Option<Hint>,
-    /// A mesh was heard of: this node founds none any more.
+    /// Whether any peer has reported a mesh. After that, this node never founds one.
     mesh: Heard,
-    /// The 5 s of a founder count from here.
+    /// The start of a founder's wait of [`FOUNDING_DELAY`].
     looking_since: Instant,
-    /// What each address answered last, and when.
+    /// The latest status of each address, and when it was received.
     answers: BTreeMap<String, (Situation, Instant)>,
+    /// The statuses that were last logged, when, and how long to wait before repeating them.
     told: Option<(Vec<Situation>, Instant, Duration)>,
+    /// Set once the node has joined, founded or been refused. Later inputs are ignored.
     done: bool,
 }
 
@@ -102,14 +108,14 @@ struct Hint {
     hops: u32,
 }
 
-/// What is known of a mesh.
+/// Whether a peer has reported an existing mesh, with the mesh's id if that is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heard {
     Nothing,
     Mesh(Option<MeshId>),
 }
 
-/// What came of asking at one address.
+/// The result of a join request that neither admitted nor refused this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Situation {
     Unreachable(String),
@@ -118,7 +124,7 @@ enum Situation {
 }
 
 impl Situation {
-    /// How near this node is to a mesh.
+    /// Higher for a status that is closer to admission.
     fn rank(&self) -> u8 {
         match self {
             Self::Unreachable(_) => 0,
@@ -129,7 +135,7 @@ impl Situation {
 }
 
 impl Joining {
-    /// A node that may ask at these addresses, and founds if there are none, or if it is told to and finds no mesh.
+    /// Creates a machine that asks the addresses in `join`. It founds a mesh if there are none, or if `found` is set and it finds no mesh.
     pub fn new(join: Vec<String>, found: bool, me: Candidate, now: Now) -> Self {
         Self {
             join,
@@ -147,7 +153,7 @@ impl Joining {
         }
     }
 
-    /// What this node says to another that asks it for a mesh meanwhile.
+    /// This node's reply to another node's join request while it is still joining itself.
     pub fn answer(&self) -> JoinAnswer {
         match (&self.hint, self.mesh) {
             (Some(hint), _) => JoinAnswer::Elsewhere { peer: hint.peer.clone(), term: hint.term },
@@ -180,7 +186,7 @@ impl Joining {
         self.found && self.mesh == Heard::Nothing && now.since(self.looking_since) >= LOOKING
     }
 
-    /// Asks the commander where one was named, else at the next address.
+    /// Sends a join request to the commander if a redirect named it, and otherwise to the next address.
     fn ask(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if let Some(peer) = self.hint.as_ref().map(|hint| hint.peer.clone()) {
             self.ask_at = now + self.round;
@@ -222,7 +228,7 @@ impl Joining {
             }
             Ok(JoinAnswer::Later { mesh }) => {
                 self.mesh = Heard::Mesh(Some(mesh));
-                // Whoever was named as commander says itself that nobody commands: any node may know better.
+                // If the supposed commander reports that there is none, go back to the configured addresses.
                 self.forget_hint(&address);
                 Situation::Busy
             }
@@ -241,7 +247,7 @@ impl Joining {
                 Situation::Unreachable(reason)
             }
         };
-        // A name may stand for many nodes: the best that one of them says counts.
+        // A host name may resolve to many nodes. The best recent reply from any of them counts.
         let is_worse = |(known, at): &(Situation, Instant)| situation.rank() < known.rank() && now.since(*at) < LATELY;
         if !self.answers.get(&address).is_some_and(is_worse) {
             self.answers.insert(address, (situation, now));
@@ -256,7 +262,7 @@ impl Joining {
         }
     }
 
-    /// Goes where it was sent, at once, unless it is being sent in a circle.
+    /// Follows a redirect at once, unless it is stale, repeats the current one, or exceeds [`MAX_REDIRECTS`].
     fn follow(&mut self, now: Instant, peer: String, term: Term) {
         let hops = self.hint.as_ref().map_or(0, |hint| hint.hops) + 1;
         if self.hint.as_ref().is_some_and(|hint| hint.term > term || (hint.peer == peer && hint.term == term)) {
@@ -276,7 +282,7 @@ impl Joining {
         }
     }
 
-    /// Tells the operator when the situation changes, and now and then while it does not.
+    /// Logs the status of all addresses when it changes, and occasionally while it does not.
     fn tell(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if !self.join.iter().all(|address| self.answers.contains_key(address)) {
             return;
@@ -285,7 +291,7 @@ impl Joining {
         let pause = match &self.told {
             Some((told, at, pause)) if *told == situation && now.since(*at) < *pause => return,
             Some((told, _, pause)) if *told == situation => *pause * 10,
-            // Words of errors come and go; only what is new in kind is told at once.
+            // Error texts vary between attempts, so only a different kind of status is logged at once.
             Some((told, at, pause)) if same_kinds(told, &situation) && now.since(*at) < *pause => return,
             _ => REMINDER,
         };
@@ -372,7 +378,7 @@ mod tests {
         step(machine, ms, Input::Answered { address: address.into(), answer: Ok(answer) })
     }
 
-    /// Runs the machine for a while; whoever it asks says what `answer` says.
+    /// Runs the machine from `from` to `to` milliseconds, replying to each join request with `answer`.
     fn run(
         machine: &mut Joining,
         from: u64,

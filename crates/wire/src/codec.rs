@@ -1,44 +1,41 @@
-//! CBOR, the one encoding of everything that leaves a process but clients' bytes.
+//! CBOR, the encoding of everything that a node stores or sends, except for the client protocol.
 //!
-//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so nothing outside this file names it, and it is shown no bytes
-//! that [`check`] has not walked before: a walk that allocates nothing and refuses what is too deep, what declares more
-//! than there is, and every form of CBOR that this encoder never writes (RFC 8949, section 3). So no number from a socket
-//! ever sizes an allocation.
+//! serde_cbor is archived upstream (RUSTSEC-2021-0127), so only this file uses it, and only on input that [`check`] has validated. The
+//! check allocates nothing. It refuses items that are nested too deeply, lengths that exceed the input, and every form of CBOR that this
+//! encoder never writes (RFC 8949, section 3). So an unchecked length from a socket never sizes an allocation.
 //!
-//! The packed form is used: fields and variants are numbers, so both are only ever added at the end. A field that the
-//! reader does not know is skipped.
+//! The packed format identifies fields and variants by position, so new ones may only be added at the end. A reader skips unknown fields.
 
 use std::io;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// How deep items may lie in each other. Our deepest honest value is a client's reply of nested arrays, far below this,
-/// and the decoder itself recurses once a level.
+/// The maximum nesting depth, which bounds the decoder's recursion. The deepest real value, a reply of nested arrays, is far below it.
 pub const MAX_DEPTH: usize = 64;
 
-/// What could not be decoded, in words.
+/// Why bytes could not be decoded.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unexpected data: {0}")]
 pub struct CodecError(String);
 
-/// The bytes of a value.
+/// Encodes a value.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_into(value, &mut bytes);
     bytes
 }
 
-/// Appends the bytes of a value to what is there.
+/// Encodes a value into a writer.
 ///
 /// # Panics
-/// When the value holds what CBOR cannot say, as a whole number above 64 bits: no message may.
+/// If CBOR cannot represent the value, such as an integer wider than 64 bits. No message may contain one.
 pub fn encode_into<T: Serialize>(value: &T, writer: impl io::Write) {
     let mut serializer = serde_cbor::Serializer::new(serde_cbor::ser::IoWrite::new(writer)).packed_format();
     value.serialize(&mut serializer).expect("plain data always has an encoding");
 }
 
-/// The value of bytes; all of them must belong to it.
+/// Decodes a value that spans all of `bytes`.
 ///
 /// # Errors
 /// When the bytes are not the encoding of a `T`, or break a limit of [`check`].
@@ -47,21 +44,21 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     serde_cbor::from_slice(bytes).map_err(|error| CodecError(error.to_string()))
 }
 
-/// The value that these bytes begin with, and how long it is there.
+/// Decodes the value at the start of `bytes`, and returns it with its encoded length.
 ///
 /// # Errors
-/// As for [`decode`], or when it is not whole.
+/// As for [`decode`], or if the value is truncated.
 pub fn decode_first<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     let mut walk = Walk { bytes, place: 0 };
     walk.item(MAX_DEPTH).map_err(|what| CodecError(what.into()))?;
     Ok((decode(&bytes[..walk.place])?, walk.place))
 }
 
-/// Walks the bytes without spending memory: they must be exactly one item, whole, no deeper than `max_depth`, of the forms
-/// that [`encode`] writes.
+/// Checks without allocating that the bytes are exactly one complete item, nested at most `max_depth` deep, in the forms that [`encode`]
+/// writes.
 ///
 /// # Errors
-/// Where the first break of these rules is, and which.
+/// Describes the first violation and its offset.
 pub fn check(bytes: &[u8], max_depth: usize) -> Result<(), CodecError> {
     let mut walk = Walk { bytes, place: 0 };
     let walked = walk.item(max_depth).and_then(|()| match walk.left() {
@@ -85,21 +82,21 @@ impl Walk<'_> {
         let (kind, low) = (first >> 5, first & 0x1f);
         let argument = self.argument(low)?;
         match kind {
-            // A number, above or below zero.
+            // A positive or negative integer.
             0 | 1 => Ok(()),
-            // Bytes or text.
+            // A byte string or a text string.
             2 | 3 => self.skip(argument),
             4 => self.items(argument, depth_left),
-            // Twice as many items as pairs; a count that overflows is surely more than there is.
+            // A map has two items per pair. A count that saturates exceeds the input anyway.
             5 => self.items(argument.saturating_mul(2), depth_left),
-            // Simple values: false, true, null, and floats; `low` says how long those are, and they are behind us already.
+            // False, true, null or a float. A float's bytes were already consumed as the argument.
             7 if (20..=22).contains(&low) || (25..=27).contains(&low) => Ok(()),
             _ => Err("an unsupported kind of item"),
         }
     }
 
     fn items(&mut self, count: u64, depth_left: usize) -> Result<(), &'static str> {
-        // Each item has a byte at least: what declares more than is left lies.
+        // Every item takes at least one byte, so a larger count is invalid.
         if count > self.left() {
             return Err("more items declared than there are bytes");
         }
@@ -168,7 +165,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<MeshId>(&serde_json::to_string(&id).unwrap()).unwrap(), id);
     }
 
-    /// The mesh-wide settings as they were first kept on disks. What came later stands behind.
+    /// The mesh-wide settings in their oldest on-disk format. Newer fields follow these.
     #[derive(serde::Serialize)]
     struct Earlier {
         ranges: u16,
@@ -217,7 +214,7 @@ mod tests {
         let nested = |levels: usize| [vec![0x81; levels], vec![0]].concat();
         assert_eq!(check(&nested(MAX_DEPTH - 1), MAX_DEPTH), Ok(()));
         assert!(check(&nested(MAX_DEPTH), MAX_DEPTH).unwrap_err().to_string().contains("nested too deeply"));
-        // A megabyte of openings must not use up the stack either.
+        // A megabyte of nested array headers must not overflow the stack.
         assert!(decode::<Reply>(&vec![0x81; 1 << 20]).is_err());
     }
 
@@ -308,7 +305,7 @@ mod tests {
         assert_eq!(decode::<T>(&encode(&value)).as_ref(), Ok(&value));
     }
 
-    // Whatever arrives: an error or a value, and a value that says the same again.
+    // Any input must give an error or a value that survives another round trip.
     fn stands<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
         if let Ok(value) = decode::<T>(bytes) {
             let again = encode(&value);
@@ -345,7 +342,7 @@ mod tests {
             stands::<Vec<Option<f64>>>(&bytes);
         }
 
-        // Closer to what is honest, and so deeper into the decoder, than bytes at random.
+        // A damaged real message gets deeper into the decoder than random bytes do.
         #[test]
         fn damaged_messages_are_an_error_or_a_value(place in 0usize..200, byte in any::<u8>(), cut in 0usize..200) {
             let mut bytes = encode(&PeerMessage::Election(election_message()));

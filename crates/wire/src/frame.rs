@@ -1,8 +1,7 @@
-//! Frames: where one message ends and the next begins.
+//! Splits a peer connection into length-prefixed frames.
 //!
-//! A frame is a length, four bytes with the highest first, and so many bytes of CBOR. The limit depends on what the
-//! connection carries. The length is a promise of a stranger: it is compared with the limit and then only waited for; memory
-//! grows with the bytes that have come, never by what was promised alone.
+//! A frame is a four-byte big-endian length followed by that many bytes of CBOR. The maximum length depends on the connection's lane. The
+//! length is untrusted: it is checked against the limit and never used to allocate, so memory grows only with the bytes received.
 
 use std::io::{self, Write};
 
@@ -15,44 +14,44 @@ use super::shorthand;
 use keyval_messages::joining::JoinMessage;
 use keyval_messages::peer::{Lane, PeerMessage, PeerRefusal};
 
-/// A greeting and its answers take some two hundred bytes; who has not been recognised gets no more than this.
+/// The frame limit for a peer that is not authenticated yet. Handshake messages take about 200 bytes.
 pub const HANDSHAKE_LIMIT: usize = 4 << 10;
 
-/// For beacons, votes, appended log records and orders. An append carries a bounded number of commands; one of
-/// placement may set all 16,384 chains at once, which takes about 2 MiB.
+/// The frame limit for heartbeats, Raft messages and operators' orders. An append carries a bounded number of commands, and the largest
+/// command, which sets all 16,384 chains, takes about 2 MiB.
 pub const CONTROL_LIMIT: usize = 16 << 20;
 
-/// For clients' commands, forwards and chunks: the largest value that clients may store (512 MiB, as in Redis), and what is around it.
+/// The frame limit for commands, replicated writes and chunks: the largest value (512 MiB, as in Redis) plus room for its envelope.
 pub const DATA_LIMIT: usize = (512 << 20) + (16 << 20);
 
 const PREFIX: usize = 4;
 
-/// What is longer than this is not to be copied without need.
+/// Values of at least this size are worth an effort to avoid copying.
 const LARGE: usize = 64 << 10;
 
-/// Why bytes are no frame, or a message none that may be sent.
+/// Why a frame cannot be read or written.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Longer than this connection carries.
+    /// The frame exceeds the connection's limit.
     #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
-        /// As declared, or as it would be.
+        /// The declared length of an incoming frame, or the encoded length of an outgoing one.
         length: usize,
-        /// What is allowed.
+        /// The maximum length.
         limit: usize,
     },
-    /// Empty: nothing is said in no bytes.
+    /// The frame has length zero, which no message has.
     #[error("an empty frame")]
     Empty,
-    /// Not the message it should be.
+    /// The frame does not decode as the expected type.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// A message of another lane.
+    /// The message arrived on the wrong lane.
     #[error("a message of the {said:?} lane on the {lane:?} lane")]
     WrongLane {
-        /// Where it belongs.
+        /// The lane that the message belongs on.
         said: Lane,
-        /// Where it came.
+        /// The lane that it arrived on.
         lane: Lane,
     },
 }
@@ -66,7 +65,7 @@ impl From<FrameError> for PeerRefusal {
     }
 }
 
-/// How long a frame may be on a lane.
+/// The maximum frame length on a lane.
 pub fn limit(lane: Lane) -> usize {
     match lane {
         Lane::Control => CONTROL_LIMIT,
@@ -74,27 +73,27 @@ pub fn limit(lane: Lane) -> usize {
     }
 }
 
-/// Cuts what has come in a connection into frames.
+/// Splits the bytes received on a connection into frames.
 #[derive(Clone, Copy, Debug)]
 pub struct Frames {
     limit: usize,
 }
 
 impl Frames {
-    /// For frames up to `limit` bytes, the prefix not counted.
+    /// Accepts frames of up to `limit` bytes, not counting the length prefix.
     pub fn new(limit: usize) -> Self {
         Self { limit }
     }
 
-    /// For the messages of a lane.
+    /// Accepts frames up to the limit of a lane.
     pub fn of(lane: Lane) -> Self {
         Self::new(limit(lane))
     }
 
-    /// Takes the next whole frame out of the buffer: its content, without copying it. `None` until all of it is there.
+    /// Removes the next frame from the buffer and returns its payload without copying. Returns `None` while the frame is incomplete.
     ///
     /// # Errors
-    /// When the frame is empty or too long; nothing after it can be read then.
+    /// If the frame is empty or too long. The connection is unusable after that.
     pub fn next(self, buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         let Some(prefix) = buffer.first_chunk::<PREFIX>() else { return Ok(None) };
         let length = u32::from_be_bytes(*prefix) as usize;
@@ -111,15 +110,14 @@ impl Frames {
         Ok(Some(buffer.split_to(length).freeze()))
     }
 
-    /// How many more bytes belong to the frame that the buffer begins with, as far as it says so.
+    /// How many bytes are missing from the first frame in the buffer, or from its length prefix if that is incomplete.
     pub fn wanting(self, buffer: &BytesMut) -> usize {
         let length = buffer.first_chunk::<PREFIX>().map_or(0, |prefix| u32::from_be_bytes(*prefix) as usize);
         (PREFIX + length.min(self.limit)).saturating_sub(buffer.len())
     }
 }
 
-/// Writes into a buffer that makes room for what follows a large value together with it: else the next byte would have it grow, and copy
-/// all that.
+/// A writer that reserves spare capacity along with a large value. Otherwise the next byte would reallocate the buffer and copy the value.
 struct Roomy<'a>(&'a mut BytesMut);
 
 impl Write for Roomy<'_> {
@@ -139,7 +137,7 @@ impl Write for Roomy<'_> {
 /// Appends a value as a frame.
 ///
 /// # Errors
-/// When it would be longer than `limit`; the buffer is then as it was.
+/// If the frame would be longer than `limit`. The buffer is then unchanged.
 pub fn push<T: Serialize>(value: &T, limit: usize, buffer: &mut BytesMut) -> Result<(), FrameError> {
     push_by(limit, buffer, |buffer| codec::encode_into(value, Roomy(buffer)))
 }
@@ -157,7 +155,7 @@ fn push_by(limit: usize, buffer: &mut BytesMut, write: impl FnOnce(&mut BytesMut
     Ok(())
 }
 
-/// Appends a message as a frame of its own lane.
+/// Appends a message as a frame, within the limit of the message's lane.
 ///
 /// # Errors
 /// When it is longer than its lane allows.
@@ -169,17 +167,17 @@ pub fn push_message(message: &PeerMessage, buffer: &mut BytesMut) -> Result<(), 
     })
 }
 
-/// The message of a frame that came on `lane`.
+/// Decodes a frame that arrived on `lane`.
 ///
 /// # Errors
-/// When it is none, or belongs on another lane: a frame there could pass one it must follow.
+/// If the frame is not a message, or belongs on another lane. On the wrong lane it could overtake a message that it must follow.
 pub fn message(frame: &Bytes, lane: Lane) -> Result<PeerMessage, FrameError> {
     let message = shorthand::read(frame).map_or_else(|| codec::decode(frame), Ok)?;
     let said = message.lane();
     if said == lane { Ok(message) } else { Err(FrameError::WrongLane { said, lane }) }
 }
 
-/// The one kind of message that travels on the connection of a node that belongs to no mesh.
+/// Decodes a frame from a node that has no mesh yet, which may only send join messages.
 ///
 /// # Errors
 /// When the frame holds anything else.
@@ -187,7 +185,7 @@ pub fn join_message(frame: &[u8]) -> Result<JoinMessage, FrameError> {
     value(frame)
 }
 
-/// The value of a frame.
+/// Decodes a frame as a `T`.
 ///
 /// # Errors
 /// When it holds anything but a `T`.
@@ -271,7 +269,7 @@ mod tests {
     #[test]
     fn the_largest_value_fits() {
         const { assert!(DATA_LIMIT <= u32::MAX as usize) };
-        // The overhead of a command around its value, which is all that the limit adds.
+        // The limit must leave room for the encoding of a command around the largest value.
         let request = Request {
             range: RangeId(1),
             words: vec![Bytes::from(vec![0; 1 << 16]); 2].into(),

@@ -1,8 +1,8 @@
-//! The two messages that each replicated write takes, the two of each command that is passed on (`relay`, `batch`), and the two of each chunk of a copy, read and written
-//! without the detour over every type that they consist of.
+//! Hand-written CBOR for the most frequent peer messages: replicated writes, the chunks of a range copy, forwarded commands (`relay`,
+//! `batch`), and the replies to each.
 //!
-//! The bytes are those of [`codec`](super::codec), which reads and writes all others, and these too where they have another form than
-//! nearly always. Where writes come one by one, a twentieth of a node's processor time went into reading them there.
+//! The bytes are identical to those of [`codec`](super::codec), which handles all other messages and the rare forms of these. Bypassing
+//! serde matters when writes arrive one at a time: decoding them with it costs about 5% of a node's CPU time.
 
 mod batch;
 mod relay;
@@ -16,37 +16,37 @@ use keyval_messages::peer::PeerMessage;
 use keyval_messages::writes::Writes;
 use keyval_types::{Epoch, RangeId, Sequence, Stamp};
 
-/// A map of so many fields, of at most 23.
+/// The CBOR header of a map. Add the number of fields, which must be at most 23.
 const FIELDS: u8 = 0xa0;
 
-/// Bytes; how many follows.
+/// The CBOR major type of a byte string.
 const BYTES: u8 = 0x40;
 
-/// A list; of how many follows.
+/// The CBOR major type of an array.
 const LIST: u8 = 0x80;
 
 const FALSE: u8 = 0xf4;
 const TRUE: u8 = 0xf5;
 
-/// Nothing, where there may be something.
+/// CBOR null, which encodes `None`.
 const NONE: u8 = 0xf6;
 
-/// An entry of a chunk takes no more beside its key and value, nor does what follows the last.
+/// An upper bound on the encoded size of a chunk entry without its key and value, and also on what follows the last entry.
 const AROUND: usize = 32;
 
-/// Room for so many items of a list is made at once.
+/// The most array items to allocate for in advance, since the declared length is untrusted.
 const LISTED: u64 = 256;
 
-/// How each message about a chain begins: variants that hold one value go by their names.
+/// The prefix of every chain message. Even the packed format encodes newtype variants by name.
 const CHAIN: &[u8] = b"\xa1\x65Chain\xa3\x00";
 
-/// The numbers of these among all such messages.
+/// The variant indices in `ChainMessage`.
 const FORWARD: u8 = 1;
 const ACK: u8 = 2;
 const CHUNK: u8 = 3;
 const RECEIVED: u8 = 6;
 
-/// What these bytes say, if it is one of these in its usual form.
+/// Decodes a frame, or returns `None` if it must be left to the generic codec.
 pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
     if frame.starts_with(relay::RELAY) {
         return relay::read(frame).map(PeerMessage::Relay);
@@ -80,7 +80,7 @@ pub(super) fn read(frame: &Bytes) -> Option<PeerMessage> {
     reader.is_at_end().then_some(PeerMessage::Chain(ChainFrame { range, epoch, message }))
 }
 
-/// Appends the bytes of a message, if it is one of these in its usual form.
+/// Appends the encoding of a message. Returns false, without writing, if it must be left to the generic codec.
 pub(super) fn write(message: &PeerMessage, buffer: &mut BytesMut) -> bool {
     match message {
         PeerMessage::Chain(frame) => write_chain(frame, buffer),
@@ -167,7 +167,7 @@ fn put_bytes(buffer: &mut BytesMut, bytes: &[u8]) {
     buffer.put_slice(bytes);
 }
 
-/// A number in the fewest bytes, and what it is the number of.
+/// Appends a CBOR header: the major type `kind`, and `number` in its shortest form.
 #[inline]
 fn put_number(buffer: &mut BytesMut, kind: u8, number: u64) {
     let bytes = number.to_be_bytes();
@@ -192,7 +192,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Which streaming, and which part of it: the first two of so many fields.
+    /// Reads the stream id and the part number, which are the first two fields of a map with `fields` fields.
     fn part(&mut self, fields: u8) -> Option<(u32, u32)> {
         self.expect(&[FIELDS + fields, 0])?;
         let streaming = u32::try_from(self.number(0)?).ok()?;
@@ -210,7 +210,7 @@ impl Reader<'_> {
     }
 
     fn entry(&mut self) -> Option<(Bytes, Value)> {
-        // What is kept as it is would keep all of its frame.
+        // The keyspace stores a large key or value without copying it, so a slice would keep the whole frame alive.
         let apart = |bytes: Bytes| if bytes.len() > COPIED { Bytes::copy_from_slice(&bytes) } else { bytes };
         self.expect(&[LIST + 2])?;
         let key = apart(self.slice()?);
@@ -228,7 +228,7 @@ impl Reader<'_> {
         Some(Stamp { epoch, sequence: Sequence(self.number(0)?) })
     }
 
-    /// A list. Beyond [`LISTED`] it grows with what is there, not by what is announced.
+    /// Reads an array. Beyond [`MAX_PREALLOCATED_ITEMS`], memory grows with the items actually read and not with the declared length.
     fn list<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
         let count = self.number(LIST)?;
         let mut list = Vec::with_capacity(count.min(LISTED) as usize);
@@ -238,12 +238,12 @@ impl Reader<'_> {
         Some(list)
     }
 
-    /// Bytes, where they lie in the frame.
+    /// Reads a byte string as a slice of the frame, without copying.
     fn slice(&mut self) -> Option<Bytes> {
         self.span().map(|span| self.bytes.slice(span))
     }
 
-    /// Where that is.
+    /// Reads a byte string, and returns its range in the frame.
     fn span(&mut self) -> Option<Range<usize>> {
         let length = usize::try_from(self.number(BYTES)?).ok()?;
         let end = self.place.checked_add(length).filter(|end| *end <= self.bytes.len())?;
@@ -254,7 +254,7 @@ impl Reader<'_> {
         self.place == self.bytes.len()
     }
 
-    /// Steps over these bytes, if they are what comes.
+    /// Consumes `bytes` if they come next, and returns whether they did.
     #[inline]
     fn takes(&mut self, bytes: &[u8]) -> bool {
         let are_there = self.bytes[self.place..].starts_with(bytes);
@@ -283,7 +283,7 @@ impl Reader<'_> {
         if first < 24 {
             return Some(u64::from(first));
         }
-        // Another kind, or a form that nobody writes.
+        // Fails for another major type, and for reserved or indefinite lengths.
         let count = 1 << first.checked_sub(24).filter(|power| *power < 4)?;
         let from = self.place;
         self.place += count;

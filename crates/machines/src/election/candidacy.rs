@@ -1,8 +1,8 @@
-//! Standing for election: when, against whom, and what this node makes of the outcome.
+//! Campaigning and voting: when this node starts an election, which candidates it prefers, and how it tracks the result.
 //!
-//! A node stands when it has heard no commander for its timeout (`timer`). It asks without a new term at first (pre-vote):
-//! who still hears a commander refuses, so that a bad link deposes nobody. The library's clock is turned here, in
-//! thousandths of T, since the library never learns how long T is.
+//! A node campaigns when its election timeout (`timer`) passes without contact with a commander. It starts with a pre-vote, which nodes
+//! that still have a commander refuse, so one bad link cannot depose the commander. Elapsed time is passed to raft-rs in ticks of a
+//! thousandth of the failure timeout, so raft-rs needs no reconfiguration when that setting changes.
 
 use super::timer::{self, TICKS};
 use super::{Effect, Election};
@@ -11,16 +11,18 @@ use keyval_messages::events::EventKind;
 use keyval_messages::ownership::Role;
 use keyval_types::{Instant, NodeId};
 
-/// After so many candidates whose logs lack what it has, a witness passes its log on itself.
+/// A witness campaigns itself after it has refused this many vote requests for an outdated log.
 const OUTDATED: u32 = 3;
 
-/// After so many T without a word of its commander a node that does not vote knows of none.
+/// A learner forgets its commander after this many failure timeouts without contact.
 const FORGOTTEN: u64 = 2;
 
-/// After so many T without a commander it does so though nobody stands: who could may know it for no voter, for its log is old.
+/// A witness also campaigns after this many failure timeouts without a commander, even if it got no vote requests. The drones' logs may
+/// be too old to list it as a voter.
 const ABANDONED: u64 = 20;
 
-/// How many ticks of T remain for a commander whose port is closed. A live one sends a heartbeat every T/5.
+/// How many ticks of the failure timeout remain once the commander's port is found closed. A live commander sends a heartbeat every
+/// `TICKS / 5`.
 const CLOSED_PORT_GRACE: u64 = TICKS / 4;
 
 impl Election {
@@ -33,7 +35,7 @@ impl Election {
         }
     }
 
-    /// Turns the library's clock to `now`.
+    /// Advances the election clock of raft-rs to `now`, and handles a suspension of the process.
     pub(super) fn pass_time(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let timing = self.timing();
         let passed = now.since(self.clock);
@@ -45,7 +47,7 @@ impl Election {
         if self.leads() {
             self.clock = now;
             if overslept && passed >= timing.failure_timeout && !self.is_sole_voter() {
-                // Others have elected by now. Whoever listens to this node from here on would listen to a ghost.
+                // The others have probably elected a new commander by now, so this node must stop acting as one.
                 let slept =
                     format!("this process was suspended for {} ms while it was the commander", passed.as_millis());
                 self.abdicate(slept, effects);
@@ -56,19 +58,19 @@ impl Election {
         self.clock = self.clock + timer::span(ticks, &timing);
         let mut elapsed = self.node.raft.election_elapsed as u64 + ticks;
         if overslept {
-            // What others said meanwhile is still to be read: listen for a beat.
+            // Messages that arrived during the suspension are still unread. Allow one heartbeat interval for them.
             elapsed = elapsed.min(self.limit().saturating_sub(TICKS / 5));
         }
         self.node.raft.election_elapsed = elapsed as usize;
     }
 
-    /// Asks the voters, without a new term at first: who still hears a commander refuses.
+    /// Starts an election with a pre-vote, if this node is eligible.
     pub(super) fn stand(&mut self, effects: &mut Vec<Effect>) {
         if self.leads() || self.desk.is_deaf() || !self.may_rule() && !self.is_abandoned() {
             return;
         }
         if !self.desk.is_settled() {
-            // It could not vote for itself before the disk has caught up: then, unless somebody else rules.
+            // The node cannot vote for itself while writes are pending. Keep the timeout expired, so that it campaigns once they finish.
             self.node.raft.election_elapsed = self.node.raft.election_elapsed.max(self.limit() as usize);
             return;
         }
@@ -84,8 +86,8 @@ impl Election {
         }
     }
 
-    /// After how many ticks without a commander this node stands, or forgets it if it does not vote. Where nobody else can rule there is
-    /// nothing to wait for.
+    /// The number of ticks without a commander after which this node campaigns, or forgets the commander if it is a learner. A sole voter
+    /// does not wait.
     pub(super) fn limit(&self) -> u64 {
         match self.may_rule() {
             true if self.is_sole_voter() => 0,
@@ -95,7 +97,7 @@ impl Election {
         }
     }
 
-    /// Nobody is elected here: others would be told of a commander that is long gone.
+    /// Clears the commander on a learner, which never campaigns and would otherwise keep referring others to a dead node.
     pub(super) fn forget_commander(&mut self, effects: &mut Vec<Effect>) {
         let Some(lost) = self.leader() else { return };
         let text = format!("no contact with {} for too long", self.name(lost));
@@ -107,15 +109,14 @@ impl Election {
         self.node.raft.promotable() && self.node.raft.election_elapsed as u64 >= ABANDONED * TICKS
     }
 
-    /// Says how well connected this node is, before it judges a candidate: the library refuses its vote to one with an
-    /// equal log that hears fewer. Then this node should stand itself, soon, or nobody would. Answers whether
-    /// this was one who stands.
+    /// Sets this node's priority before raft-rs handles a vote request. raft-rs refuses a candidate with an equal log and a lower priority,
+    /// and this node must then campaign soon itself, or no one would win. Returns whether the message is a vote or pre-vote request.
     pub(super) fn insist(&mut self, from: NodeId, message: &ElectionMessage) -> bool {
         if !matches!(message.kind, MessageKind::RequestVote | MessageKind::RequestPreVote) {
             return false;
         }
         if !message.context.is_empty() {
-            // Named by the commander: no preference stands against that.
+            // The commander chose this candidate for a leadership transfer, which overrides any priority.
             self.node.raft.set_priority(0);
             return true;
         }
@@ -136,9 +137,9 @@ impl Election {
         true
     }
 
-    /// What this node found when a candidate asked it first counts when it asks for the vote itself: since the commander was
-    /// lost all speak to all, so each hears more by the moment, and would refuse the very one that it has encouraged.
-    /// Where it insists on less by now, that counts.
+    /// Judges a vote request by the lower of this node's current priority and its priority at the candidate's pre-vote. After the commander
+    /// is lost, all nodes start to contact each other and their priorities rise. Without this cap, a node would refuse the candidate whose
+    /// pre-vote it has just granted.
     fn stand_by_first_word(&mut self, from: NodeId, message: &ElectionMessage) {
         let found = self.node.raft.priority;
         if message.kind == MessageKind::RequestPreVote {
@@ -148,31 +149,31 @@ impl Election {
         }
     }
 
-    /// Whether a candidate's log is older than this one's. A witness that has to refuse every candidate for that may be the
-    /// only one left with what was committed, and nobody could ever be elected: so it stands in, only to bring the others
-    /// up to its log, and hands over at once.
+    /// Whether a candidate's log is older than this node's. A witness that refuses every candidate for this reason may be the only survivor
+    /// with all committed entries, so no drone could ever win. It then becomes the leader itself, only to replicate its log and transfer
+    /// leadership.
     fn lacks_what_is_here(&self, candidate: &ElectionMessage) -> bool {
         let log = &self.node.raft.raft_log;
         (candidate.log_term, candidate.index) < (log.last_term(), log.last_index())
     }
 
-    /// Whether this is a witness that only passes its log on.
+    /// Whether this node is a witness. As the leader, a witness only replicates its log and never acts as commander.
     pub(super) fn stands_in(&self) -> bool {
         self.config.role == Role::Witness
     }
 
-    /// What this node says when it stands itself: how many it hears now, whatever it last found of others.
+    /// Sets the Raft priority to this node's current connectivity, undoing any override for a single vote request.
     pub(super) fn prefer(&mut self) {
         let preference = if self.may_rule() { self.patience.preference(self.followed) } else { 0 };
         self.node.raft.set_priority(preference);
     }
 
-    /// Whether this node could be elected: a voter, and a witness only where nobody else could be.
+    /// Whether this node may campaign: it must be a voter, and a witness qualifies only after refusing several outdated candidates.
     pub(super) fn may_rule(&self) -> bool {
         (self.config.role != Role::Witness || self.outdated >= OUTDATED) && self.node.raft.promotable()
     }
 
-    /// Looks at what the last words have made of this node: whom it follows, whether it leads.
+    /// Brings the leader state and the known commander in line with raft-rs, and logs a change of commander.
     pub(super) fn look_around(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.leads() && self.reign.as_ref().is_none_or(|reign| reign.term != self.node.raft.term) {
             self.end_reign(effects);

@@ -1,15 +1,15 @@
-//! What the library wants done, carried out in the right order: written first, then said, then applied.
+//! Processes the `Ready` batches of raft-rs in a safe order: persist, then send, then apply.
 //!
-//! The library hands out bundles (`Ready`). Their records and votes go to the disk as one [`Save`]; what depends on them
-//! waits on the desk for `Persisted`. A follower's words always wait so. A commander's may leave at once, for its own
-//! records count only when they are stable here, *but* not before its term is stable: the library elects a sole voter
-//! without waiting for the disk, and one that forgot its term would rule in it a second time.
+//! The entries and the hard state of a batch go to disk as one [`Save`]. Messages that depend on them wait in [`PendingWrites`] until
+//! `Persisted` arrives. A follower's messages always wait. A leader's may be sent at once, because its own entries count towards a commit
+//! only when they are durable. They do wait for its term to be durable: raft-rs elects a sole voter without waiting for the disk, and a
+//! node that lost its term in a crash would lead the same term twice.
 //!
-//! That a record is committed is written along with the next write, or T later: a node that forgets it is told again, and while
-//! ranges move a write of its own for each record would be as much work as the records.
+//! The commit index is persisted with the next write, or after one failure timeout. A node that loses it learns it again from the leader,
+//! and a separate write per commit would double the disk work while ranges move.
 //!
-//! While a snapshot is on its way to the disk the machine is deaf: the library holds two contradicting logs then, and
-//! would notice.
+//! While a received snapshot is being persisted, the machine ignores peers and timers. raft-rs holds two conflicting logs during that
+//! time, and would fail its own assertions.
 
 use std::mem;
 
@@ -24,35 +24,40 @@ use keyval_messages::ownership::Command;
 use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
-/// So many answers wait for one write before old ones are dropped.
+/// Once this many messages wait for one write, the heartbeat responses among them are dropped.
 const HELD: usize = 64;
 
-/// What waits for the disk.
+/// The journal writes in flight, and everything that waits for them.
 #[derive(Default)]
 pub(super) struct Desk {
-    /// The newest write asked for, and the newest that is stable.
+    /// The number of the newest write that was requested.
     asked: u64,
+    /// The number of the newest write that is durable.
     stable: u64,
-    /// Writes under way, oldest first: number, and when it was asked for.
+    /// The number and the request time of each unfinished write, oldest first.
     under_way: Vec<(u64, Instant)>,
+    /// The messages and `Ready` batches that wait for a write.
     held: Vec<Held>,
-    /// The write that makes the newest term stable, and the newest term that is.
+    /// The number of the write that makes `newest_term` durable.
     term_write: u64,
+    /// The newest term that is durable.
     pub stable_term: u64,
+    /// The newest term in any requested write.
     newest_term: u64,
-    /// The write that makes a received snapshot stable, and where it reaches.
+    /// While a received snapshot is being persisted: the number of its write, and its log index.
     deaf: Option<(u64, u64)>,
-    /// Up to where the log is committed as the disk knows it, and when the disk is to know better.
+    /// The commit index in the newest requested write.
     written_commit: u64,
+    /// When a newer commit index must be written, unless another write carries it first.
     commit_due: Option<Instant>,
-    /// What became of proposals, to be said once the state they made has been published.
+    /// The results of proposals. They are reported only after the state that they produced has been published.
     outcomes: Vec<(u64, Proposed)>,
 }
 
-/// What may happen once a write is stable.
+/// Work that is released once the write numbered `after` is durable.
 struct Held {
     after: u64,
-    /// The bundle that is then stable, if this is about one.
+    /// The number of the `Ready` batch to report to raft-rs as persisted, if any.
     ready: Option<u64>,
     messages: Vec<lib::Message>,
 }
@@ -66,7 +71,7 @@ impl Desk {
         self.deaf.is_some()
     }
 
-    /// Whether all that the library has to know to be stable is.
+    /// Whether no message or `Ready` batch is waiting for the disk.
     pub(super) fn is_settled(&self) -> bool {
         self.held.is_empty()
     }
@@ -75,7 +80,7 @@ impl Desk {
         self.stable >= self.term_write
     }
 
-    /// For how long the oldest write under way has been so.
+    /// Whether the oldest unfinished write has taken longer than the failure timeout.
     pub(super) fn is_slow(&self, now: Instant, timing: &Timing) -> bool {
         self.under_way.first().is_some_and(|(_, asked)| now.since(*asked) > timing.failure_timeout)
     }
@@ -84,7 +89,7 @@ impl Desk {
         self.commit_due
     }
 
-    /// Asks for a write.
+    /// Registers a new write of the hard state. The caller adds entries or a snapshot, and emits it.
     fn write(&mut self, now: Instant, hard: lib::HardState) -> Save {
         self.asked += 1;
         self.under_way.push((self.asked, now));
@@ -97,13 +102,13 @@ impl Desk {
         Save { number: self.asked, hard: Some(convert::hard_out(&hard)), snapshot: None, entries: Vec::new() }
     }
 
-    /// Asks for a write that replaces all there was: what waited to be said is said no more.
+    /// Registers a write that replaces the whole log, and drops the messages that were held for the old one.
     pub(super) fn begin_anew(&mut self, now: Instant, hard: lib::HardState) -> Save {
         self.held.clear();
         self.write(now, hard)
     }
 
-    /// Keeps what may be said once all that was asked for is stable. While a write takes long, old answers to a commander's beats go.
+    /// Holds messages until all requested writes are durable. Old heartbeat responses are dropped if they pile up behind a slow write.
     fn hold(&mut self, ready: u64, messages: Vec<lib::Message>) {
         let asked = self.asked;
         match self.held.last_mut().filter(|held| held.after == asked && held.ready.is_some()) {
@@ -118,7 +123,7 @@ impl Desk {
         }
     }
 
-    /// Takes from the desk what may happen now that a write is stable.
+    /// Marks all writes up to `number` as durable, and returns the work that waited for them.
     fn release(&mut self, number: u64) -> Vec<Held> {
         self.stable = self.stable.max(number.min(self.asked));
         self.under_way.retain(|(under_way, _)| *under_way > number);
@@ -132,7 +137,7 @@ impl Desk {
 }
 
 impl Election {
-    /// Carries out all that the library wants done.
+    /// Processes `Ready` batches until raft-rs has no more.
     pub(super) fn settle(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.look_around(now, effects);
         while !self.desk.is_deaf() && self.ended.is_none() && self.node.has_ready() {
@@ -194,7 +199,7 @@ impl Election {
         }
     }
 
-    /// A write is stable, and all before it.
+    /// Releases the work that waited for the writes up to `number`.
     pub(super) fn on_persisted(&mut self, now: Instant, number: u64, effects: &mut Vec<Effect>) {
         for held in self.desk.release(number) {
             if let Some(ready) = held.ready {
@@ -219,7 +224,7 @@ impl Election {
         }
     }
 
-    /// The log begins anew where a received snapshot ends. It is not published before it is stable.
+    /// Replaces the log with a received snapshot. The new state is not published until the snapshot is durable.
     fn begin_at(&mut self, snapshot: &Snapshot) {
         self.desk.deaf = Some((self.desk.asked, snapshot.index));
         if let Err(reason) = self.node.mut_store().begin_at(snapshot) {
@@ -273,14 +278,14 @@ impl Election {
         events.iter_mut().for_each(|event| event.term = Term(entry.term));
         self.record_applied(entry.term, &command, &events);
         effects.extend(events.into_iter().map(Effect::Note));
-        // Ours is what stands where we put it, in the term in which we did.
+        // The entry is this node's proposal only if both its index and its term match.
         let ours = self.reign.as_mut().filter(|reign| reign.term == entry.term);
         if let Some(request) = ours.and_then(|reign| reign.proposals.remove(&entry.index)) {
             self.desk.outcomes.push((request, Proposed::Applied(applied)));
         }
     }
 
-    /// A proposal whose place was taken by another record may still come, or never.
+    /// Reports `Unknown` for a proposal whose log index was taken by another entry.
     fn answer_lost(&mut self, entry: &lib::Entry) {
         if let Some(request) = self.reign.as_mut().and_then(|reign| reign.proposals.remove(&entry.index)) {
             self.desk.outcomes.push((request, Proposed::Unknown));
@@ -297,11 +302,11 @@ impl Election {
                 let event = self.event(EventKind::SeatsChanged, None, text);
                 self.note_for_all(entry.term, event, effects);
             }
-            // The same on every node that applies it: nobody's seats change.
+            // The change fails in the same way on every node, so the membership stays consistent.
             Err(error) => tracing::warn!(index = entry.index, %error, "a change of voters has no effect"),
         }
         if self.leads() && !self.mirror().seats().votes(self.me()) {
-            // The library would go on leading a group to which this node does not belong.
+            // raft-rs would keep leading a group in which this node is no longer a voter.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -326,7 +331,7 @@ impl Election {
         }
     }
 
-    /// Says what became of proposals and askings. The state that holds them has been published before.
+    /// Replies to finished proposals and confirmations. The state that they refer to must already be published.
     pub(super) fn answer(&mut self, effects: &mut Vec<Effect>) {
         let outcomes = mem::take(&mut self.desk.outcomes);
         effects.extend(outcomes.into_iter().map(|(request, outcome)| {
@@ -340,7 +345,7 @@ impl Election {
         }
     }
 
-    /// Writes what may be written late: how far the log is committed, and a snapshot of a log that has grown long.
+    /// Requests the writes that nothing waits for: a snapshot of a long log, or the commit index.
     fn tidy_up(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let hard = self.node.raft.hard_state();
         if let Some(snapshot) = self.node.mut_store().compact() {
@@ -356,7 +361,7 @@ impl Election {
     }
 }
 
-/// Of what waits for the disk, what a planted bug says at once; and the rest.
+/// Splits messages that must wait for the disk into those that a planted bug sends early, and the rest.
 fn planted_early(held: Vec<lib::Message>) -> (Vec<lib::Message>, Vec<lib::Message>) {
     let wrong = match () {
         () if planted::is(Bug::VoteUnsynced) => lib::MessageType::MsgRequestVoteResponse,

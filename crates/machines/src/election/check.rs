@@ -1,8 +1,7 @@
-//! What is believed of a message before the library hears it.
+//! Validates a peer's message before raft-rs sees it.
 //!
-//! The library asserts what it believes and ends the process when a belief is false; a broken peer must not be able to
-//! make it so. What merely cannot be true is refused without a word. What proves that this node has lost something it
-//! had promised is worse: then this node must not go on.
+//! raft-rs panics when one of its invariants is broken, and a faulty peer must not be able to cause that. An impossible message is dropped
+//! without a reply. A message which proves that this node has lost data it acknowledged is fatal, and the node must exit.
 
 use std::collections::BTreeSet;
 
@@ -10,12 +9,12 @@ use super::storage;
 use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Seats, Snapshot};
 use keyval_types::{NodeId, Version};
 
-/// No honest counter comes near this; sums of two stay below 64 bits.
+/// The largest accepted term or index. No real counter comes near it, and the sum of two cannot overflow.
 const HIGHEST: u64 = 1 << 56;
-/// Longer than any name of a round or of a campaign.
+/// Longer than any ReadIndex round id or campaign type.
 const LONGEST_CONTEXT: usize = 64;
 
-/// What this node knows of its own log.
+/// The local Raft state that a message is checked against.
 pub(super) struct Known<'a> {
     pub me: NodeId,
     pub term: u64,
@@ -27,18 +26,18 @@ pub(super) struct Known<'a> {
     pub term_at: &'a dyn Fn(u64) -> Option<u64>,
 }
 
-/// Why a message is not heard.
+/// Why a message is not passed to raft-rs.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    /// It cannot be true, or is not for this node to hear.
+    /// The message is impossible or not meant for this node, and is dropped.
     Refused(&'static str),
-    /// If it is true, this node must end; why.
+    /// The message shows that this node's state cannot be trusted. The node exits with this reason.
     Fatal(String),
 }
 
 use Fault::{Fatal, Refused};
 
-/// Whether the library may hear this.
+/// Checks whether a message is safe to pass to raft-rs.
 pub(super) fn check(from: NodeId, message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
     if from == known.me || from.0 == 0 {
         return Err(Refused("not sent by another node"));
@@ -86,7 +85,7 @@ fn append(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> {
     if known.leads && message.term.0 == known.term {
         return Err(Refused("another commander in this term"));
     }
-    // The library takes a place outside of its log for one of term zero.
+    // raft-rs reports term 0 for an index outside its log, so a `log_term` of 0 would match there.
     if (message.index == 0) != (message.log_term == 0) {
         return Err(Refused("a log position without a term"));
     }
@@ -113,7 +112,7 @@ fn heartbeat(message: &ElectionMessage, known: &Known<'_>) -> Result<(), Fault> 
     if known.leads && message.term.0 == known.term {
         return Err(Refused("another commander in this term"));
     }
-    // A commander says this only of records that this node acknowledged to it, in its term, when they were stable here.
+    // A heartbeat's commit index never exceeds what this node has durably acknowledged to that leader.
     if message.commit > known.last {
         return Err(Fatal(format!(
             "this node had acknowledged the log up to record {}, and now has {}: its data directory is an older copy or lost \
@@ -150,7 +149,7 @@ fn snapshot(taken: &Snapshot, message: &ElectionMessage, known: &Known<'_>) -> R
     Ok(())
 }
 
-/// Whether seats keep the rules of joint consensus.
+/// Whether a configuration satisfies the invariants of joint consensus.
 pub(super) fn sound(seats: &Seats) -> bool {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<NodeId>>();
     let (voters, learners) = (set(&seats.voters), set(&seats.learners));

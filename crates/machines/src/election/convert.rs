@@ -1,8 +1,8 @@
-//! Our words for votes and log records to the library's, and back: the one place where both are known.
+//! Converts between keyval's Raft messages and those of raft-rs. `*_in` converts to the raft-rs type, and `*_out` from it.
 //!
-//! Wire and disk carry our plain types (`messages::election`), so the library's encoding (protobuf) reads no byte that
-//! came from a socket or a file. A change of seats travels in the `context` of its record, in our encoding; the library
-//! looks at its own encoding of it (`data`) once, when the change is proposed, and never again.
+//! The wire and the disk carry the plain types of `keyval_messages::election`, so protobuf never parses bytes from a socket or a file. A
+//! membership change is stored as CBOR in the `context` of its entry. raft-rs reads its own encoding of the change (`data`) only once,
+//! when the change is proposed.
 
 use raft::eraftpb as lib;
 use raft::prelude::ConfChangeV2;
@@ -13,7 +13,6 @@ use keyval_messages::election::{
 use keyval_types::{NodeId, Term};
 use keyval_wire::codec;
 
-/// Our message, as the library hears it.
 pub(super) fn message_in(from: NodeId, to: NodeId, message: ElectionMessage) -> lib::Message {
     let mut heard = lib::Message::default();
     heard.set_msg_type(kind_in(message.kind));
@@ -35,7 +34,7 @@ pub(super) fn message_in(from: NodeId, to: NodeId, message: ElectionMessage) -> 
     heard
 }
 
-/// What the library says, in our words, and to whom. None for kinds that never travel.
+/// Converts an outgoing message and returns it with its recipient. Returns `None` for kinds that are never sent to a peer.
 pub(super) fn message_out(mut said: lib::Message) -> Option<(NodeId, ElectionMessage)> {
     let kind = kind_out(said.get_msg_type())?;
     let snapshot = (kind == MessageKind::Snapshot).then(|| Box::new(snapshot_out(&said.take_snapshot())));
@@ -56,7 +55,6 @@ pub(super) fn message_out(mut said: lib::Message) -> Option<(NodeId, ElectionMes
     Some((NodeId(said.to), message))
 }
 
-/// A record of the log, as the library keeps it.
 pub(super) fn entry_in(entry: Entry) -> lib::Entry {
     let mut kept = lib::Entry { index: entry.index, term: entry.term.0, ..Default::default() };
     match entry.payload {
@@ -70,7 +68,6 @@ pub(super) fn entry_in(entry: Entry) -> lib::Entry {
     kept
 }
 
-/// A record of the log in our words.
 pub(super) fn entry_out(kept: &lib::Entry) -> Entry {
     let payload = match kept.get_entry_type() {
         lib::EntryType::EntryNormal if kept.data.is_empty() => Payload::Empty,
@@ -80,8 +77,7 @@ pub(super) fn entry_out(kept: &lib::Entry) -> Entry {
     Entry { index: kept.index, term: Term(kept.term), payload }
 }
 
-/// The change of seats in a record. Where the library itself proposed to complete one, the record is empty, and so is the
-/// change: no bytes are the default.
+/// The membership change in an entry. raft-rs leaves a joint configuration by proposing an empty entry, which maps to the default change.
 pub(super) fn change_of(kept: &lib::Entry) -> SeatsChange {
     if kept.context.is_empty() {
         return SeatsChange::default();
@@ -89,12 +85,11 @@ pub(super) fn change_of(kept: &lib::Entry) -> SeatsChange {
     codec::decode(&kept.context).expect("written by change_bytes, in this process")
 }
 
-/// A change of seats as it lies in a record's context.
+/// Encodes a membership change for the `context` of its entry.
 pub(super) fn change_bytes(change: &SeatsChange) -> Vec<u8> {
     if change.completes() { Vec::new() } else { codec::encode(change) }
 }
 
-/// A change of seats, as the library carries it out.
 pub(super) fn change_in(change: &SeatsChange) -> ConfChangeV2 {
     let mut change_in = ConfChangeV2::default();
     let of = |nodes: &[NodeId], kind| {
@@ -113,7 +108,6 @@ fn raft_single(node: NodeId, kind: lib::ConfChangeType) -> lib::ConfChangeSingle
     single
 }
 
-/// Who counts, as the library has it.
 pub(super) fn seats_in(seats: &Seats) -> lib::ConfState {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect::<Vec<u64>>();
     let mut state = lib::ConfState::default();
@@ -125,7 +119,7 @@ pub(super) fn seats_in(seats: &Seats) -> lib::ConfState {
     state
 }
 
-/// Who counts, in our words and in the order of ids.
+/// Converts a Raft configuration, sorting each set by node id.
 pub(super) fn seats_out(state: &lib::ConfState) -> Seats {
     let nodes = |ids: &[u64]| {
         let mut nodes: Vec<NodeId> = ids.iter().map(|id| NodeId(*id)).collect();
@@ -141,7 +135,6 @@ pub(super) fn seats_out(state: &lib::ConfState) -> Seats {
     }
 }
 
-/// A snapshot, as the library has it.
 pub(super) fn snapshot_in(snapshot: Snapshot) -> lib::Snapshot {
     let mut taken = lib::Snapshot::default();
     let about = taken.mut_metadata();
@@ -152,7 +145,6 @@ pub(super) fn snapshot_in(snapshot: Snapshot) -> lib::Snapshot {
     taken
 }
 
-/// A snapshot in our words.
 pub(super) fn snapshot_out(taken: &lib::Snapshot) -> Snapshot {
     let about = taken.get_metadata();
     Snapshot {
@@ -163,18 +155,16 @@ pub(super) fn snapshot_out(taken: &lib::Snapshot) -> Snapshot {
     }
 }
 
-/// Term, vote and commit, as the library has them.
 pub(super) fn hard_in(hard: HardState) -> lib::HardState {
     let vote = hard.vote.map_or(raft::INVALID_ID, |node| node.0);
     lib::HardState { term: hard.term.0, vote, commit: hard.commit, ..Default::default() }
 }
 
-/// Term, vote and commit in our words.
 pub(super) fn hard_out(hard: &lib::HardState) -> HardState {
     HardState { term: Term(hard.term), vote: node(hard.vote), commit: hard.commit }
 }
 
-/// The library says 0 for nobody.
+/// Converts a raft-rs node id, where 0 means "no node".
 pub(super) fn node(id: u64) -> Option<NodeId> {
     (id != raft::INVALID_ID).then_some(NodeId(id))
 }
@@ -208,7 +198,7 @@ fn kind_out(kind: lib::MessageType) -> Option<MessageKind> {
         Lib::MsgHeartbeat => MessageKind::Heartbeat,
         Lib::MsgHeartbeatResponse => MessageKind::HeartbeatResponse,
         Lib::MsgTimeoutNow => MessageKind::TimeoutNow,
-        // Local ones, and those by which a follower would pass on a request: nobody asks the library for that.
+        // These are local to raft-rs, or forward a follower's request to the leader, which keyval never asks for.
         Lib::MsgHup
         | Lib::MsgBeat
         | Lib::MsgPropose
@@ -225,14 +215,14 @@ fn kind_out(kind: lib::MessageType) -> Option<MessageKind> {
 mod tests {
     use super::*;
 
-    /// A rule of the library: it completes a joint change by an empty record, which must mean the empty change.
+    /// raft-rs leaves a joint configuration by proposing an empty entry, which must convert to the empty change.
     #[test]
     fn leaving_joint_mode_is_an_empty_record() {
         let mut proposed_by_the_library = lib::Entry::default();
         proposed_by_the_library.set_entry_type(lib::EntryType::EntryConfChangeV2);
         let ours = entry_out(&proposed_by_the_library);
         assert_eq!(ours.payload, Payload::Seats(SeatsChange::default()));
-        // And through wire and disk, and back into the library.
+        // The entry also survives encoding and the conversion back.
         let carried: Entry = codec::decode(&codec::encode(&ours)).unwrap();
         let back = entry_in(carried);
         assert_eq!(back.get_entry_type(), lib::EntryType::EntryConfChangeV2);

@@ -1,22 +1,28 @@
-//! Who commands, and what is agreed: the consensus machine of a node.
+//! The consensus machine of a node: elects the commander and replicates the log that builds the dictionary.
 //!
-//! A majority of voters elects one commander a term and agrees on one log; every node applies the log to its dictionary
-//! and publishes what came out, whole. The consensus is Raft (Ongaro and Ousterhout, 2014), by the library `raft`, with
-//! pre-vote, check-quorum, joint changes of voters, and ReadIndex. Around it stand our own decisions: when a node stands
-//! (`timer`, `candidacy`), who should count (`seats`), what a commander owes its reign (`reign`), how many share a quorum round
-//! (`rounds`), what is believed of a peer (`check`), how events get into the history (`observations`).
+//! The protocol is Raft (Ongaro and Ousterhout, 2014) as implemented by raft-rs, with pre-vote, check-quorum, joint consensus and
+//! ReadIndex. The Raft leader is the mesh's *commander*. Every node applies the committed log to its dictionary and publishes the result
+//! as one immutable value. This module adds the policy that raft-rs leaves to its user:
 //!
-//! **Stable first.** A write goes out as [`Effect::Persist`], and whatever depends on it is held (`carry`) until
-//! [`Input::Persisted`] says that it is on disk: votes and acknowledgements always, and a new commander's own words until
-//! its term is. Terms are published when they are stable, so they never fall, whatever crashes.
+//! - `timer` and `candidacy`: when a node campaigns, and which candidate it prefers.
+//! - `leader`: the commander's periodic duties, proposals and leadership transfer.
+//! - `membership`: which nodes vote.
+//! - `read_index`: how many requests share one confirmation of leadership.
+//! - `validate`: which peer messages may reach raft-rs.
+//! - `observations`: how events get into the history.
 //!
-//! **Time.** The library's clock is turned here, from `now` alone. A process that was asleep for long believes nothing of
-//! its own clock: a commander steps down, unless it is the only voter, and a follower listens for a beat before it stands.
+//! Invariants:
 //!
-//! The library's types stay inside (`convert`), its storage is a mirror in memory (`storage`), its log goes to ours
-//! (`quiet`). It panics when a belief is false, and that is meant to end the process.
+//! - Nothing leaves the node before the state that it depends on is durable. A write goes out as [`Effect::Persist`], and `ready` holds
+//!   back votes, acknowledgements and a new commander's first messages until [`Input::Persisted`] arrives.
+//! - A term is published only once it is durable, so the published term never decreases, even across a crash.
+//! - Time comes only from `now`. After a long suspension a commander steps down, unless it is the only voter, and a follower waits one
+//!   heartbeat interval before it campaigns.
 //!
-//! Not here: what the commands do (`dictionary`), which commands are proposed (`ownership`), who is heard (`heartbeat`).
+//! The types of raft-rs stay inside this module (`convert`). It reads an in-memory copy of the log (`storage`), and its log lines go to
+//! `tracing` (`logging`). It panics when one of its invariants is broken, and that is meant to end the process.
+//!
+//! Other machines decide what commands do (`dictionary`), which are proposed (`ownership`), and which peers are reachable (`heartbeat`).
 
 mod candidacy;
 mod carry;
@@ -56,61 +62,62 @@ use reign::Reign;
 use storage::Mirror;
 use timer::{Patience, TICKS};
 
-/// What this node knows to be agreed. Published whole at each change; the data plane reads it and never asks.
+/// The consensus state of this node. It is published whole on every change, so the data plane reads it without asking this machine.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Published {
     /// The dictionary as applied here.
     pub dictionary: Arc<Dictionary>,
-    /// The newest term this node knows.
+    /// The newest term that is durable on this node.
     pub term: Term,
-    /// Who rules in it, as far as known.
+    /// The commander of that term, if known.
     pub commander: Option<NodeId>,
-    /// Whether this node does, and has committed in its own term: only then may it act as commander.
+    /// Whether this node is the commander and has committed an entry in its own term. Only then may it act as commander.
     pub commanding: bool,
-    /// Who counts, as applied here.
+    /// The voters and learners, as applied here.
     pub seats: Seats,
 }
 
-/// What the election machine can be told.
+/// The inputs of the election machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The deadline has come.
+    /// The deadline has passed.
     Timer,
-    /// Another roster member says something.
+    /// A Raft message has arrived from another roster member.
     Peer {
-        /// Who.
+        /// The sender.
         from: NodeId,
-        /// What.
+        /// The message.
         message: ElectionMessage,
     },
-    /// The write of this number, and all before it, are stable.
+    /// The write with this number and all earlier ones are durable.
     Persisted(u64),
-    /// The disk refused a write.
+    /// A journal write failed with this error.
     DiskFailed(String),
-    /// Put this into the log. Answered by `Effect::Proposed`.
+    /// Append a command to the log. Answered by `Effect::Proposed`.
     Propose {
-        /// The asker's name for it; unique within this incarnation.
+        /// The caller's request id, unique within this incarnation.
         request: u64,
-        /// What.
+        /// The command to replicate.
         command: Command,
     },
-    /// Confirm with a quorum round begun now that this node commands. Answered by `Confirmed` or `Again`.
+    /// Confirm with a quorum, in a round that starts after this request, that this node is the commander. Answered by `Confirmed` or `Again`.
     Confirm {
-        /// The asker's name for it.
+        /// The caller's request id.
         ask: u64,
     },
-    /// Hand the command to another voter: the best one, or this one.
+    /// Transfer leadership to another voter.
     StepDown {
-        /// To whom.
+        /// The successor, or `None` for the most suitable voter.
         to: Option<NodeId>,
     },
-    /// The operator vouches that a majority of the voters is lost for good: this node goes on alone, with this version.
+    /// The operator asserts that a majority of the voters is permanently lost. This node becomes the only voter, if its dictionary has
+    /// exactly this version.
     TakeOver(Version),
-    /// The roster members that are heard now, this node included (from the heartbeat machine).
+    /// The roster members that the heartbeat machine currently finds reachable, including this node.
     Hears(BTreeSet<NodeId>),
     /// A peer's host refused a connection, so its process has probably exited.
     PortClosed(NodeId),
-    /// For stories: this node's election timeout is over now.
+    /// Expire the election timeout now. Used by test scenarios.
     TimeOut,
     /// A handshake showed the highest feature level that a peer supports.
     PeerLevel {
@@ -132,91 +139,91 @@ pub enum Input {
     },
 }
 
-/// What the election machine can ask for.
+/// The effects of the election machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Make this stable, then say `Persisted`.
+    /// Write and sync this, then reply with `Persisted`.
     Persist(Save),
-    /// Say this to a roster member; may be lost.
+    /// Send a Raft message to a roster member. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// What.
+        /// The message.
         message: ElectionMessage,
     },
-    /// This is agreed now.
+    /// The consensus state has changed.
     Publish(Arc<Published>),
-    /// What became of a proposal.
+    /// The reply to `Input::Propose`.
     Proposed {
-        /// Which.
+        /// The id of the request.
         request: u64,
-        /// What.
+        /// The result of the proposal.
         outcome: Proposed,
     },
-    /// A quorum confirmed it, in a round begun after the asking: it commands in this term, and this is the applied version.
+    /// A quorum has confirmed that this node is the commander, in a round that started after the `Input::Confirm`.
     Confirmed {
-        /// Which asking.
+        /// The id of the request.
         ask: u64,
-        /// The term.
+        /// The term in which this node is the commander.
         term: Term,
-        /// The dictionary version applied here, which holds all that was committed when the round began.
+        /// The dictionary version applied here. It includes everything that was committed when the round started.
         version: Version,
     },
-    /// It could not be confirmed: ask again later.
+    /// Leadership could not be confirmed. The caller may retry later.
     Again {
-        /// Which asking.
+        /// The id of the request.
         ask: u64,
     },
-    /// Something to remember for people.
+    /// Log an event for operators.
     Note(Event),
     /// Send observations to the commander; they may be lost.
     SendObservations {
         /// The commander, which may be this node.
         to: NodeId,
-        /// The oldest ones that the history lacks.
+        /// The oldest observations that are not in the history yet.
         observations: Observations,
     },
     /// The event history has changed, or what this node is waiting to add to it.
     History {
         /// The history as applied here.
         history: Arc<History>,
-        /// Oldest first.
+        /// This node's observations that are not in the history yet, oldest first.
         unrecorded: Vec<Unrecorded>,
     },
-    /// This process must end now, and why: a false belief, or a disk that fails.
+    /// The process must exit now, for this reason: a broken invariant or a failing disk.
     End(String),
-    /// This node is off the roster: its process must end.
+    /// This node was removed from the roster, so its process must exit.
     Removed(String),
 }
 
-/// What became of a proposal.
+/// The result of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposed {
-    /// It is committed and applied.
+    /// The command is committed and applied.
     Applied(Applied),
-    /// The command was lost, or may yet be committed: unknown (never "failed").
+    /// The command may be lost or may still be committed. Callers must not treat this as a failure.
     Unknown,
-    /// Surely not proposed: this node does not command, is handing over, or has too much on its way already.
+    /// The command was not appended: this node is not the commander, is transferring leadership, or has too much uncommitted data.
     NotCommander,
 }
 
-/// What an election machine is made from, besides what its journal held.
+/// The configuration of an election machine.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// This node.
     pub me: NodeId,
-    /// What it does. A witness never stands.
+    /// This node's role. A witness votes, and campaigns only as a last resort.
     pub role: Role,
-    /// The times, until a dictionary is known: then the dictionary's hold.
+    /// The timeouts to use until a dictionary is known. After that, the dictionary's settings apply.
     pub timing: Timing,
-    /// How many nodes vote at most, until a dictionary is known.
+    /// The maximum number of voters until a dictionary is known.
     pub voters: u8,
-    /// Where its randomness starts.
+    /// Seeds the random election timeouts.
     pub seed: u64,
 }
 
-/// The first write of a founder: its dictionary as a snapshot, in which it alone counts. To be stable before
-/// [`Election::new`] is given what the journal then holds.
+/// The first journal write of a node that founds a mesh: a snapshot of its dictionary with itself as the only voter. It must be durable
+/// before the journal's contents are passed to [`Election::new`].
 pub fn founding(dictionary: &Dictionary) -> Save {
     let seats = Seats { voters: dictionary.roster.keys().copied().collect(), ..Seats::default() };
     Save {
@@ -227,13 +234,13 @@ pub fn founding(dictionary: &Dictionary) -> Save {
     }
 }
 
-/// The library, which begins with what is known.
+/// Creates the raft-rs node on top of the recovered state.
 fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
     let config = raft::Config {
         id: config.me.0,
         election_tick: TICKS as usize,
         heartbeat_tick: TICKS as usize / 5,
-        // Never: the timer is ours.
+        // So high that the election timer of raft-rs never fires. `ElectionTimer` replaces it.
         min_election_tick: 1_000_000,
         max_election_tick: 1_000_001,
         applied: mirror.applied().index,
@@ -251,37 +258,44 @@ fn library(config: &Config, mirror: Mirror) -> RawNode<Mirror> {
 /// The consensus machine of one node.
 pub struct Election {
     config: Config,
+    /// The raft-rs state machine, which owns the in-memory log.
     node: RawNode<Mirror>,
+    /// The journal writes in flight, and the messages that wait for them.
     desk: Desk,
+    /// Decides when this node campaigns.
     patience: Patience,
-    /// What this node does while it leads.
+    /// Present while this node is the Raft leader.
     reign: Option<Reign>,
-    /// Rounds have been named up to this.
+    /// The id of the last ReadIndex round of an earlier term, so that ids are never reused.
     last_round: u64,
-    /// Up to here the library's clock has been turned.
+    /// The instant up to which elapsed time has been converted into ticks for raft-rs.
     clock: Instant,
-    /// When this machine asked to be told the time again, last.
+    /// The deadline after the last step. A step that comes much later shows that the process was suspended.
     due: Option<Instant>,
-    /// Whom this node followed last.
+    /// The last commander that this node knew.
     followed: Option<NodeId>,
     /// The last term in which this node had a commander.
     led_term: u64,
-    /// Since when it has followed nobody.
+    /// Since when this node has known no commander.
     unled_since: Option<Instant>,
-    /// How many candidates this witness has refused since it last followed somebody, for their logs lack what its own has.
+    /// On a witness: how many vote requests it has refused for an outdated log since it last had a commander.
     outdated: u32,
-    /// Who has asked without a new term since this node last followed somebody: in which term it would rule, and how many nodes
-    /// this one heard then.
+    /// For each candidate that has requested a pre-vote since the commander last changed: the term that it campaigns for, and this node's
+    /// priority at the time.
     first_words: BTreeMap<NodeId, (Term, i64)>,
+    /// The state that was last published.
     published: Option<Arc<Published>>,
-    /// Why this process ends; nothing leaves this machine any more.
+    /// Why the process must exit. Once this is set, all inputs are ignored.
     ended: Option<String>,
-    /// Whether it ends because it is off the roster, which is no error where it wanted to be.
+    /// Whether the exit is due to removal from the roster, which is not an error for a node that asked to leave.
     removed: bool,
-    /// Whether the end has been said.
+    /// Whether `Effect::End` or `Effect::Removed` has been emitted.
     end_said: bool,
+    /// The highest feature level that this build supports.
     supported_level: FeatureLevel,
+    /// The highest feature level of each peer, as learned from handshakes.
     reported_levels: ReportedLevels,
+    /// The events that wait to enter the history.
     observer: Observer,
 }
 
@@ -297,7 +311,7 @@ impl Machine for Election {
             self.hear(now, input, effects);
         }
         if self.ended.is_none() {
-            // What was heard is carried out before anything follows from it.
+            // Persist and apply the results of the input first, so that the timers act on current state.
             self.settle(now, effects);
             self.send_observations(effects);
             self.act(now, effects);
@@ -319,10 +333,10 @@ impl Machine for Election {
 }
 
 impl Election {
-    /// A node with what its journal held. A node that is new to the mesh has nothing, and learns in silence.
+    /// Creates the machine from the contents of its journal. A new node has an empty journal and waits for the commander's snapshot.
     ///
     /// # Panics
-    /// When `config.me` is the id of nobody.
+    /// If `config.me` is 0, which raft-rs reserves for "no node".
     pub fn new(config: Config, recovered: Recovered, now: Now) -> Self {
         let (mirror, ended) = match Mirror::new(recovered) {
             Ok(mirror) => (mirror, None),
@@ -357,7 +371,7 @@ impl Election {
         }
     }
 
-    /// What is published now, if anything is known yet.
+    /// The state that was last published, or `None` while this node has no dictionary.
     pub fn published(&self) -> Option<&Arc<Published>> {
         self.published.as_ref()
     }
@@ -394,7 +408,7 @@ impl Election {
         convert::node(self.node.raft.leader_id)
     }
 
-    /// Whether this node leads and has applied a record of its own term, and so all that was committed before.
+    /// Whether this node is the leader and has applied an entry of its own term, and hence everything committed in earlier terms.
     fn commands(&self) -> bool {
         self.leads() && self.mirror().applied().term == self.node.raft.term
     }
@@ -474,12 +488,12 @@ impl Election {
         }
     }
 
-    /// What is not for this node to hear, whoever says it.
+    /// Whether a message must be dropped even if it is well formed.
     fn is_refused(&self, from: NodeId, message: &ElectionMessage) -> bool {
         match message.kind {
-            // Nobody names it.
+            // A witness is never the target of a leadership transfer.
             MessageKind::TimeoutNow => self.config.role == Role::Witness,
-            // One that was removed may not know it yet, and must disturb nobody.
+            // A removed node may not know of its removal yet, and must not disrupt the mesh.
             MessageKind::RequestVote | MessageKind::RequestPreVote => {
                 self.dictionary().is_some_and(|dictionary| dictionary.gone.contains_key(&from))
             }
@@ -503,7 +517,7 @@ impl Election {
         check::check(from, message, &known)
     }
 
-    /// Does what is due.
+    /// Runs the leader's periodic duties, or handles an expired election timeout.
     fn act(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.desk.is_deaf() {
             return;
@@ -521,7 +535,7 @@ impl Election {
         }
     }
 
-    /// Says what is agreed, if that has changed. A term is said when it is stable; until then nobody rules.
+    /// Publishes the consensus state if it has changed. Until a new term is durable, the old term is published without a commander.
     fn publish(&mut self, effects: &mut Vec<Effect>) {
         let level = self.dictionary().map_or(FeatureLevel::BASE, |dictionary| dictionary.feature_level());
         if level > self.supported_level {
@@ -547,8 +561,7 @@ impl Election {
         self.answer(effects);
     }
 
-    /// What is agreed and may be said. While a received snapshot is on its way to the disk, what was agreed before it still
-    /// holds.
+    /// The dictionary and membership that may be published. While a received snapshot is not durable yet, these are the previous ones.
     fn agreed(&self) -> Option<(&Arc<Dictionary>, &Seats)> {
         if self.desk.is_deaf() {
             return self.published.as_ref().map(|published| (&published.dictionary, &published.seats));
@@ -556,8 +569,8 @@ impl Election {
         Some((self.dictionary()?, self.mirror().seats()))
     }
 
-    /// A node that has applied its own removal ends, unless the mesh still needs it: as its commander, until another
-    /// rules; as a voter, until nobody asks any more.
+    /// Exits once this node has applied its own removal, unless the mesh still needs it. A leader stays until it is replaced. A voter stays
+    /// until it loses its vote or has had no commander for two failure timeouts.
     fn leave_if_removed(&mut self, now: Instant) {
         let me = self.me();
         if !self.is_gone() || self.leads() {
@@ -584,7 +597,7 @@ impl Election {
         let timing = self.timing();
         let own = match &self.reign {
             Some(reign) if self.leads() => Some(reign.deadline(&timing)),
-            // What the disk has not finished ends in a step of its own.
+            // A node that waits for the disk needs no timer: `Input::Persisted` triggers the next step.
             _ => self.waits().then(|| {
                 let left = self.limit().saturating_sub(self.node.raft.election_elapsed as u64);
                 self.clock + timer::span(left, &timing)
@@ -594,7 +607,7 @@ impl Election {
         [own, self.desk.deadline(), removal].into_iter().flatten().min()
     }
 
-    /// Whether there is something to do once no commander was heard for too long.
+    /// Whether an expired election timeout would make this node campaign or forget its commander.
     fn waits(&self) -> bool {
         if self.node.raft.promotable() { self.desk.is_settled() } else { self.leader().is_some() }
     }

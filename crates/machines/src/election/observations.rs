@@ -2,7 +2,7 @@
 //!
 //! The commander wraps each proposal in [`Command::Timed`], so the events of a command need no entry of their own. Other events are
 //! *observations*. A node keeps them, and sends them to the commander once per failure timeout until they are in its history. The
-//! commander attaches them to its next proposal, or proposes them alone at a beat at which no proposal is in flight. A failover
+//! commander attaches them to its next proposal, or proposes them alone at a heartbeat at which no proposal is in flight. A failover
 //! therefore takes no additional Raft round.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -143,7 +143,7 @@ impl Election {
         Command::Timed { wall_ms: self.observer.now.wall_ms, observations, command: command.cloned().map(Box::new) }
     }
 
-    /// Runs at each beat of the commander. It waits until the whole log is applied, so a stalled commander does not pile up entries.
+    /// Runs at each heartbeat of the commander. It waits until the whole log is applied, so a stalled commander does not pile up entries.
     pub(super) fn propose_observations(&mut self) {
         let is_idle = self.mirror().applied().index == self.node.raft.raft_log.last_index();
         if self.observer.inbox.is_empty() || !is_idle || !self.commands() || self.stands_in() {

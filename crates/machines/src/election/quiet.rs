@@ -1,13 +1,13 @@
-//! What the consensus library says of itself, to our log.
+//! Forwards the `slog` output of raft-rs to `tracing`.
 //!
-//! It speaks slog and in great detail; its news are our debug lines, its errors stay errors. Nothing is formatted unless
-//! somebody listens.
+//! raft-rs is verbose, so its warnings and info lines become debug lines. Errors stay errors. A line is formatted only if its level is
+//! enabled.
 
 use std::fmt::Write as _;
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
-/// The library's logger.
+/// The logger to pass to raft-rs.
 pub(super) fn logger() -> Logger {
     Logger::root(Bridge, slog::o!())
 }
@@ -37,7 +37,7 @@ impl Drain for Bridge {
 
 fn line(record: &Record<'_>, values: &OwnedKVList) -> String {
     let mut line = Line(record.msg().to_string());
-    // The line goes to a string: nothing can fail.
+    // Writing to a string cannot fail.
     let _ = slog::KV::serialize(&record.kv(), record, &mut line);
     let _ = slog::KV::serialize(values, record, &mut line);
     line.0

@@ -1,8 +1,8 @@
-//! The way out when a majority of the voters is lost for good, with what they kept: nobody can be elected any more, and no rule of
-//! consensus helps. An operator vouches for the loss, and one node that is left goes on alone with the dictionary it knows.
+//! Forced recovery after a majority of the voters is permanently lost, together with their disks.
 //!
-//! What only the lost ones had agreed on is gone. Those who are left follow the new commander as soon as they hear it: its log, its versions and
-//! its epochs go on behind anything that they may know.
+//! Raft cannot elect a leader then. An operator asserts the loss, and one surviving node continues as the only voter with the dictionary
+//! that it has. Entries that only the lost nodes had are gone. The log index, the dictionary version and the epochs all jump past anything
+//! that another survivor may have seen, so the survivors follow the new commander as soon as it reaches them.
 
 use super::storage::Mirror;
 use super::{Election, library};
@@ -14,7 +14,7 @@ use keyval_messages::ownership::Role;
 use keyval_types::{Instant, NodeId, Term, Version};
 
 impl Election {
-    /// This node alone counts from now on, if it knows just this version of the dictionary.
+    /// Makes this node the only voter, provided that its dictionary has exactly `version`.
     pub(super) fn take_over(&mut self, now: Instant, version: Version, effects: &mut Vec<Effect>) {
         if let Some(why) = self.need_not_take_over(now, version) {
             return self.note(EventKind::Noticed, None, format!("this node cannot take over: {why}"), effects);
@@ -36,7 +36,7 @@ impl Election {
         self.note(EventKind::Noticed, Some(self.me()), text, effects);
     }
 
-    /// Why it would be wrong, if it would be.
+    /// Why a takeover must be refused, or `None` if it may proceed.
     fn need_not_take_over(&self, now: Instant, version: Version) -> Option<String> {
         let patience = self.timing().failure_timeout * 2;
         let is_abandoned = self.unled_since.is_some_and(|since| now.since(since) >= patience);
@@ -51,7 +51,7 @@ impl Election {
             () if self.desk.is_deaf() || !is_abandoned => {
                 Some("there is a commander, or there was one a moment ago".into())
             }
-            // While voters change both sets have to agree.
+            // In a joint configuration, an election needs a majority of both sets.
             () if is_enough(&seats.voters) && is_enough(&seats.outgoing) => {
                 let (heard, all) = (heard(&seats.voters), seats.voters.len());
                 Some(format!("{heard} of {all} voters are reachable, enough to elect a commander"))

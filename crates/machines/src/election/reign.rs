@@ -1,8 +1,8 @@
-//! What a commander owes its reign: beats, a majority that hears it, seats, snapshots, and a way to hand over.
+//! The commander's duties: heartbeats, the quorum check, proposals, membership changes, snapshot retries and leadership transfer.
 //!
-//! It looks at all this once a beat (T/5). One that has not heard a majority for T steps down by itself, so that it does
-//! not go on believing in a reign that others have ended; one whose disk takes longer than T for a write hands over, for
-//! it can neither repair nor promote.
+//! The periodic duties run once per heartbeat interval, a fifth of the failure timeout. A commander that has had no response from a
+//! majority for a failure timeout steps down, since it may have been replaced. One whose disk takes longer than that for a write
+//! transfers leadership, since it could not commit repairs or promotions in time.
 
 use std::collections::BTreeMap;
 
@@ -18,29 +18,34 @@ use keyval_messages::ownership::{Command, Franchise, Role, Standing};
 use keyval_types::{Instant, NodeId, Term, Timing};
 use keyval_wire::codec;
 
-/// A node that lacks no more records than this has caught up.
+/// A node that is at most this many entries behind counts as caught up.
 const NEAR: u64 = 16;
 
-/// What this node keeps while it leads in one term.
+/// The state that this node keeps while it is the leader of one term.
 pub(super) struct Reign {
+    /// The term that this state belongs to.
     pub term: u64,
-    /// When each node answered last, in this term.
+    /// When each node last responded in this term.
     pub heard: BTreeMap<NodeId, Instant>,
-    /// Snapshots on their way: a lost one is never missed by the library.
+    /// When each snapshot in flight was sent. raft-rs does not detect a lost snapshot, so these time out here.
     pub snapshots: BTreeMap<NodeId, Instant>,
+    /// The pending requests to confirm leadership.
     pub rounds: Rounds,
-    /// Proposals by their place in the log: whoever stands there in this term is ours.
+    /// The request id of each pending proposal, by log index. An entry of this term at that index is that proposal.
     pub proposals: BTreeMap<u64, u64>,
-    /// Something was applied: the plan of seats may have another step.
+    /// Set when the membership plan may have a new step: after entries were applied, and at each heartbeat.
     pub look_again: bool,
-    /// Removals from the roster that wait until the node has no vote any more.
+    /// Removals from the roster that wait until the node is no longer a voter.
     removals: Vec<Removal>,
-    /// Nodes that are off the roster: where the log says so, and since when we know.
+    /// Raft members that are off the roster: the applied index and the time at which this leader noticed the removal.
     farewells: BTreeMap<NodeId, (u64, Instant)>,
+    /// The target and the deadline of the leadership transfer in progress.
     handing_over: Option<(NodeId, Instant)>,
+    /// When the periodic duties run next.
     next_beat: Instant,
-    /// When all were last spoken to.
+    /// When the last heartbeat was broadcast.
     spoke: Instant,
+    /// Why this node stepped down by itself, for the event log.
     why_over: Option<String>,
 }
 
@@ -73,14 +78,14 @@ impl Election {
             farewells: BTreeMap::new(),
             handing_over: None,
             next_beat: now + self.timing().beat(),
-            // Whoever is elected says so at once, by the library.
+            // raft-rs broadcasts an append as soon as it wins the election.
             spoke: now,
             why_over: None,
         });
         self.know_all_seats(now);
     }
 
-    /// Answers all that was asked of this reign: what was proposed may yet be committed by the next.
+    /// Drops the leader state and answers its pending requests. Appended proposals are `Unknown`, as the next leader may commit them.
     pub(super) fn end_reign(&mut self, effects: &mut Vec<Effect>) {
         let Some(reign) = self.reign.take() else { return };
         self.last_round = reign.rounds.number();
@@ -96,7 +101,7 @@ impl Election {
         self.note(EventKind::CommanderLost, Some(self.me()), text, effects);
     }
 
-    /// Steps down within the term.
+    /// Becomes a follower without changing the term.
     pub(super) fn abdicate(&mut self, why: String, effects: &mut Vec<Effect>) {
         if let Some(reign) = &mut self.reign {
             reign.why_over = Some(why);
@@ -128,7 +133,7 @@ impl Election {
         let nodes = seats.voters.len() + seats.learners.len();
         let Some(reign) = &mut self.reign else { return };
         if let Some(name) = reign.rounds.begin(now, timing, nodes) {
-            // The library speaks to all for it, unless it is its own majority.
+            // ReadIndex broadcasts a heartbeat, unless this node is the only voter.
             if !alone {
                 reign.spoke = now;
             }
@@ -154,7 +159,7 @@ impl Election {
         }
     }
 
-    /// A node that has just got a seat has not been silent yet.
+    /// Tracks response times for exactly the current members. A new member counts as having just responded.
     fn know_all_seats(&mut self, now: Instant) {
         let seats = self.node.store().seats();
         let seated: Vec<NodeId> = [&seats.voters, &seats.outgoing, &seats.learners, &seats.learners_next]
@@ -179,7 +184,7 @@ impl Election {
         of(&seats.voters) && of(&seats.outgoing) || planted::is(Bug::ConfirmedAlone)
     }
 
-    /// Tells the library who is silent, and which snapshots must be taken for lost.
+    /// Tells raft-rs which followers are inactive, and which snapshots have timed out.
     fn note_silence(&mut self, now: Instant, timing: &Timing) {
         let Some(reign) = &mut self.reign else { return };
         let me = self.config.me;
@@ -200,7 +205,7 @@ impl Election {
         }
     }
 
-    /// A witness that had to stand in hands over as soon as somebody has its log.
+    /// A witness that was elected as a last resort transfers leadership as soon as another voter has caught up with its log.
     fn pass_on(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         let busy = self.reign.as_ref().is_none_or(|reign| reign.handing_over.is_some());
         if busy || !self.stands_in() {
@@ -241,7 +246,7 @@ impl Election {
         }
     }
 
-    /// Who could rule next: this one if asked for, else the voter that has most of the log.
+    /// Picks the target of a leadership transfer: `wanted` if it is eligible, or by default the eligible voter with the longest log.
     fn successor(&self, now: Instant, timing: &Timing, wanted: Option<NodeId>) -> Result<NodeId, String> {
         let Some(reign) = &self.reign else { return Err("this node is not the commander".into()) };
         let fault = |node: NodeId| {
@@ -290,7 +295,7 @@ impl Election {
         }
     }
 
-    /// One node, as the plan of seats sees it.
+    /// Collects what the membership planner needs to know about one node.
     fn look_at(&self, node: NodeId, reign: &Reign, now: Instant, timing: &Timing) -> Seat {
         let member = self.dictionary().and_then(|dictionary| dictionary.roster.get(&node));
         let franchise = member.map(|member| member.franchise).unwrap_or_default();
@@ -320,7 +325,7 @@ impl Election {
         }
     }
 
-    /// Makes the next change of seats, if one is due and none is under way.
+    /// Starts the next step of the membership plan, unless a configuration change or a leadership transfer is in progress.
     fn step_seats(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         if !self.commands() || self.node.raft.has_pending_conf() || self.node.raft.lead_transferee.is_some() {
             return;
@@ -351,7 +356,7 @@ impl Election {
         }
     }
 
-    /// Remembers who is off the roster, until they know it themselves.
+    /// Tracks the members that are off the roster, so that they keep receiving the log until they learn of their removal.
     fn say_farewells(&mut self, now: Instant) {
         let Some(dictionary) = self.node.store().dictionary().cloned() else { return };
         let (seats, place) = (self.node.store().seats().clone(), self.node.store().applied().index);
@@ -383,13 +388,13 @@ impl Election {
         match self.seat_in_the_way(&command) {
             None => self.propose(request, &command, effects),
             Some(node) if node == self.me() => {
-                // Another must rule before this node can be removed; it will plan the removal itself.
+                // A commander cannot remove itself. Its successor will propose the removal again.
                 self.on_step_down(now, None, effects);
                 effects.push(Effect::Proposed { request, outcome: Proposed::NotCommander });
             }
             Some(node) => {
                 if let Some(reign) = &mut self.reign {
-                    // One that waits already was given up by whoever asked.
+                    // An earlier removal of the same node has been abandoned by its caller.
                     reign.removals.retain(|removal| removal.node != node);
                     reign.removals.push(Removal { request, node, command });
                     reign.look_again = true;
@@ -411,8 +416,8 @@ impl Election {
         }
     }
 
-    /// The voter that a command would take off the roster. It gives up its seat first: two voters of which one has ended
-    /// could not even agree that it has.
+    /// The voter that a command would remove from the roster, if any. It must be demoted first: if one of two voters exited on its
+    /// removal, the other could never commit the membership change.
     fn seat_in_the_way(&self, command: &Command) -> Option<NodeId> {
         let Command::Remove { node, .. } = command else { return None };
         let votes = self.mirror().seats().votes(*node);

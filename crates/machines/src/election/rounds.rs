@@ -1,9 +1,10 @@
-//! Quorum rounds: whether this node still commands, asked of a majority after somebody wanted to know.
+//! Batches requests to confirm leadership into ReadIndex rounds.
 //!
-//! All askings that come while a round is under way share the next one, and rounds are paced, the more nodes the slower, for
-//! each is spoken to: so the cost does not grow with the number of those who ask. Some of them wait with a range that stands still,
-//! so the pace is no slower than that. A round that is not answered in time, or meets the end of the reign, answers
-//! "again": the library forgets such rounds without a word.
+//! A request is answered only by a round that starts after it, so all requests that arrive during a round share the next one. A round
+//! sends a message to every node, so the minimum interval between rounds grows with the mesh, but the cost does not grow with the number
+//! of requests. The interval is kept short, because a range may be blocked while its request waits.
+//!
+//! raft-rs silently drops rounds that get no quorum or outlive the leadership. Their requests are answered with `Again` here.
 
 use std::mem;
 use std::time::Duration;
@@ -11,27 +12,28 @@ use std::time::Duration;
 use super::Effect;
 use keyval_types::{Instant, Timing};
 
-/// Between two rounds at least, for each node of the mesh: what it costs to speak to one and to be answered, many times over.
+/// Added to the minimum interval between rounds for each node. It is many times the cost of one heartbeat and its response.
 const FOR_EACH: Duration = Duration::from_micros(50);
 
-/// The askings of one reign.
+/// The confirmation requests of one term as leader.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// Names the round under way, or the last one.
+    /// The id of the round in flight, or of the last one.
     number: u64,
-    /// What the round under way is for; empty when none is.
+    /// The requests of the round in flight. Empty if there is no such round.
     current: Vec<u64>,
-    /// What the next one is for.
+    /// The requests that wait for the next round.
     waiting: Vec<u64>,
+    /// When the latest round started.
     begun: Option<Instant>,
-    /// How many nodes are spoken to.
+    /// How many nodes a round sends a heartbeat to.
     nodes: u32,
-    /// Up to where the log must be applied before the round counts, once a majority has answered.
+    /// The read index, once a majority has responded. The round completes when the log is applied up to it.
     confirmed: Option<u64>,
 }
 
 impl Rounds {
-    /// Names of rounds are never used twice in a life: rounds of a new reign go on counting.
+    /// Continues numbering after round `number`, so that no id is used twice in one incarnation.
     pub(super) fn after(number: u64) -> Self {
         Self { number, ..Self::default() }
     }
@@ -44,7 +46,7 @@ impl Rounds {
         self.waiting.push(ask);
     }
 
-    /// Begins a round if one is due, which speaks to so many nodes: its name, for the library.
+    /// Starts a round if one is due, and returns its id as the ReadIndex context for raft-rs.
     pub(super) fn begin(&mut self, now: Instant, timing: &Timing, nodes: usize) -> Option<Vec<u8>> {
         self.nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
         if !self.current.is_empty() || self.waiting.is_empty() || self.next_begin(timing).is_some_and(|due| now < due) {
@@ -57,14 +59,14 @@ impl Rounds {
         Some(self.number.to_be_bytes().to_vec())
     }
 
-    /// A majority answered the round of this name; what was committed when it began ends at `index`.
+    /// Records that a majority has confirmed the round `context`. `index` was the commit index when that round started.
     pub(super) fn on_majority(&mut self, name: &[u8], index: u64) {
         if name == self.number.to_be_bytes() && !self.current.is_empty() {
             self.confirmed = Some(index);
         }
     }
 
-    /// The askings that are answered now, the log being applied up to `applied`.
+    /// Completes the confirmed round if `applied` has reached its read index, and returns its requests.
     pub(super) fn finish(&mut self, applied: u64) -> Vec<u64> {
         match self.confirmed {
             Some(index) if index <= applied => {
@@ -75,7 +77,7 @@ impl Rounds {
         }
     }
 
-    /// Gives up a round that has taken too long.
+    /// Fails the round in flight if it has taken a failure timeout.
     pub(super) fn expire(&mut self, now: Instant, timing: &Timing, effects: &mut Vec<Effect>) {
         if self.expires(timing).is_some_and(|due| now >= due) {
             self.confirmed = None;
@@ -83,12 +85,12 @@ impl Rounds {
         }
     }
 
-    /// The reign is over.
+    /// Fails all requests, because this node is no longer the leader.
     pub(super) fn fail(self, effects: &mut Vec<Effect>) {
         effects.extend(self.current.into_iter().chain(self.waiting).map(|ask| Effect::Again { ask }));
     }
 
-    /// When something is due here.
+    /// When the round in flight expires or the next one may start.
     pub(super) fn deadline(&self, timing: &Timing) -> Option<Instant> {
         if !self.current.is_empty() {
             return self.expires(timing);

@@ -1,65 +1,64 @@
-//! Who should count: the commander's plan, one change at a time.
+//! Plans the Raft membership: which nodes vote and which are learners, one change at a time.
 //!
-//! Every node of the roster receives the log, as a learner at least; up to `election.voters` of them vote. A learner
-//! votes once it has caught up and answers; a voter that is silent for long, or on its way out, gives its seat to such a
-//! learner in one joint change, so that no majority in between is weaker than the one before. After "Raft" (Ongaro,
-//! section 4) and its joint consensus, as the library has it.
+//! Every roster member receives the log, at least as a learner, and up to `election.voters` of them vote. A learner can be promoted once
+//! it has caught up and responds. A voter that is dead or leaving is swapped for such a learner in one joint change (Ongaro's thesis,
+//! chapter 4), so that no intermediate configuration is weaker than the old one.
 //!
-//! **Odd numbers.** A fourth voter makes majorities larger and survives nothing that three do not; so seats are added in
-//! pairs, from odd to odd, and an even number is filled up as soon as somebody is ready. Two nodes both vote: then the
-//! dictionary survives on either, and there is no third to wait for. Nobody loses a seat only to make a number odd.
+//! **Odd numbers.** Four voters need a larger majority than three and tolerate no more failures. So voters are added in pairs, and an
+//! even number is topped up as soon as a learner is ready. In a mesh of two nodes both vote, so that the dictionary survives on either.
+//! No voter is demoted only to make the number odd.
 //!
-//! **Witnesses** never stand, so a majority of theirs alone is worth nothing: they are fewer than the drones among voters, as
-//! far as there are drones to vote, and one too many gives its seat to a drone that is ready.
+//! **Witnesses** cannot act as commander, so a majority of witnesses alone is useless. They are kept below a majority of the voters as
+//! long as there are enough drones, and a surplus witness is swapped for a drone that is ready.
 //!
-//! **Dead voters without heirs** stay, unless the mesh is safer without them: of four voters with one dead all three
-//! others must agree, of three without it two of three. Below three this is never done: a majority of the last three
-//! is what is left of what was promised.
+//! **Dead voters without a replacement** stay, unless the mesh tolerates more failures without them. With one of four voters dead, all
+//! three others must agree; without it, two of three suffice. This never leaves fewer than three voters, so every commit stays on at
+//! least two nodes.
 //!
-//! The plan is a pure function of what is seen, so that the next commander goes on where this one stopped.
+//! The plan is a pure function of the commander's view, so a new commander continues where the last one stopped.
 
 use std::collections::BTreeMap;
 
 use keyval_messages::election::{Seats, SeatsChange};
 use keyval_types::NodeId;
 
-/// How one node looks to the commander.
+/// The commander's view of one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seat {
-    /// It is on the roster.
+    /// The node is on the roster.
     pub rostered: bool,
-    /// It is about to leave, or is not to vote: it gives up its seat.
+    /// The node is about to be removed, or an operator has made it a learner. It must give up its vote.
     pub leaving: bool,
-    /// It is to leave, but still gives away what it holds: it gives its seat to another.
+    /// The node is still moving its ranges away. It gives up its vote only if a learner can take it.
     pub parting: bool,
-    /// An operator wants it to vote.
+    /// An operator wants the node to vote.
     pub wanted: bool,
-    /// It was heard lately.
+    /// The node has responded within the failure timeout.
     pub heard: bool,
-    /// It could be trusted with a seat: heard lately, and neither suspect nor leaving.
+    /// The node is fit to vote: reachable, and not suspect, leaving or draining.
     pub live: bool,
-    /// It has answered in the last two beats.
+    /// The node has responded within the last two heartbeat intervals.
     pub answers: bool,
-    /// It has been silent for so long that its seat goes to another.
+    /// The node has been silent for so long that it should be replaced as a voter.
     pub dead: bool,
-    /// It has all of the log but a few records.
+    /// The node lacks at most a few log entries.
     pub caught_up: bool,
-    /// It never stands.
+    /// The node is a witness, so it cannot act as commander.
     pub witness: bool,
-    /// It is off the roster and knows it, or cannot be told.
+    /// The node is off the roster and has learned that, or cannot be informed.
     pub told: bool,
 }
 
-/// What the commander should do about seats.
+/// The commander's next step towards the planned membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Propose this change.
     Change(SeatsChange),
-    /// It is itself to leave: somebody else must rule first.
+    /// The commander itself is leaving, so it must transfer leadership first.
     HandOver,
 }
 
-/// What is seen. `nodes` has everybody on the roster and everybody who has a seat, this node included.
+/// The input of the plan. `nodes` has every roster member and every Raft member, including this node.
 pub(super) struct View<'a> {
     pub me: NodeId,
     pub seats: &'a Seats,
@@ -67,7 +66,7 @@ pub(super) struct View<'a> {
     pub nodes: &'a BTreeMap<NodeId, Seat>,
 }
 
-/// The next step, if any is due.
+/// Returns the next step, or `None` if the membership needs no change.
 pub(super) fn plan(view: &View<'_>) -> Option<Step> {
     if !view.seats.outgoing.is_empty() {
         return Some(Step::Change(SeatsChange::default()));
@@ -98,7 +97,7 @@ impl View<'_> {
         !seat.rostered || seat.leaving
     }
 
-    /// Whether this node is not to command any more, if another can.
+    /// Whether this node should transfer leadership as soon as there is a successor.
     fn must_hand_over(&self) -> bool {
         self.must_go(self.me) || self.seat(self.me).parting
     }
@@ -107,7 +106,7 @@ impl View<'_> {
         self.seats.voters.iter().copied()
     }
 
-    /// Another voter that could rule.
+    /// Another voter that could become the commander.
     fn successor(&self) -> Option<NodeId> {
         self.voters().find(|node| {
             let seat = self.seat(*node);
@@ -115,11 +114,11 @@ impl View<'_> {
         })
     }
 
-    /// Learners that could vote now, those that could also rule first.
+    /// The learners that are ready to vote. Those that an operator chose come first, then drones, then witnesses.
     fn heirs(&self) -> Vec<NodeId> {
         let ready = |node: &NodeId| {
             let seat = self.seat(*node);
-            // A vote cannot be taken back without a majority: who has just been lost must not be given one.
+            // A promotion can only be undone by a majority, so a node that may have just failed must not get one.
             seat.rostered && seat.live && seat.answers && seat.caught_up
         };
         let mut heirs: Vec<NodeId> = self.seats.learners.iter().copied().filter(ready).collect();
@@ -127,7 +126,7 @@ impl View<'_> {
         heirs
     }
 
-    /// Whether every majority of these has one that can rule. Who is dead may come back with its log, so it counts.
+    /// Whether every majority of `voters` includes a drone. Dead drones count, since they may return with their logs.
     fn can_always_rule(&self, voters: &[NodeId]) -> bool {
         voters.iter().filter(|node| self.seat(**node).witness).count() < majority(voters.len())
     }
@@ -138,55 +137,55 @@ impl View<'_> {
         self.voters().filter(stays).chain(change.voters.iter().copied()).collect()
     }
 
-    /// A voter that leaves, or has left the roster, gives its seat to an heir, or gives it up.
+    /// Demotes a voter that is leaving or off the roster, and promotes a learner in its place if one is ready.
     fn take_seat_of_leaver(&self) -> Option<SeatsChange> {
         let heir: Vec<NodeId> = self.heirs().into_iter().take(1).collect();
         let goes = |node: &NodeId| *node != self.me && (self.must_go(*node) || self.seat(*node).parting);
         if let Some(change) = self.voters().filter(goes).find_map(|leaver| self.take_seat_of(leaver, heir.clone())) {
             return Some(change);
         }
-        // The commander itself leaves, and nobody could rule instead: an heir must vote first.
+        // If the commander itself is leaving and has no successor, a learner must be promoted first.
         let alone = self.must_hand_over() && self.successor().is_none() && !heir.is_empty();
         alone.then(|| SeatsChange { voters: heir, why: "the commander is to leave".into(), ..Default::default() })
     }
 
     fn take_seat_of(&self, leaver: NodeId, heir: Vec<NodeId>) -> Option<SeatsChange> {
-        // One that still gives away what it holds votes on while nobody is there to vote instead.
+        // A draining node keeps its vote until there is a replacement.
         if !self.must_go(leaver) && heir.is_empty() {
             return None;
         }
         let mut change = SeatsChange { voters: heir, why: format!("{leaver} leaves"), ..Default::default() };
-        // One that is still on the roster, or has not been told, goes on hearing the log.
+        // The node stays a learner while it is on the roster or has not learned of its removal.
         if self.seat(leaver).rostered || !self.seat(leaver).told {
             change.learners.push(leaver);
         } else {
             change.gone.push(leaver);
         }
-        // It goes on voting where the others could decide nothing without it. That it is silent is no reason to: then nothing can be
-        // decided now, and what is proposed may be agreed once it is back, and another is not.
+        // The node keeps its vote if the remaining voters would have no reachable majority. This holds even if it is silent itself: the
+        // change could commit later, when this node is back and another voter is not.
         self.can_decide(&self.after(&change)).then_some(change)
     }
 
-    /// Whether those of these voters who are heard are a majority.
+    /// Whether a majority of `voters` is reachable.
     fn can_decide(&self, voters: &[NodeId]) -> bool {
         voters.iter().filter(|node| **node == self.me || self.seat(**node).heard).count() >= majority(voters.len())
     }
 
-    /// A learner that is off the roster, and knows it, is sent nothing more.
+    /// Drops a learner that is off the roster and has learned of its removal.
     fn forget(&self) -> Option<SeatsChange> {
         let gone =
             self.seats.learners.iter().copied().find(|node| !self.seat(*node).rostered && self.seat(*node).told)?;
         Some(SeatsChange { gone: vec![gone], why: format!("{gone} is off the roster"), ..Default::default() })
     }
 
-    /// A node of the roster without a seat learns.
+    /// Adds a roster member that is not in the Raft configuration yet as a learner.
     fn teach(&self) -> Option<SeatsChange> {
         let seated = |node: &NodeId| self.seats.voters.contains(node) || self.seats.learners.contains(node);
         let new = self.nodes.iter().find(|(node, seat)| seat.rostered && !seated(node)).map(|(node, _)| *node)?;
         Some(SeatsChange { learners: vec![new], why: format!("{new} is on the roster"), ..Default::default() })
     }
 
-    /// Whom an operator wants to vote does, if need be instead of another.
+    /// Promotes a learner that an operator wants to vote, and demotes another voter if the limit requires it.
     fn seat_wanted(&self) -> Option<SeatsChange> {
         let heir = self.heirs().into_iter().find(|heir| self.seat(*heir).wanted)?;
         let mut change =
@@ -207,7 +206,7 @@ impl View<'_> {
         self.can_always_rule(&self.after(&change)).then_some(change)
     }
 
-    /// Of too many witnesses one gives its seat to a drone.
+    /// Swaps a witness for a drone if witnesses make up a majority of the voters.
     fn relieve(&self) -> Option<SeatsChange> {
         if self.can_always_rule(&self.seats.voters) {
             return None;
@@ -235,7 +234,7 @@ impl View<'_> {
         (!change.voters.is_empty() && self.can_always_rule(&self.after(&change))).then_some(change)
     }
 
-    /// More vote than should: the setting was lowered.
+    /// Demotes the surplus voters after `election.voters` was lowered.
     fn demote(&self) -> Option<SeatsChange> {
         let surplus = self.seats.voters.len().saturating_sub(self.max_voters.max(1));
         let mut last: Vec<NodeId> = self.voters().filter(|node| *node != self.me).collect();
@@ -248,11 +247,11 @@ impl View<'_> {
         (!last.is_empty()).then(|| SeatsChange { learners: last, why, ..Default::default() })
     }
 
-    /// Dead voters give up their seats when the others can lose more nodes without them than with them.
+    /// Demotes dead voters if the rest then tolerate more failures.
     fn shrink(&self) -> Option<SeatsChange> {
         let is_alive = |node: &NodeId| *node == self.me || !self.seat(*node).dead;
         let (mut alive, dead): (Vec<NodeId>, Vec<NodeId>) = self.voters().partition(is_alive);
-        // The commander keeps its seat, then those that could rule.
+        // The commander has the first claim to stay a voter, then the other drones.
         alive.sort_by_key(|node| (*node != self.me, self.seat(*node).witness, *node));
         let left = if alive.len() % 2 == 1 { alive.len() } else { alive.len().saturating_sub(1) };
         let now = (alive.len() + 1).saturating_sub(majority(self.seats.voters.len()));
@@ -266,7 +265,7 @@ impl View<'_> {
     }
 }
 
-/// How many of so many must agree.
+/// The size of a majority of `of` voters.
 pub(super) fn majority(of: usize) -> usize {
     of / 2 + 1
 }
@@ -279,9 +278,9 @@ mod tests {
         nodes.iter().map(|node| NodeId(*node)).collect()
     }
 
-    /// A mesh as node 1 sees it, by who votes, who learns, and a letter for each node on the roster: `l`ive and caught up,
-    /// `b`ehind, `u`nanswering since a moment ago, `s`ilent for a while, `d`ead, `w`itness (live), `g`oing, `q`uiet and going,
-    /// `p`arting, `v`oting by an operator's wish (live, caught up).
+    /// Plans for commander 1. `nodes` has one letter per node, in the order of ids: `l` live and caught up, `b` behind, `u` just became
+    /// unresponsive, `s` silent, `d` dead, `w` live witness, `g` leaving, `q` leaving and silent, `p` draining, `v` live and chosen to vote by
+    /// an operator, `x` off the roster.
     fn next(voters: &[u64], learners: &[u64], nodes: &str, max_voters: usize) -> Option<Step> {
         let seats = Seats { voters: ids(voters), learners: ids(learners), ..Seats::default() };
         let seat = |letter| Seat {
@@ -361,14 +360,13 @@ mod tests {
         assert_eq!(next(&[1, 2, 3], &[4, 5], "llwww", 5), None);
         assert_eq!(next(&[1, 2, 3], &[4], "ldww", 5), None, "the dead one may come back, and rule");
         assert_eq!(next(&[1, 2, 3, 4, 5], &[], "lddww", 5), None);
-        // So many sit only where others have left. A drone that is ready takes the seat of one.
+        // Witnesses become a majority only when drones leave. One of them is then swapped for a drone that is ready.
         assert_eq!(next(&[1, 2, 3], &[4], "lwwb", 3), None);
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lwwl", 3)), change(&[4], &[2], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lgww", 3)), change(&[4], &[2], &[]));
     }
 
-    /// Whatever is seen: no majority becomes harder to reach among those that live, the commander keeps its seat, and
-    /// somebody votes.
+    /// For every combination of node states, the commander stays a voter, and a majority of live voters does not get harder to reach.
     #[test]
     fn no_plan_weakens_the_living() {
         let letters = ['l', 'b', 's', 'd', 'w', 'g', 'x'];
@@ -390,7 +388,7 @@ mod tests {
                 let spare = |voters: &[NodeId]| living(voters) as i64 - majority(voters.len()) as i64;
                 let context = format!("{nodes} {voters:?} {step:?}");
                 assert!(after.contains(&NodeId(1)), "{context}");
-                // A leaver takes its vote along; else the living are never worse off.
+                // Only a leaving node may reduce the margin of live voters.
                 let leaves = nodes.chars().any(|letter| matches!(letter, 'g' | 'x'));
                 assert!(leaves || spare(&after) >= spare(&ids(voters)).min(0), "{context}");
                 assert!(
@@ -410,7 +408,7 @@ mod tests {
         assert_eq!(changed(next(&[1, 2, 3], &[], "lql", 5)), change(&[], &[2], &[]));
         assert_eq!(changed(next(&[1, 2, 3], &[4], "lgdl", 5)), change(&[4], &[2], &[]));
         assert_eq!(next(&[1, 2, 3], &[], "lgs", 5), None);
-        // One that stays where it is does not keep the next from going.
+        // A leaving voter that cannot be demoted yet does not block the next one.
         assert_eq!(changed(next(&[1, 2, 3], &[], "lgx", 5)), change(&[], &[], &[3]));
     }
 

@@ -1,8 +1,8 @@
-//! What the consensus library may look at: the log and the state that was applied, in memory.
+//! The in-memory log and applied state that raft-rs reads.
 //!
-//! The journal on disk holds the same and is read once, at the start; after that the library reads here. What was
-//! appended here is not yet stable: the machine lets nothing leave that depends on it before the journal says so. A tail
-//! of the log is kept beyond the newest snapshot, so that one who is a little behind needs no snapshot.
+//! The journal on disk holds the same data and is read only at startup. Entries that are appended here may not be durable yet; `ready`
+//! holds back whatever depends on them. Some entries before the newest snapshot are kept, so that a follower that is slightly behind
+//! needs no snapshot.
 
 use std::sync::Arc;
 
@@ -16,42 +16,48 @@ use keyval_faults::sites::{self, Site};
 use keyval_messages::election::{HardState, Recovered, Seats, Snapshot};
 use keyval_types::{NodeId, Term};
 
-/// After so many records, or so many bytes of them, the applied state is written as a snapshot.
+/// A snapshot is taken once this many entries, or `SNAPSHOT_BYTES` of them, have been applied since the last one.
 const SNAPSHOT_RECORDS: u64 = 1_000;
 const SNAPSHOT_BYTES: usize = 1 << 20;
-/// So many records behind the snapshot, or so many bytes of them, stay in memory.
+/// At most this many entries before the snapshot, and at most `TAIL_BYTES` of them, stay in memory.
 const TAIL_RECORDS: usize = 256;
 const TAIL_BYTES: usize = SNAPSHOT_BYTES / 2;
 
-/// A record's place in the log.
+/// The index and term of a log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     pub index: u64,
     pub term: u64,
 }
 
-/// The log in memory, with the state that its records have made so far.
+/// The in-memory log, and the state that results from applying it.
 #[derive(Debug)]
 pub(super) struct Mirror {
+    /// The hard state that was recovered at startup. raft-rs keeps the current one.
     hard: HardState,
-    /// The place before the first record kept.
+    /// The position just before the first entry that is kept.
     truncated: Place,
+    /// The log after `truncated`, without gaps.
     entries: Vec<lib::Entry>,
-    /// The last record applied, and what it made.
+    /// The last applied entry. The next three fields hold the state as of this entry.
     applied: Place,
+    /// The voters and learners.
     seats: Seats,
+    /// `None` until a new node has received its first snapshot.
     dictionary: Option<Arc<Dictionary>>,
+    /// The mesh's event history.
     history: Arc<History>,
-    /// Up to where the newest snapshot reaches, and the size of the records applied since.
+    /// The index of the newest snapshot.
     snapshot_index: u64,
+    /// The size of the entries applied since that snapshot.
     bytes_since_snapshot: usize,
 }
 
 impl Mirror {
-    /// What a journal held.
+    /// Builds the storage from the contents of a journal.
     ///
     /// # Errors
-    /// When it contradicts itself or cannot be read, in words.
+    /// If the journal is inconsistent or its snapshot cannot be decoded.
     pub(super) fn new(recovered: Recovered) -> std::result::Result<Self, String> {
         let mut mirror = Self {
             hard: recovered.hard,
@@ -96,7 +102,7 @@ impl Mirror {
         self.dictionary.as_ref()
     }
 
-    /// For the next record to apply: changed in place where nobody else holds it.
+    /// The dictionary for applying the next entry. It is cloned first if a published state still shares it.
     pub(super) fn dictionary_mut(&mut self) -> Option<&mut Dictionary> {
         self.dictionary.as_mut().map(Arc::make_mut)
     }
@@ -109,7 +115,7 @@ impl Mirror {
         Arc::make_mut(&mut self.history)
     }
 
-    /// The newest term the journal knew, and up to where it knew the log to be committed.
+    /// The term and the commit index that were recovered from the journal.
     pub(super) fn initial(&self) -> (u64, u64) {
         (self.hard.term.0, self.hard.commit)
     }
@@ -126,7 +132,7 @@ impl Mirror {
         self.applied
     }
 
-    /// Notes that a record has been applied.
+    /// Records that an entry has been applied.
     pub(super) fn set_applied(&mut self, entry: &lib::Entry) {
         assert!(entry.index == self.applied.index + 1, "applied {} after {:?}", entry.index, self.applied);
         self.applied = Place { index: entry.index, term: entry.term };
@@ -137,7 +143,7 @@ impl Mirror {
         self.entries.last().map_or(self.truncated, |entry| Place { index: entry.index, term: entry.term })
     }
 
-    /// The term of the record at a place, if it is known here.
+    /// The term of the entry at `index`, unless that is compacted or beyond the end of the log.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.truncated.index {
             return Some(self.truncated.term);
@@ -145,7 +151,7 @@ impl Mirror {
         self.entries.get(index.checked_sub(self.truncated.index + 1)? as usize).map(|entry| entry.term)
     }
 
-    /// Appends records; any record at or after the first one's place goes.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub(super) fn append(&mut self, entries: &[lib::Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.truncated.index, "record {} lies before {:?}", first.index, self.truncated);
@@ -154,7 +160,7 @@ impl Mirror {
         self.entries.extend_from_slice(entries);
     }
 
-    /// Forgets the log, and begins with what another node has made of it.
+    /// Replaces the log and the applied state with a snapshot.
     pub(super) fn begin_at(&mut self, snapshot: &Snapshot) -> std::result::Result<(), String> {
         let (dictionary, history) = read_snapshot(&snapshot.data)?;
         self.truncated = Place { index: snapshot.index, term: snapshot.term.0 };
@@ -168,7 +174,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// The log without most of its records, if it has grown long: what replaces them.
+    /// Takes a snapshot and truncates the log if it has grown long. Returns the snapshot, which the caller must persist.
     pub(super) fn compact(&mut self) -> Option<Snapshot> {
         let records = self.applied.index - self.snapshot_index;
         let early = records > 0 && sites::fires(Site::EarlySnapshot);
@@ -182,7 +188,7 @@ impl Mirror {
         Some(snapshot)
     }
 
-    /// Forgets what lies so far behind the newest snapshot that whoever lacks it is better served with the snapshot.
+    /// Drops the entries so far before the snapshot that sending the snapshot is cheaper than sending them.
     fn cut_tail(&mut self, snapshot_index: u64) {
         let behind = &self.entries[..(snapshot_index - self.truncated.index) as usize];
         let mut bytes = 0;
@@ -212,10 +218,10 @@ fn size(entry: &lib::Entry) -> usize {
     entry.data.len() + entry.context.len() + 16
 }
 
-/// A snapshot's data.
+/// Decodes the data of a snapshot.
 ///
 /// # Errors
-/// In words, when the bytes are no dictionary.
+/// If the bytes are not an encoded dictionary.
 pub(super) fn read_snapshot(data: &[u8]) -> std::result::Result<(Dictionary, Arc<History>), String> {
     decode_snapshot(data).map_err(|error| format!("the snapshot of the dictionary cannot be read: {error}"))
 }
@@ -256,8 +262,8 @@ impl Storage for Mirror {
         Ok(self.last().index)
     }
 
-    /// The applied state, taken now. A receiver ignores a snapshot whose seats do not name it, and nobody would send
-    /// another: until the record that names it has been applied, there is none for it.
+    /// Snapshots the applied state on demand. A receiver ignores a snapshot whose membership does not include it, and raft-rs would not send
+    /// another. So the snapshot is unavailable until the entry that adds the receiver has been applied.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<lib::Snapshot> {
         let to = NodeId(to);
         let seated = self.seats.votes(to) || self.seats.learners.contains(&to);

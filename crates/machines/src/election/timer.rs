@@ -1,13 +1,13 @@
-//! When this node stops waiting for a commander and stands itself, and how much it insists on being preferred.
+//! The election timeout and the node's election priority.
 //!
-//! The library would draw its timeout from the process's random source; so its timer is set never to fire, and this one,
-//! seeded, takes its place. The first timeout lies in [T, 1.5 T], earlier for a node that hears more of the others. An
-//! election that failed is tried again sooner than that (nobody can be deposed when nobody rules), at a random instant of
-//! a window that doubles with each failure: so a tie ends, and slow disks get the time they need.
+//! raft-rs draws its timeout from the process's global random source, which would make simulations irreproducible. So its timer is set
+//! never to fire, and this seeded one replaces it. The first timeout is 1 to 1.5 failure timeouts, and shorter for a node that reaches
+//! more of its peers. A failed election is retried sooner, since there is no leader to disrupt. The retry comes at a random instant in a
+//! window that doubles with each failure, which breaks ties and gives slow disks time.
 //!
-//! Of two candidates with equal logs the better connected is preferred: a node refuses its vote to one that hears fewer
-//! nodes than itself, and then stands soon. After a few failures it votes for anyone, for a preference must never cost
-//! the mesh its commander.
+//! Of two candidates with equal logs, the better connected one is preferred: a node refuses its vote to a candidate that reaches fewer
+//! nodes than it does, and then campaigns soon itself. After a few failed elections it drops this preference, which must never leave the
+//! mesh without a commander.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,25 +17,25 @@ use rand_chacha::ChaCha8Rng;
 
 use keyval_types::{NodeId, Timing};
 
-/// T in the library's ticks, which are so a thousandth of T.
+/// The number of raft-rs ticks in one failure timeout.
 pub(super) const TICKS: u64 = 1_000;
 
-/// After so many elections without a commander a node insists on nothing.
+/// After this many failed elections a node's priority drops to zero, so that it votes for any candidate with an up-to-date log.
 const INSISTENT_ROUNDS: u32 = 3;
-/// The window of a second try, in ticks; it doubles with each further one, up to the last.
+/// The random window of the first retry, in ticks. It doubles with each further retry, up to `LAST_WINDOW`.
 const FIRST_WINDOW: u64 = TICKS / 2;
 const LAST_WINDOW: u64 = TICKS * 4;
 /// A failed candidate waits at least this long, in ticks.
 const PAUSE: u64 = TICKS / 4;
 
-/// The election timer.
+/// The seeded election timer.
 pub(super) struct Patience {
     rng: ChaCha8Rng,
-    /// Elections this node has begun since it last heard a commander.
+    /// How many elections this node has started since it last had a commander.
     rounds: u32,
-    /// So many ticks without a commander are too many.
+    /// The current election timeout, in ticks.
     limit: u64,
-    /// Who is heard, of how many; nothing until the heartbeat machine says something.
+    /// The reachable roster members. Empty until the heartbeat machine first reports them.
     hears: BTreeSet<NodeId>,
 }
 
@@ -46,7 +46,7 @@ impl Patience {
         patience
     }
 
-    /// After how many ticks without a commander this node stands.
+    /// The number of ticks without contact with a commander after which this node campaigns.
     pub(super) fn limit(&self) -> u64 {
         self.limit
     }
@@ -59,7 +59,7 @@ impl Patience {
         self.hears.contains(&node)
     }
 
-    /// A commander is heard.
+    /// Resets the backoff, because a commander is known.
     pub(super) fn calm(&mut self, roster: usize) {
         if self.rounds > 0 {
             self.rounds = 0;
@@ -67,20 +67,19 @@ impl Patience {
         }
     }
 
-    /// An election begins here.
+    /// Counts an attempt and draws the timeout for its retry.
     pub(super) fn stand(&mut self, roster: usize) {
         self.rounds += 1;
         self.draw(roster);
     }
 
-    /// A vote was refused because this node hears more than the candidate: it should stand soon itself. Answers how many
-    /// ticks are to pass before.
+    /// Draws a short delay, in ticks. A node that has refused a worse connected candidate campaigns itself after this delay.
     pub(super) fn hasten(&mut self) -> u64 {
         self.rng.gen_range(0..TICKS / 10)
     }
 
-    /// How many nodes this one hears, the lost commander apart, which some notice earlier than others. Zero insists on
-    /// nothing.
+    /// The number of reachable nodes, or zero after too many failed elections. The lost commander is not counted, because nodes notice its
+    /// failure at different times.
     pub(super) fn preference(&self, lost: Option<NodeId>) -> i64 {
         if self.rounds >= INSISTENT_ROUNDS {
             return 0;
@@ -91,7 +90,7 @@ impl Patience {
     fn draw(&mut self, roster: usize) {
         self.limit = match self.rounds {
             0 => {
-                // A fifth of the window for what this node does not hear, the rest by chance.
+                // A fifth of the window is a penalty for unreachable peers, and the rest is random.
                 let missed = roster.saturating_sub(self.hears.len()).min(roster) as u64;
                 let handicap = if self.hears.is_empty() { 0 } else { TICKS / 10 * missed / roster.max(1) as u64 };
                 TICKS + handicap + self.rng.gen_range(0..=TICKS * 4 / 10)
@@ -104,12 +103,12 @@ impl Patience {
     }
 }
 
-/// Whole ticks in a span.
+/// The number of whole ticks in a duration.
 pub(super) fn ticks(span: Duration, timing: &Timing) -> u64 {
     (span.as_nanos() * u128::from(TICKS) / timing.failure_timeout.as_nanos().max(1)) as u64
 }
 
-/// How long so many ticks are, rounded up: one who waits so long has seen them pass.
+/// The duration of `ticks`, rounded up so that all of them have elapsed after waiting that long.
 pub(super) fn span(ticks: u64, timing: &Timing) -> Duration {
     let nanos = u128::from(ticks) * timing.failure_timeout.as_nanos();
     Duration::from_nanos(nanos.div_ceil(u128::from(TICKS)) as u64)

@@ -1,22 +1,21 @@
-//! The handshake: who is at the other end, and whether it is heard at all.
+//! The peer handshake, which identifies and authenticates the other end of a connection.
 //!
-//! Both sides say four bytes of the protocol. The caller then greets: versions, mesh, node, incarnation, whom it means to
-//! call, lane, and a nonce. The called side compares that with what it knows and challenges: the same of itself, and a proof
-//! that it knows the mesh secret. The caller checks, proves the same, and is welcomed. The proofs are HMAC-SHA256 (RFC 2104)
-//! over all that both sides have said, each direction under a name of its own, so that neither can be played back to the other
-//! side. Without a secret the key is empty and the flow is the same. What follows the handshake is not signed: who can change
-//! packets between two nodes can speak for either.
+//! Both sides first send four magic bytes. The caller then sends a greeting: its protocol versions, mesh, node id and incarnation, the node
+//! that it expects, the lane, and a nonce. The called side checks the greeting and replies with a challenge: its own identity, a nonce, and
+//! a proof that it knows the mesh secret. The caller verifies that, sends its own proof, and receives a welcome.
+//!
+//! A proof is an HMAC-SHA256 (RFC 2104) over the fields of both sides, with a label for each direction so that it cannot be reflected.
+//! Without a secret the key is empty and the flow is the same. Messages after the handshake are not signed, so an attacker who can modify
+//! packets between two nodes can impersonate either.
 //!
 //! From feature level 6 the caller also proves each [`PeerKey`] that it has, and the called side then proves the one that they share.
-//! The caller goes first, so that a stranger who calls gets nothing against which to test password guesses.
+//! The caller goes first, so that an unknown caller gets nothing against which to test password guesses.
 //!
-//! Whatever does not fit has its own refusal, said to the other side and in both logs; nothing else is heard before the
-//! welcome. [`Caller`] and [`Called`] are told bytes as they come and answer with bytes to be sent: no socket, no clock, no
-//! randomness. The postman brings fresh nonces, ends what takes longer than [`TIME_LIMIT`], sends what is to be sent even
-//! when a side refuses, and closes then.
+//! Each kind of mismatch has its own refusal, which is sent to the other side and logged by both. No other message is accepted before the
+//! welcome. [`Caller`] and [`Called`] consume and produce bytes, and have no socket, clock or randomness. The actor supplies fresh nonces,
+//! enforces [`TIME_LIMIT`], and after a refusal flushes the output and closes the connection.
 //!
-//! The form of the greeting and of the answers is the same in all versions of the protocol, so that any two nodes can tell
-//! each other that they have none in common.
+//! The greeting and the answers have the same format in all protocol versions, so any two nodes can report that they share no version.
 
 mod proof;
 
@@ -33,22 +32,22 @@ use keyval_types::{FeatureLevel, Incarnation, MeshId, NodeId, Version};
 pub use proof::key_of_password;
 use proof::{Direction, Said};
 
-/// A handshake that takes longer is ended by the postman, with no word: whoever is there is not one of us, or not well.
+/// The actor closes a connection without a refusal if its handshake takes longer. Such a peer is unhealthy or not a keyval node.
 pub const TIME_LIMIT: Duration = Duration::from_secs(2);
 
 /// Fresh random bytes, new for each connection.
 pub type Nonce = [u8; 16];
 
-/// What a node knows when it calls or is called. Its owner makes a new one at each change of the dictionary.
+/// The local state that a handshake is checked against. Its owner rebuilds it whenever the dictionary changes.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Known {
-    /// Oldest and newest version of the protocol that it speaks.
+    /// The oldest and the newest protocol version that this node supports.
     pub versions: (u16, u16),
-    /// Its mesh, if it has one.
+    /// This node's mesh, if it has joined one.
     pub mesh: Option<MeshId>,
-    /// Itself.
+    /// This node's id.
     pub node: NodeId,
-    /// Its life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
     /// `mesh.secret`; empty when none is set.
     pub secret: Vec<u8>,
@@ -56,34 +55,34 @@ pub struct Known {
     pub keys: Vec<PeerKey>,
     /// Whether a peer that proves none of `keys` is refused.
     pub requires_key: bool,
-    /// The version of the dictionary that `roster` is of.
+    /// The version of the dictionary that `roster` comes from.
     pub version: Version,
-    /// The nodes of the roster with their listed incarnations. None while this node has no dictionary: then whoever is
-    /// of the same mesh is heard, since only they can bring the dictionary.
+    /// The roster members with their listed incarnations. `None` while this node has no dictionary. Any node of the same mesh is then
+    /// accepted, since only a peer can supply the dictionary.
     pub roster: Option<BTreeMap<NodeId, Incarnation>>,
     /// Nodes that were removed.
     pub gone: BTreeSet<NodeId>,
     /// Those of `gone` that were removed because they were absent, and not by an operator.
     pub expired: BTreeSet<NodeId>,
-    /// Nodes that are heard this instant, over a control connection that stands, and in which life. A node goes out of here
-    /// as soon as its connection breaks, so that one that was started again quickly is not taken for its own double.
+    /// The incarnation of each node that has an open control connection. A node is removed as soon as its connection breaks, so that a
+    /// quick restart is not mistaken for a duplicate node id.
     pub living: BTreeMap<NodeId, Incarnation>,
 }
 
-/// Who is at the other end, once the handshake has succeeded.
+/// The other end of a connection, after a successful handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The node.
+    /// The peer's id.
     pub node: NodeId,
-    /// Its life.
+    /// The peer's incarnation.
     pub incarnation: Incarnation,
-    /// Its mesh.
+    /// The peer's mesh, if it has joined one.
     pub mesh: Option<MeshId>,
-    /// What the connection carries.
+    /// The lane of this connection.
     pub lane: Lane,
-    /// The version of the protocol that both speak.
+    /// The negotiated protocol version.
     pub version: u16,
-    /// Whether the caller belongs to no mesh: only [`keyval_messages::joining::JoinMessage`] may travel then.
+    /// Whether the caller has no mesh yet. The connection may then carry only [`keyval_messages::joining::JoinMessage`].
     pub joining: bool,
     /// Whether both sides have proved the same peer key.
     pub shares_key: bool,
@@ -91,21 +90,21 @@ pub struct Peer {
     pub requires_key: bool,
 }
 
-/// Which side would not speak with the other.
+/// The side that refused a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// This one.
+    /// This node.
     Ours,
-    /// The other one, which said so.
+    /// The peer, which sent its refusal.
     Theirs,
 }
 
-/// The handshake has failed, for good: close the connection once what is to be sent has been sent.
+/// The handshake has failed. The actor must flush the output and close the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Refused {
-    /// Who refused.
+    /// The side that refused.
     pub by: Side,
-    /// Why.
+    /// The reason for the refusal.
     pub why: PeerRefusal,
 }
 
@@ -140,8 +139,8 @@ enum CallerState {
 }
 
 impl Caller {
-    /// Begins: `output` holds what is to be sent first. `to` is whom the roster says to be at the address; none when only
-    /// the address is known.
+    /// Starts a handshake, and appends the magic bytes and the greeting to `output`. `to` is the node that the roster lists at the dialled
+    /// address, or `None` if only the address is known.
     pub fn new(known: &Known, to: Option<NodeId>, lane: Lane, nonce: Nonce, output: &mut BytesMut) -> Self {
         let greeting = Greeting {
             versions: known.versions,
@@ -158,8 +157,8 @@ impl Caller {
         Self { greeting, state: CallerState::Magic }
     }
 
-    /// Hears what has come, appends to `output` what is to be sent, and tells who is there once it is known and has welcomed
-    /// this node. Bytes of messages that came behind the welcome stay in `input`.
+    /// Consumes received bytes from `input`, and appends the bytes to send to `output`. Returns the peer once its welcome has arrived. Any
+    /// bytes after the welcome stay in `input`.
     ///
     /// # Errors
     /// When either side refuses.
@@ -223,7 +222,7 @@ impl Caller {
         known.check_life(node, incarnation)?;
         let said = Said { greeting: &self.greeting, version, mesh, node, incarnation, nonce };
         if !said.proves(&known.secret, Direction::FromCalled, &proof) {
-            // Our own proof is kept back: whoever is there has not shown that it is one of us.
+            // The peer has not authenticated itself, so it does not get this node's proof.
             return Err(PeerRefusal::BadSecret.into());
         }
         say(&said.credentials(&known.secret, &known.keys), output);
@@ -251,11 +250,11 @@ impl Called {
         Self { nonce, state: CalledState::Magic }
     }
 
-    /// Hears what has come, appends to `output` what is to be sent, and tells who is there once it is known and welcome.
+    /// Consumes received bytes from `input`, and appends the bytes to send to `output`. Returns the peer once it is authenticated.
     ///
     /// # Errors
-    /// When either side refuses. `output` then holds what the other side is told: a frame, or, to whom does not even say
-    /// the first four bytes, a line that a person or a Redis client can read.
+    /// When either side refuses. `output` then holds the refusal as a frame. If the magic bytes were wrong, it holds an error line that a
+    /// person or a Redis client can read.
     pub fn hear(
         &mut self,
         known: &Known,
@@ -290,7 +289,7 @@ impl Called {
                     let Some(credentials) = take(input)? else { return Ok(None) };
                     let said = self.said(known, greeting, *version);
                     let key = known.authenticate(&said, credentials)?;
-                    // Time has passed since the greeting: who was removed meanwhile is not welcomed.
+                    // Check again, because the caller may have been removed since its greeting.
                     known.check_greeting(greeting)?;
                     let keyed_welcome = |key: PeerKey| Answer::KeyedWelcome {
                         proof: said.proof(&key.0, Direction::FromCalled),
@@ -342,9 +341,9 @@ impl Known {
     }
 
     fn check_greeting(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
-        // A node that asks at a name which stands for many addresses also meets itself there.
+        // A node that dials a host name with many addresses may reach itself.
         let is_self = (greeting.node, greeting.incarnation) == (self.node, self.incarnation);
-        // One that was removed is told so by whomever it meets: those it looks for may all have gone, too.
+        // Any member tells a removed node of its removal, because the nodes that it tries to reach may all be gone too.
         let was_ours = greeting.mesh.is_some() && greeting.mesh == self.mesh;
         if !is_self && was_ours && self.gone.contains(&greeting.node) {
             return Err(self.removed(greeting));
@@ -375,15 +374,15 @@ impl Known {
 
     fn check_listed(&self, greeting: &Greeting) -> Result<(), PeerRefusal> {
         let Some(roster) = &self.roster else { return Ok(()) };
-        // Who knows a newer dictionary may have been admitted by it, and may be the one who brings it to us.
+        // A caller with a newer dictionary may have been admitted in it, and may be the node that brings this one up to date.
         if roster.contains_key(&greeting.node) || greeting.version > self.version {
             return Ok(());
         }
         Err(PeerRefusal::NotOnRoster { version: self.version, removed: false })
     }
 
-    /// Of two processes with one id, one is told so: the one in an older life than the roster lists, or, while one is
-    /// heard, the other. Our own id in another life is a double of ourselves.
+    /// Refuses a second process with the same node id: one with an older incarnation than the roster lists, one whose incarnation differs
+    /// from that of a connected process, or one with this node's own id.
     fn check_life(&self, node: NodeId, incarnation: Incarnation) -> Result<(), PeerRefusal> {
         let listed = self.roster.as_ref().and_then(|roster| roster.get(&node));
         let outlived = listed.is_some_and(|listed| *listed > incarnation);
@@ -413,7 +412,7 @@ fn peer_of(greeting: &Greeting, version: u16) -> Peer {
     Peer { node, incarnation, mesh, lane, version, joining: mesh.is_none(), shares_key: false, requires_key: false }
 }
 
-/// The newest version that both ranges hold.
+/// The newest protocol version that both sides support.
 fn common(theirs: (u16, u16), mine: (u16, u16)) -> Option<u16> {
     let newest = theirs.1.min(mine.1);
     (newest >= theirs.0.max(mine.0)).then_some(newest)
@@ -423,7 +422,8 @@ fn say<T: serde::Serialize>(value: &T, output: &mut BytesMut) {
     frame::push(value, HANDSHAKE_LIMIT, output).expect("what the handshake says is short");
 }
 
-/// Whether the four bytes are there; refused at the first byte that differs, since some strangers wait to be spoken to.
+/// Consumes the magic bytes, or returns false if they are incomplete. Fails at the first wrong byte, since a client of another protocol
+/// may send fewer than four bytes and then wait for a reply.
 fn take_magic(input: &mut BytesMut) -> Result<bool, PeerRefusal> {
     let come = input.len().min(MAGIC.len());
     if input[..come] != MAGIC[..come] {
@@ -440,7 +440,7 @@ fn take<T: serde::de::DeserializeOwned>(input: &mut BytesMut) -> Result<Option<T
     let Some(frame) = Frames::new(HANDSHAKE_LIMIT).next(input)? else { return Ok(None) };
     match codec::decode(&frame) {
         Ok(value) => Ok(Some(value)),
-        // Sound CBOR that says something else is a message out of place.
+        // Valid CBOR of another type is an unexpected message, not a malformed one.
         Err(_) if codec::check(&frame, codec::MAX_DEPTH).is_ok() => Err(PeerRefusal::Unexpected),
         Err(error) => Err(PeerRefusal::Malformed(error.to_string())),
     }

@@ -18,18 +18,18 @@ pub fn key_of_password(password: &[u8]) -> PeerKey {
     PeerKey(key)
 }
 
-/// Who proves. Each direction signs under a name of its own, so that a proof is worth nothing to the side that receives it.
+/// The side that sends a proof. Each direction has its own label in the MAC, so a proof cannot be reflected back to its sender.
 #[derive(Clone, Copy)]
 pub(super) enum Direction {
     FromCalled,
     FromCaller,
 }
 
-/// All that both sides have said and that the proofs bind together.
+/// The handshake fields of both sides that the proofs cover.
 pub(super) struct Said<'a> {
     pub greeting: &'a Greeting,
     pub version: u16,
-    /// The called side's mesh, node, life and nonce.
+    /// This field and the following ones describe the called side.
     pub mesh: Option<MeshId>,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -60,7 +60,7 @@ impl Said<'_> {
         keys.iter().copied().find(|key| proofs.iter().any(|proof| self.proves(&key.0, direction, &proof.0)))
     }
 
-    // Every part has a fixed length, so no two sets of parts run together to the same bytes.
+    // Every field has a fixed length, so two different transcripts never give the same MAC input.
     fn mac(&self, secret: &[u8], direction: Direction) -> Hmac<Sha256> {
         let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("a key of any length will do");
         mac.update(match direction {

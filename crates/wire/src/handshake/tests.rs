@@ -1,4 +1,4 @@
-//! Each refusal by name, and the ways that lead to a welcome.
+//! Tests of successful handshakes and of each kind of refusal.
 
 use proptest::prelude::*;
 
@@ -39,7 +39,7 @@ struct Talk {
     called: Heard,
 }
 
-/// Carries bytes between the two until both have finished or neither says more.
+/// Passes bytes between the two sides until both have finished or stalled.
 fn talk(caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Talk {
     let (mut there, mut back) = (BytesMut::new(), BytesMut::new());
     let mut calling = Caller::new(caller, to, lane, [1; 16], &mut there);
@@ -56,7 +56,7 @@ fn talk(caller: &Known, called: &Known, to: Option<NodeId>, lane: Lane) -> Talk 
     talk
 }
 
-/// The called side refuses with this, and the caller is told.
+/// Asserts that the called side refused and that the caller received the refusal, and returns the reason.
 fn refused_by_called(talk: Talk) -> PeerRefusal {
     let why = talk.called.expect_err("the called side refuses").why;
     assert_eq!(talk.caller, Err(Refused { by: Side::Theirs, why: why.clone() }));
@@ -117,7 +117,7 @@ fn a_stranger_may_ask_to_join() {
     let (caller, called) = (heard.caller.unwrap().unwrap(), heard.called.unwrap().unwrap());
     assert!(caller.joining && called.joining);
     assert_eq!((caller.mesh, called.mesh), (Some(MESH), None));
-    // Two that belong to nothing may tell each other so.
+    // Two nodes without a mesh can also connect to each other.
     assert!(matches!(talk(&stranger(A), &stranger(B), None, Lane::Control).called, Ok(Some(_))));
 }
 
@@ -138,9 +138,9 @@ fn bytes_behind_the_welcome_are_kept_for_the_messages() {
 fn bad_magic() {
     let (heard, output) = answer_to(b"PING\r\n");
     assert_eq!(heard, Err(PeerRefusal::BadMagic.into()));
-    // Told in a line, since whoever this is reads no frames.
+    // The refusal is a RESP error line, since this client cannot read frames.
     assert!(output.starts_with(b"-ERR BadMagic: ") && output.ends_with(b"\r\n"));
-    // The caller, too, refuses what answers in another tongue, by the first byte that differs.
+    // The caller also refuses another protocol at the first wrong byte.
     let mut caller = Caller::new(&known(A), Some(B), Lane::Control, [1; 16], &mut BytesMut::new());
     let heard = caller.hear(&known(A), &mut BytesMut::from("H"), &mut BytesMut::new());
     assert_eq!(heard, Err(PeerRefusal::BadMagic.into()));
@@ -159,7 +159,7 @@ fn wrong_mesh() {
     let other = Known { mesh: Some(MeshId(1)), ..known(B) };
     let why = refused_by_called(talk(&known(A), &other, Some(B), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongMesh { mine: Some(MeshId(1)) });
-    // A node that has no mesh yet knows no member either.
+    // A node without a mesh refuses a member of any mesh.
     let why = refused_by_called(talk(&known(A), &stranger(B), Some(B), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongMesh { mine: None });
 }
@@ -168,7 +168,7 @@ fn wrong_mesh() {
 fn wrong_node() {
     let why = refused_by_called(talk(&known(A), &known(B), Some(NodeId(0xc)), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongNode { mine: B });
-    // A node that calls itself learns so by its own name.
+    // A node that dials itself recognizes its own id in the refusal.
     let why = refused_by_called(talk(&stranger(B), &stranger(B), None, Lane::Control));
     assert_eq!(why, PeerRefusal::WrongNode { mine: B });
 }
@@ -180,14 +180,14 @@ fn node_id_in_use() {
     };
     let older = Known { incarnation: Incarnation(4), ..known(A) };
     let newer = Known { incarnation: Incarnation(6), ..known(A) };
-    // The roster lists a later life.
+    // The roster lists a newer incarnation.
     in_use(older, known(B));
-    // Another life of it is heard this instant; without that, it has been started again.
+    // A newer incarnation is refused while the old one is connected. Otherwise it is a normal restart.
     in_use(newer.clone(), Known { living: BTreeMap::from([(A, Incarnation(5))]), ..known(B) });
     assert!(matches!(talk(&newer, &known(B), Some(B), Lane::Control).called, Ok(Some(_))));
-    // Our own name in another life.
+    // The caller has the called node's own id, with another incarnation.
     in_use(Known { incarnation: Incarnation(6), ..known(B) }, known(B));
-    // The caller finds an outlived process at the address of a node that has been started again elsewhere.
+    // The caller reaches a stale process at the old address of a node that has restarted elsewhere.
     let outlived = Known { incarnation: Incarnation(4), ..known(B) };
     assert_eq!(refused_by_caller(talk(&known(A), &outlived, Some(B), Lane::Control)), PeerRefusal::NodeIdInUse);
 }
@@ -200,17 +200,17 @@ fn not_on_roster() {
     let after_drop = Known { gone: BTreeSet::from([c]), ..known(B) };
     let removed = PeerRefusal::NotOnRoster { version: Version(9), removed: true };
     assert_eq!(refused_by_called(talk(&known(c), &after_drop, Some(B), Lane::Data)), removed);
-    // Nor by one that it takes for another: it may know nobody who is still there.
+    // A removed node learns of its removal even when it expected another node, since all nodes that it knows may be gone.
     assert_eq!(refused_by_called(talk(&known(c), &after_drop, Some(A), Lane::Control)), removed);
     let elsewhere = Known { mesh: Some(MeshId(1)), ..known(c) };
     let why = refused_by_called(talk(&elsewhere, &after_drop, Some(A), Lane::Control));
     assert_eq!(why, PeerRefusal::WrongNode { mine: B }, "an id of another mesh");
-    // Nor under the same id as a stranger.
+    // A removed node cannot join again under the same id.
     assert_eq!(refused_by_called(talk(&stranger(c), &after_drop, None, Lane::Control)), removed);
-    // Who knows a newer dictionary may have been admitted by it.
+    // A caller with a newer dictionary may have been admitted in it.
     let newer = Known { version: Version(10), ..known(c) };
     assert!(matches!(talk(&newer, &known(B), Some(B), Lane::Data).called, Ok(Some(_))));
-    // A node without a dictionary hears whoever is of its mesh.
+    // A node without a dictionary accepts any node of its mesh.
     let empty = Known { roster: None, version: Version(0), ..known(B) };
     assert!(matches!(talk(&known(c), &empty, Some(B), Lane::Data).called, Ok(Some(_))));
 }
@@ -229,7 +229,7 @@ fn an_expired_caller_learns_why_unless_it_could_not_read_that() {
 fn bad_secret() {
     let guess = Known { secret: b"guess".to_vec(), ..known(A) };
     assert_eq!(refused_by_caller(talk(&guess, &known(B), Some(B), Lane::Control)), PeerRefusal::BadSecret);
-    // A caller that does not care what the called side proved is refused all the same, also with that side's own proof.
+    // A caller that skips verification is still refused, even if it reflects the called side's own proof.
     let (mut input, mut output) = (after_magic(&greeting()), BytesMut::new());
     let mut called = Called::new([2; 16]);
     assert_eq!(called.hear(&known(B), &mut input, &mut output), Ok(None));
@@ -318,11 +318,11 @@ fn unexpected() {
     let answer = JoinMessage::Answer(keyval_messages::joining::JoinAnswer::NoMesh);
     assert_eq!(answer_to(&after_magic(&answer)).0, unexpected);
     assert_eq!(answer_to(&after_magic(&Answer::Welcome)).0, unexpected);
-    // After the greeting only the proof.
+    // Only the proof may follow the greeting.
     let mut bytes = after_magic(&greeting());
     say(&probe, &mut bytes);
     assert_eq!(answer_to(&bytes).0, unexpected);
-    // A node without a mesh has nothing to say on other lanes.
+    // A node without a mesh may only use the control lane.
     let why = refused_by_called(talk(&stranger(A), &known(B), None, Lane::Data));
     assert_eq!(why, PeerRefusal::Unexpected);
 }

@@ -1,21 +1,21 @@
-//! Batches of forwarded commands, and their replies if all of them are encoded.
+//! The fast path for batches of forwarded commands, and for their replies if all of those are already RESP-encoded.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{FALSE, FIELDS, LIST, Reader, TRUE, put_bytes, put_number};
 use keyval_messages::forwarding::{BatchMessage, BatchReplies, CommandBatch, ReplyInfo};
 
-/// How both messages begin.
+/// The prefix of both batch messages.
 pub(super) const BATCH: &[u8] = b"\xa1\x65Batch\xa1";
 
 /// The name of each variant, and the start of its first field.
 const COMMANDS: &[u8] = b"\x68Commands\xa5\x00";
 const REPLIES: &[u8] = b"\x67Replies\xa5\x00";
 
-/// The fields of most replies after their length: no time, and no lookups.
+/// The fields that follow the length in most `ReplyInfo`s: zero time and zero lookups.
 const NO_COST: &[u8] = &[1, 0, 2, LIST + 2, 0, 0];
 
-/// The last field of the replies, without any values.
+/// The last field of `BatchReplies`, when `values` is empty.
 const NO_VALUES: &[u8] = &[4, LIST];
 
 /// Reads a frame that begins with [`BATCH`]. The message shares the frame's memory.

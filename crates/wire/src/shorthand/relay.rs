@@ -1,4 +1,4 @@
-//! Commands that a door passes on, and what they are told, where both are short.
+//! The fast path for small commands that a router forwards to another node, and for their replies.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -7,29 +7,29 @@ use crate::codec;
 use keyval_messages::client::{Outcome, RelayMessage, Reply, Request, WordList};
 use keyval_types::RangeId;
 
-/// How each of these messages begins.
+/// The prefix of every relay message.
 pub(super) const RELAY: &[u8] = b"\xa1\x65Relay\xa1";
 
-/// Their numbers.
+/// The variant indices in `RelayMessage`.
 const CARRY: u8 = 0;
 const CARRIED: u8 = 1;
 
-/// How the outcome of a command that was carried out begins, and the replies that most have.
+/// The prefix of `Outcome::Replied`, followed by the most common replies.
 const REPLIED: &[u8] = b"\xa1\x67Replied";
 const OK: &[u8] = b"\xa1\x66Simple\x62OK";
 const INTEGER: &[u8] = b"\xa1\x67Integer";
 const BULK: &[u8] = b"\xa1\x64Bulk";
 const NULL: &[u8] = &[4];
 
-/// What has more bytes is left to the codec: most of that work is to copy them.
+/// Larger frames and values are left to the generic codec, since copying dominates their cost.
 const SHORT: usize = 64 << 10;
 
-/// What a frame says that begins with [`RELAY`].
+/// Decodes a frame that begins with [`RELAY`].
 pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
     if frame.len() > SHORT {
         return None;
     }
-    // Words share one piece of memory. A command that is held keeps that, so it is not the buffer of the connection.
+    // The arguments are slices of one copy of the frame, so that a waiting command does not pin the connection's read buffer.
     let own = (frame.get(RELAY.len()) == Some(&CARRY)).then(|| Bytes::copy_from_slice(frame));
     let mut reader = Reader { bytes: own.as_ref().unwrap_or(frame), place: RELAY.len() };
     let message = match reader.byte()? {
@@ -52,7 +52,7 @@ pub(super) fn read(frame: &Bytes) -> Option<RelayMessage> {
     reader.is_at_end().then_some(message)
 }
 
-/// Appends the bytes of a message, unless it has a long word or value.
+/// Appends the encoding of a message. Returns false, without writing, if it has a large argument or reply.
 pub(super) fn write(message: &RelayMessage, buffer: &mut BytesMut) -> bool {
     let begin = |buffer: &mut BytesMut, kind: u8, fields: u8, id: u64| {
         buffer.put_slice(RELAY);
@@ -124,7 +124,7 @@ impl Reader<'_> {
     fn outcome(&mut self) -> Option<Outcome> {
         self.expect(REPLIED)?;
         let reply = match () {
-            // It waits for its client, and counts as that one's alone.
+            // The value is copied, because it may wait for a slow client and is accounted to that client alone.
             () if self.takes(BULK) => Reply::Bulk(Bytes::copy_from_slice(&self.bytes[self.span()?])),
             () if self.takes(OK) => Reply::ok(),
             () if self.takes(NULL) => Reply::Null,

@@ -1,4 +1,4 @@
-//! What is proposed and confirmed, and what becomes of it.
+//! Proposals, confirmations of leadership, and log compaction.
 
 use super::world::*;
 use crate::election::{Input, Proposed};
@@ -107,14 +107,14 @@ fn a_deposed_commander_confirms_nothing() {
     }
 }
 
-/// Who asks while a round is under way is not answered by it: what it proves may have ended since.
+/// A round in flight must not answer a later request, because the leadership that it proves may have ended in between.
 #[test]
 fn a_round_answers_nobody_who_came_after_it_began() {
     let mut world = World::of(5, 3);
     world.latency_us = 20_000;
     let commander = world.commander().unwrap();
     let first = world.confirm(commander);
-    // The others have answered, and their answers are on their way.
+    // The followers have responded, and their responses are still in flight.
     world.run(22);
     world.filter = Box::new(|_, _, _| false);
     let second = world.confirm(commander);
@@ -131,7 +131,7 @@ fn commits_are_written_without_a_sync_of_their_own() {
     let before = world.nodes[&id(follower)].disk.hard.commit;
     world.change();
     world.run(1_000);
-    // Written T later all the same, so that a node that starts again knows most of what it knew.
+    // The commit index is still written after a failure timeout, so that a restarted node recovers most of its applied state.
     assert!(world.nodes[&id(follower)].disk.hard.commit > before);
     world.step(id(follower), Input::Timer);
 }
@@ -167,7 +167,7 @@ fn a_log_that_has_grown_long_is_compacted_and_a_newcomer_still_learns_it() {
         world.nodes[&id(4)].published.as_ref().is_some_and(|published| published.dictionary.version == version)
     });
     assert_eq!(snapshots.get(), 1);
-    // And a node that starts again has it from its own disk.
+    // A restarted node recovers the state from its own disk.
     world.crash(2);
     world.boot(2);
     assert!(world.published(2).dictionary.version.0 + 200 > version.0);

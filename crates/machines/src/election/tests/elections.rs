@@ -1,4 +1,4 @@
-//! Who comes to command, and who does not.
+//! Elections, failover and leadership transfer.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -42,7 +42,7 @@ fn stable_while_nothing_fails() {
     assert_eq!((world.commander(), world.term()), (commander, term));
 }
 
-/// All splits of 3 to 7 nodes in two: never two commanders in a term (the world checks), and a minority never has one.
+/// For every two-way partition of 3 to 7 nodes, a minority has no commander. The harness checks that no term has two.
 #[test]
 fn no_two_winners() {
     for nodes in 3..=7u64 {
@@ -52,7 +52,7 @@ fn no_two_winners() {
             let voters = world.published(world.commander().unwrap()).seats.voters.clone();
             world.partition(&side);
             world.run(900);
-            // Whoever commanded in the minority has noticed by now.
+            // A commander on the minority side has stepped down by now.
             world.run(300);
             for node in 1..=nodes {
                 let published = world.published(node);
@@ -79,8 +79,8 @@ fn voter_restarts_and_votes_once_a_term() {
         let (candidate, voter) = (others[0], others[1]);
         world.crash(commander);
         world.run(600);
-        // The voter is killed at some point of every election it votes in, and is back at once; what was stable is kept,
-        // nothing else. The world checks that no vote leaves before it is on disk, and that no term has two commanders.
+        // The voter crashes during every election and restarts at once with only its durable state. The harness checks that no vote is
+        // sent before it is on disk, and that no term has two commanders.
         for _ in 0..20 {
             world.step(id(candidate), Input::TimeOut);
             let moment = seed % 5 + 1;
@@ -107,7 +107,7 @@ fn one_cut_link_does_not_change_the_term() {
         world.cut(commander, other);
         world.run(60_000);
         assert_eq!((world.commander(), world.term()), (Some(commander), term));
-        // One direction alone, either way.
+        // Cut only one direction, then only the other.
         world.heal();
         world.cuts.insert((id(commander), id(other)));
         world.run(20_000);
@@ -148,7 +148,7 @@ fn a_paused_commander_is_replaced_and_does_no_harm_when_resumed() {
             world.propose(commander, command)
         };
         world.resume(commander);
-        // It gave up at its first step, before it heard anyone: neither asking nor proposal came to anything.
+        // The old commander stepped down in its first step, before reading any message, so both requests were refused.
         assert!(world.again.contains(&(id(commander), asked)));
         assert_eq!(world.outcome(commander, request_of_old), Some(&crate::election::Proposed::NotCommander));
         assert!(!world.published(commander).commanding);
@@ -158,7 +158,7 @@ fn a_paused_commander_is_replaced_and_does_no_harm_when_resumed() {
     }
 }
 
-/// Answers that came before the pause are read after it: they are no sign that anybody follows now.
+/// Responses that were sent before a pause but read after it do not show that the followers still follow.
 #[test]
 fn a_paused_and_cut_off_commander_does_not_believe_old_answers() {
     for seed in 0..5 {
@@ -178,19 +178,19 @@ fn a_paused_and_cut_off_commander_does_not_believe_old_answers() {
     }
 }
 
-/// A founder that nobody but learners hears is elected without a word to anyone: what it says in its new term must wait
-/// for the disk all the same, or it would rule twice in one term.
+/// A sole voter wins its election without sending anything. Its messages to learners must still wait until the new term is durable, or
+/// it could lead the same term twice after a crash.
 #[test]
 fn a_sole_voter_rules_once_a_term() {
     for seed in 0..30 {
         let mut world = World::new(seed);
         world.wait_commander();
-        // Learns, and is never heard, so that it never votes.
+        // Node 2 becomes a learner. Its responses are dropped, so it is never promoted.
         world.add(2, Role::Drone);
         world.boot(2);
         world.cuts.insert((id(2), id(1)));
         world.decide(&keyval_messages::ownership::Command::Admit(candidate(2, 1, Role::Drone)));
-        // So long that its disk knows of the learner.
+        // Wait until the founder has persisted the configuration with the learner.
         world.run(500);
         world.node(1).disk_ms = 40;
         for round in 0..10 {
@@ -229,7 +229,7 @@ fn a_stale_commander_returns_and_follows() {
         world.wait("another rules the majority", |world| {
             world.commander().is_some_and(|node| node != old && node != friend)
         });
-        // It lists many, and comes back with a lower term all the same.
+        // The old commander has the highest priority, but still returns with a lower term.
         world.tell_hears(old, &[1, 2, 3, 4, 5]);
         let version = world.change();
         world.run(2_000);
@@ -241,7 +241,7 @@ fn a_stale_commander_returns_and_follows() {
     }
 }
 
-/// Four against two heard nodes, standing at the same instant: the better connected one wins.
+/// Two nodes campaign at the same instant. The one that reaches four nodes beats the one that reaches two.
 #[test]
 fn more_drones_wins() {
     let mut wins = 0;
@@ -265,8 +265,8 @@ fn more_drones_wins() {
     assert!(wins >= 15, "{wins} of 20");
 }
 
-/// Drones that share no range hear only the commander, and each other as soon as it is lost. Who was encouraged to stand is
-/// not refused for having heard nobody yet.
+/// Drones that share no range have contact only with the commander, and contact each other once it is lost. A candidate that won the
+/// pre-vote must not lose the vote because the voters' priorities have risen since.
 #[test]
 fn who_was_encouraged_is_voted_for_whatever_is_heard_meanwhile() {
     let mut at_once = 0;
@@ -289,11 +289,11 @@ fn who_was_encouraged_is_voted_for_whatever_is_heard_meanwhile() {
         others.iter().filter(|node| **node != candidate).for_each(|node| world.tell_hears(*node, &others));
         at_once += u32::from((world.wait_commander(), world.term()) == (candidate, term + 1));
     }
-    // Now and then two stand at the same moment.
+    // Occasionally two nodes campaign at the same moment.
     assert!(at_once >= 17, "{at_once} of 20");
 }
 
-/// A preference must not cost the mesh its commander: here the best connected by far has a worse log and cannot win.
+/// Priorities must not leave the mesh without a commander. Here the best connected node has an older log and cannot win.
 #[test]
 fn who_is_preferred_and_cannot_win_does_not_stand_in_the_way() {
     let mut world = World::of(7, 3);
@@ -310,7 +310,7 @@ fn who_is_preferred_and_cannot_win_does_not_stand_in_the_way() {
     assert_eq!(world.wait_commander(), ahead);
 }
 
-/// Four, and six, who are left of an odd number stand at the same instant: of 1,000 such ties at least 999 are over within five terms.
+/// The four or six surviving voters all campaign at the same instant. At least 999 of 1,000 such ties end within five terms.
 #[test]
 fn forced_ties_end() {
     let mut long = Vec::new();
@@ -320,7 +320,7 @@ fn forced_ties_end() {
         for _ in 0..10 {
             let old = world.wait_commander();
             world.crash(old);
-            // So long that nobody refuses a vote for having heard the commander lately.
+            // Wait until no node refuses a vote because of recent contact with the commander.
             world.run(world.t());
             assert_eq!(world.running().len(), usize::from(voters) - 1);
             let before = world.term();
@@ -336,7 +336,7 @@ fn forced_ties_end() {
     assert!(long.len() <= 1, "seed, terms, ms: {long:?}");
 }
 
-/// A commander dies as soon as a change is in use, 1,000 times: the next one has the change when it first commands.
+/// The commander crashes right after a change is applied, 1,000 times. Its successor always has the change when it starts to command.
 #[test]
 fn the_next_commander_has_every_change_in_use() {
     for seed in 0..100 {
@@ -353,7 +353,7 @@ fn the_next_commander_has_every_change_in_use() {
     }
 }
 
-/// Whether a node knows who commands.
+/// Whether a node knows the current commander.
 fn follows(world: &World, node: u64) -> bool {
     let known = world.nodes[&id(node)].published.as_ref().and_then(|published| published.commander);
     known.is_some() && known == world.commander().map(id)
@@ -390,7 +390,7 @@ fn a_witness_votes_and_never_stands() {
         let commander = world.commander().unwrap();
         world.step(id(commander), Input::StepDown { to: Some(id(3)) });
         assert!(world.noted(commander, EventKind::Noticed, "is a witness and cannot be the commander"));
-        // Even if somebody told it to.
+        // The witness does not campaign even when its timeout is forced.
         world.step(id(3), Input::TimeOut);
         world.run(1_000);
         assert_eq!(world.commander(), Some(commander));
@@ -398,7 +398,7 @@ fn a_witness_votes_and_never_stands() {
         world.wait("the other drone rules", |world| world.commander().is_some_and(|node| node != commander));
         world.change();
         assert_eq!(world.nodes[&id(3)].candidacies, 0);
-        // The witness alone killed: nothing stops.
+        // Losing only the witness does not block commits.
         world.boot(commander);
         world.run(1_000);
         world.crash(3);
@@ -419,7 +419,7 @@ fn a_witness_that_alone_has_the_newest_log_passes_it_on() {
         world.run(500);
         let commander = world.commander().unwrap();
         let other = 3 - commander;
-        // The other drone misses a change; then the commander and its disk are gone for good.
+        // The other drone misses a change, and then the commander is permanently lost.
         world.cut(other, commander);
         world.cut(other, 3);
         let version = world.change();
@@ -489,7 +489,7 @@ fn news_of_a_commander_reach_the_term_of_all() {
     });
 }
 
-/// An idle mesh costs little: beats, their answers, and no wake-up without a reason.
+/// An idle mesh sends only heartbeats and their responses, and no timer fires in between.
 #[test]
 fn idle_nodes_wake_only_for_beats() {
     let mut world = World::of(8, 5);
@@ -518,7 +518,7 @@ fn vote_requests_of_a_transfer_come_from_the_named_heir_alone() {
     let commander = world.commander().unwrap();
     let heir = (1..=3).find(|node| *node != commander).unwrap();
     let other = 6 - commander - heir;
-    // One that does not command says "stand now": nobody obeys.
+    // A `TimeoutNow` from a node that is not the commander must be ignored.
     let forged = keyval_messages::election::ElectionMessage {
         kind: MessageKind::TimeoutNow,
         term: world.published(1).term,

@@ -1,4 +1,4 @@
-//! Random worlds: crashes, pauses, cuts, losses, slow disks that forget, roster changes; the world's checkers watch.
+//! Randomized runs with crashes, pauses, partitions, message loss, slow disks and roster changes, under the harness's safety checks.
 
 use rand::Rng;
 
@@ -8,8 +8,7 @@ use keyval_messages::election::{ElectionMessage, Entry, MessageKind, Payload, Se
 use keyval_messages::ownership::{Applied, Cause, Command, Role};
 use keyval_types::{Incarnation, Term, Version};
 
-/// One random life of a mesh. Everything that was acknowledged is there at the end, and the mesh works again once it is
-/// left alone.
+/// Runs one random fault schedule. Every acknowledged change must survive, and the mesh must recover once the faults stop.
 fn live(seed: u64) {
     let mut world = World::of(seed, 3 + seed % 3);
     world.loss = [0, 0, 20, 200][(seed % 4) as usize];
@@ -87,7 +86,7 @@ fn live(seed: u64) {
     });
 }
 
-/// `ELECTION_SEEDS=A..B` plays these instead.
+/// The seeds to run. `ELECTION_SEEDS=A..B` overrides the default range.
 fn seeds(usual: std::ops::Range<u64>) -> std::ops::Range<u64> {
     let asked = std::env::var("ELECTION_SEEDS").ok().and_then(|range| {
         let (from, to) = range.split_once("..")?;
@@ -101,8 +100,8 @@ fn random_lives() {
     seeds(0..60).for_each(live);
 }
 
-/// A broken peer says whatever comes to its mind, with numbers near those that are true: nobody panics. It may end a
-/// node, with a reason, for the node cannot know whether a commander or itself has lost something.
+/// A faulty peer sends random messages with plausible numbers, and no node panics. A node may exit with an error, because it cannot tell
+/// whether the commander or its own disk is at fault.
 #[test]
 fn nonsense_from_a_peer_panics_nobody() {
     use MessageKind::*;
@@ -121,7 +120,7 @@ fn nonsense_from_a_peer_panics_nobody() {
     let (mut heard, mut ends) = (0, 0);
     for seed in seeds(0..60) {
         let mut world = World::of(seed, 3);
-        // What a liar makes others believe may well contradict: the world's checkers would only say that it lied.
+        // Forged messages can make nodes disagree, so the agreement checks would only detect the forgery.
         world.trusting = true;
         let real = world.nodes[&id(1)].disk.snapshot.clone().unwrap();
         for _ in 0..300 {

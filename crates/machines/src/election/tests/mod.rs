@@ -1,5 +1,5 @@
-//! Stories of the election machine, told in a small world of its own: seeded, with slow disks that forget what was not
-//! synced, clocks that differ, links that lose, and processes that are paused.
+//! Tests of the election machine in a small seeded simulation, with slow disks that lose unsynced writes, drifting clocks, lossy links
+//! and paused processes.
 
 mod commands;
 mod elections;

@@ -1,4 +1,4 @@
-//! Who counts, while nodes come and go.
+//! Changes of the Raft membership as nodes join, fail and leave.
 
 use super::world::*;
 use crate::election::{Input, Proposed};
@@ -64,7 +64,7 @@ fn a_silent_voter_gives_its_seat_to_a_learner() {
         seats.outgoing.is_empty() && seats.voters.contains(&learner) && seats.learners.contains(&dead)
     });
     assert!(world.noted(commander, EventKind::SeatsChanged, "has been silent for long"));
-    // It comes back and learns; three vote.
+    // The old voter returns as a learner, and there are still three voters.
     world.boot(dead.0);
     world.run(3_000);
     assert!(seats_settled(&world, 3, 1));
@@ -79,11 +79,11 @@ fn two_of_five_dead_voters_leave_three() {
     let dead: Vec<u64> = (1..=5).filter(|node| *node != commander).take(2).collect();
     dead.iter().for_each(|node| world.crash(*node));
     world.wait_for(15 * world.t(), "three vote", |world| seats_settled(world, 3, 2));
-    // So another may die.
+    // The three remaining voters tolerate another failure.
     let next = (1..=5).find(|node| *node != commander && !dead.contains(node)).unwrap();
     world.crash(next);
     world.change();
-    // Below three it never goes.
+    // Dead voters are never demoted below three voters.
     world.run(20 * world.t());
     assert_eq!(world.published(commander).seats.voters.len(), 3);
     dead.iter().for_each(|node| world.boot(*node));
@@ -91,7 +91,7 @@ fn two_of_five_dead_voters_leave_three() {
     world.wait_for(10_000, "five vote again", |world| seats_settled(world, 5, 0));
 }
 
-/// Scaling 3 -> 9 -> 3 by removal never locks the mesh: the commander is killed after it, and a new one rules.
+/// After scaling from 3 to 9 nodes and back to 3, the mesh can still replace a crashed commander.
 #[test]
 fn three_nine_three_then_the_commander_dies() {
     for (seed, polite) in [(1, true), (2, false), (3, true), (4, false)] {
@@ -121,7 +121,7 @@ fn three_nine_three_then_the_commander_dies() {
     }
 }
 
-/// A change of the roster and of seats is finished by whoever rules next, wherever the commander dies.
+/// The next commander completes a removal and its membership change, at whatever point the old one crashes.
 #[test]
 fn kill_at_each_step() {
     for step in 0..40 {
@@ -141,7 +141,7 @@ fn kill_at_each_step() {
         world.crash(commander);
         world.wait("another rules", |world| world.commander().is_some_and(|node| node != commander));
         world.boot(commander);
-        // The next commander's own plan would propose it again.
+        // In production, the new commander's ownership machine would propose the removal again.
         world.decide(&Command::Remove { node: id(leaver), cause: Cause::Dropped(id(leaver)) });
         world.wait_for(10_000, "three vote, nobody else has a seat", |world| seats_settled(world, 3, 0));
         let roster = world.published(world.commander().unwrap()).dictionary.roster.len();
@@ -149,7 +149,7 @@ fn kill_at_each_step() {
     }
 }
 
-/// An election at each moment of a joint change: old and new majority must agree, so it is safe.
+/// An election is safe at any point of a joint change, because it needs both the old and the new majority.
 #[test]
 fn election_during_change() {
     for step in 0..40 {
@@ -217,7 +217,7 @@ fn a_draining_commander_hands_over() {
     });
 }
 
-/// A removed node that does not know it asks for votes for ever: nobody's term changes.
+/// A node that has not learned of its removal keeps requesting votes, which must not change any other node's term.
 #[test]
 fn removed_but_running() {
     let mut world = World::of(8, 4);
@@ -233,7 +233,7 @@ fn removed_but_running() {
         world.run(1_000);
     }
     assert_eq!((world.commander(), world.term()), (commander, term));
-    // Not even while nobody rules.
+    // The removed node cannot win even while there is no commander.
     world.crash(commander.unwrap());
     world.step(id(leaver), Input::TimeOut);
     assert_ne!(world.wait_commander(), leaver);

@@ -1,4 +1,4 @@
-//! The ten rules of living with the library, each learnt from a failure.
+//! Ten pitfalls of raft-rs, each with a test of the rule that avoids it.
 
 use std::sync::{Arc, Mutex};
 
@@ -10,7 +10,7 @@ use crate::election::{Input, Proposed, quiet};
 use keyval_messages::election::{MessageKind, SeatsChange};
 use keyval_messages::ownership::Role;
 
-/// Rule 1: The library would draw its timeout from the process's own randomness.
+/// Rule 1: raft-rs would draw its election timeout from the process's global random source, so a seeded timer replaces it.
 #[test]
 fn rule_1_the_timer_is_ours_and_the_same_seed_gives_the_same_run() {
     let run = |seed| {
@@ -30,7 +30,7 @@ fn rule_1_the_timer_is_ours_and_the_same_seed_gives_the_same_run() {
     };
     assert_eq!(run(11), run(11));
     assert_ne!(run(11), run(12));
-    // And a story sets a node's timeout by one input.
+    // A scenario can choose the winner by forcing one node's timeout.
     let mut world = World::of(13, 3);
     let old = world.commander().unwrap();
     let chosen = (1..=3).find(|node| *node != old).unwrap();
@@ -43,12 +43,12 @@ fn rule_1_the_timer_is_ours_and_the_same_seed_gives_the_same_run() {
     assert_eq!(world.commander(), Some(chosen));
 }
 
-/// Rule 2: A receiver ignores a snapshot whose seats do not name it, and nobody would send another.
+/// Rule 2: A receiver ignores a snapshot whose membership does not include it, and raft-rs would not send another.
 #[test]
 fn rule_2_a_snapshot_names_its_receiver() {
     let world = World::of(1, 3);
     let mirror = Mirror::new(world.nodes[&id(1)].disk.clone()).unwrap();
-    // As of its start only the founder is seated.
+    // In the founder's first snapshot, the founder is the only member.
     assert!(mirror.snapshot(0, 1).is_ok());
     for stranger in [2, 3, 9] {
         let unavailable = raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable);
@@ -57,7 +57,7 @@ fn rule_2_a_snapshot_names_its_receiver() {
     assert!(mirror.snapshot(1_000, 1).is_err());
 }
 
-/// Rule 3: A lost snapshot message is never retried by the library.
+/// Rule 3: raft-rs never resends a lost snapshot, so the leader must time it out.
 #[test]
 fn rule_3_a_lost_snapshot_is_sent_again() {
     let mut world = World::of(2, 3);
@@ -74,7 +74,7 @@ fn rule_3_a_lost_snapshot_is_sent_again() {
     assert_eq!(*left.lock().unwrap(), 0);
 }
 
-/// Rule 4: A node that is given a snapshot must neither apply it, nor hear anything, before it is stable.
+/// Rule 4: A node must not publish a received snapshot, or process any message, until the snapshot is durable.
 #[test]
 fn rule_4_deaf_until_a_received_snapshot_is_stable() {
     let mut world = World::of(3, 3);
@@ -100,7 +100,7 @@ fn rule_4_deaf_until_a_received_snapshot_is_stable() {
     });
 }
 
-/// Rule 5: A commander that has lost its seat would go on leading, and then panic.
+/// Rule 5: raft-rs would let a leader that is no longer a voter keep leading, and then panic.
 #[test]
 fn rule_5_a_removed_commander_leads_no_more() {
     let mut world = World::of(4, 3);
@@ -110,14 +110,14 @@ fn rule_5_a_removed_commander_leads_no_more() {
     world.step(id(commander), Input::Timer);
     world.wait("another rules", |world| world.commander().is_some_and(|node| node != commander));
     assert!(!world.published(commander).commanding);
-    // It is on the roster still, so it gets a seat again.
+    // The node is still on the roster, so it becomes a voter again.
     world.wait("it learns again", |world| {
         world.commander().is_some_and(|node| world.published(node).seats.votes(id(commander)))
     });
     world.change();
 }
 
-/// Rule 6: Rounds are dropped without a word before the first commit of a term, and when the lead changes.
+/// Rule 6: raft-rs silently drops ReadIndex requests before the first commit of a term, and when the leader changes.
 #[test]
 fn rule_6_every_asking_is_answered() {
     let mut world = World::of(5, 3);
@@ -125,7 +125,7 @@ fn rule_6_every_asking_is_answered() {
     let follower = (1..=3).find(|node| *node != old).unwrap();
     let ask = world.confirm(follower);
     assert!(world.again.contains(&(id(follower), ask)), "it does not command");
-    // Elected, but nothing of its term can be committed: all appends are lost.
+    // All appends are dropped, so the new leader cannot commit anything in its term.
     world.crash(old);
     world.filter = Box::new(|_, _, message| message.kind != MessageKind::Append);
     world.wait("somebody leads", |world| {
@@ -136,14 +136,14 @@ fn rule_6_every_asking_is_answered() {
     assert!(world.again.contains(&(id(leader), ask)), "nothing of its term is committed");
     world.filter = Box::new(|_, _, _| true);
     let commander = world.wait_commander();
-    // A round whose messages are lost is given up after T.
+    // A round whose messages are lost fails after the failure timeout.
     world.filter = Box::new(|_, _, message| message.context.is_empty());
     let ask = world.confirm(commander);
     let took = world.wait("answered", |world| world.again.contains(&(id(commander), ask)));
     assert!(took <= 2 * world.t(), "{took} ms");
 }
 
-/// Rule 7: A joint change is completed by an empty record; three of five seats change hands so.
+/// Rule 7: A joint change is completed by an empty entry. Growing to five voters goes through such a change.
 #[test]
 fn rule_7_a_joint_change_is_completed() {
     let world = World::of(6, 5);
@@ -155,8 +155,8 @@ fn rule_7_a_joint_change_is_completed() {
     assert!(world.published(commander).seats.outgoing.is_empty());
 }
 
-/// Rule 8: What a deposed commander proposed is unknown to it: it may yet be committed. And no answer is given twice, or to the
-/// wrong proposal.
+/// Rule 8: A deposed commander must report its pending proposals as unknown, since they may still be committed. No reply is given twice
+/// or to the wrong proposal.
 #[test]
 fn rule_8_unknown_is_never_called_failed() {
     let (mut committed, mut lost) = (0, 0);
@@ -165,7 +165,7 @@ fn rule_8_unknown_is_never_called_failed() {
         let old = world.commander().unwrap();
         let command = world.some_command();
         let before = world.published(old).dictionary.version;
-        // Some of these reach a follower, some do not.
+        // Depending on the seed, the proposal does or does not reach a follower before the partition.
         world.latency_us = 4_000;
         let request = world.propose(old, command);
         world.run(seed % 8 / 2);
@@ -183,7 +183,7 @@ fn rule_8_unknown_is_never_called_failed() {
     assert!(committed > 0 && lost > 0, "committed {committed}, lost {lost}: unknown was both");
 }
 
-/// Rule 9: A false belief ends the process: here a commander that was acknowledged more than this disk has.
+/// Rule 9: A broken invariant ends the process. Here a follower restarts from a disk that lacks entries which it had acknowledged.
 #[test]
 fn rule_9_a_false_belief_ends_the_process() {
     let mut world = World::of(7, 3);
@@ -207,7 +207,7 @@ fn rule_9_a_false_belief_ends_the_process() {
     world.change();
 }
 
-/// Rule 10: The library logs through slog, and much of it.
+/// Rule 10: raft-rs logs verbosely through slog. Its lines must reach `tracing`, and cost nothing when their level is disabled.
 #[test]
 fn rule_10_the_library_is_heard_in_our_log_and_formats_nothing_unheard() {
     #[derive(Clone, Default)]
@@ -227,8 +227,8 @@ fn rule_10_the_library_is_heard_in_our_log_and_formats_nothing_unheard() {
             panic!("formatted, though nobody listens")
         }
     }
-    // While there is one subscriber in the process, tracing asks the thread that first comes to a line whether anybody listens, and keeps
-    // the answer. That may be the thread of another test. With two it asks both.
+    // With a single subscriber in the process, `tracing` caches whether a call site is enabled from the first thread that reaches it, which
+    // may belong to another test. With a second subscriber registered, it consults both.
     let deaf = tracing_subscriber::fmt().with_max_level(tracing::level_filters::LevelFilter::OFF).finish();
     let _deaf = tracing::Dispatch::new(deaf);
     let lines = Lines::default();

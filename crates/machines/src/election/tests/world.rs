@@ -1,4 +1,4 @@
-//! A mesh of election machines on made-up disks and links, watched by checkers at every step.
+//! A mesh of election machines on simulated disks and links. Safety invariants are asserted at every step.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
@@ -17,15 +17,15 @@ use keyval_types::{Incarnation, Instant, MeshId, NodeId, Now, Timing, Version};
 
 pub const MS: u64 = 1_000_000;
 
-/// One node: its machine, its disk, its clock.
+/// One simulated node, with its machine, disk and clock.
 pub struct Node {
     pub machine: Option<Election>,
     pub disk: Recovered,
-    /// Writes asked for and not yet stable.
+    /// The writes that are requested but not durable yet.
     queue: VecDeque<Save>,
     pub role: Role,
     pub life: u64,
-    /// How long a sync takes, at most.
+    /// The longest time that a sync takes.
     pub disk_ms: u64,
     /// By how many parts per million the clock runs too fast.
     pub drift: i64,
@@ -35,7 +35,7 @@ pub struct Node {
     pub published: Option<Arc<Published>>,
     pub ended: Option<String>,
     pub notes: Vec<Event>,
-    /// Terms in which it asked for votes, for real.
+    /// How many vote requests the node has sent, not counting pre-votes.
     pub candidacies: u64,
 }
 
@@ -66,36 +66,36 @@ impl Ord for Due {
 
 type Filter = Box<dyn FnMut(NodeId, NodeId, &ElectionMessage) -> bool>;
 
-/// The world.
+/// The simulated mesh: its nodes, its network, its event queue and the records of its checkers.
 pub struct World {
     pub nodes: BTreeMap<NodeId, Node>,
     pub now: u64,
     pub rng: ChaCha8Rng,
     queue: BinaryHeap<Reverse<Due>>,
     count: u64,
-    /// Links that carry nothing, one way.
+    /// The directed links that drop all messages.
     pub cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Messages lost, of a thousand.
+    /// How many of every thousand messages are lost.
     pub loss: u32,
     pub latency_us: u64,
-    /// What proposals and askings came to, by node and request.
+    /// The results of proposals, by node and request id. `confirmed` and `again` hold those of confirmations.
     pub outcomes: BTreeMap<(NodeId, u64), Proposed>,
     pub confirmed: BTreeMap<(NodeId, u64), Version>,
     pub again: BTreeSet<(NodeId, u64)>,
-    /// At the time of each asking: the newest version anybody knew, and the newest term anybody commanded in.
+    /// For each confirmation request: the newest version and the newest term with a commander, on any node, when it was made.
     asked: BTreeMap<(NodeId, u64), (Version, u64)>,
     next_request: u64,
-    /// Who commanded in which term.
+    /// The commander of each term.
     pub commanders: BTreeMap<u64, NodeId>,
     agreed: BTreeMap<Version, Arc<Dictionary>>,
     terms: BTreeMap<NodeId, u64>,
-    /// A message is shown here before it travels; false loses it.
+    /// Sees each message before it is delivered, and drops it by returning false.
     pub filter: Filter,
     pub sent: u64,
     seed: u64,
     pub wakes: u64,
     pub settings: MeshSettings,
-    /// Whether a liar is among them: then only the machines themselves are watched.
+    /// Turns off the checks of published state and confirmations, for tests that inject forged messages.
     pub trusting: bool,
 }
 
@@ -118,7 +118,7 @@ pub fn candidate(node: u64, life: u64, role: Role) -> Candidate {
 }
 
 impl World {
-    /// A founder alone.
+    /// A mesh that has only its founder, node 1.
     pub fn new(seed: u64) -> Self {
         Self::with_settings(seed, MeshSettings { ranges: 16, ..MeshSettings::default() })
     }
@@ -157,12 +157,12 @@ impl World {
         world
     }
 
-    /// A mesh of so many drones, all admitted, up to five of them voters.
+    /// A mesh of `nodes` admitted drones, of which up to five vote.
     pub fn of(seed: u64, nodes: u64) -> Self {
         Self::new(seed).grown(nodes)
     }
 
-    /// A mesh of so many drones, an odd number, that all vote.
+    /// A mesh of `voters` drones that all vote. The number must be odd.
     pub fn of_voters(seed: u64, voters: u8) -> Self {
         Self::with_settings(seed, MeshSettings { ranges: 16, voters, ..MeshSettings::default() }).grown(voters.into())
     }
@@ -213,7 +213,7 @@ impl World {
         );
     }
 
-    /// Starts a process on what its disk holds.
+    /// Starts a node's process from the contents of its disk.
     pub fn boot(&mut self, node: u64) {
         let seed = self.seed * 1_000 + node * 10;
         let now = self.local(id(node));
@@ -223,12 +223,12 @@ impl World {
         state.life += 1;
         let config = Config { me: id(node), role: state.role, timing, voters, seed: seed + state.life };
         state.machine = Some(Election::new(config, state.disk.clone(), now));
-        // A version may fall from one life to the next: the new life has leases of nobody and serves nothing yet.
+        // The version may decrease across a restart. That is safe, since the new incarnation holds no leases and serves nothing yet.
         (state.ended, state.published) = (None, None);
         self.step(id(node), Input::Timer);
     }
 
-    /// Kills a process. What was not synced is lost, but for as much as the disk had happened to write.
+    /// Kills a node's process. A random prefix of its unsynced writes survives, and the rest is lost.
     pub fn crash(&mut self, node: u64) {
         let lucky = self.rng.gen_range(0..4);
         let state = self.node(node);
@@ -260,7 +260,7 @@ impl World {
         self.cuts.insert((id(b), id(a)));
     }
 
-    /// Cuts all links between these and the others.
+    /// Cuts all links between `side` and the other nodes.
     pub fn partition(&mut self, side: &[u64]) {
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|node| !side.contains(&node.0)).collect();
         for inside in side {
@@ -299,7 +299,7 @@ impl World {
         self.queue.push(Reverse(Due(at.max(self.now), self.count, what)));
     }
 
-    /// Tells a machine something, and does what it wants.
+    /// Passes an input to a node's machine, and performs the effects.
     pub fn step(&mut self, node: NodeId, input: Input) {
         let now = self.local(node);
         let state = self.nodes.get_mut(&node).expect("a node of this world");
@@ -364,7 +364,7 @@ impl World {
         self.plan(self.now + took, Happening::Synced(node, life, number));
     }
 
-    /// Nothing leaves that depends on what is not stable.
+    /// Asserts that a message depends only on durable state, then schedules its delivery unless it is lost.
     fn send(&mut self, node: NodeId, to: NodeId, message: ElectionMessage) {
         let disk = &self.nodes[&node].disk;
         let preliminary = matches!(message.kind, MessageKind::RequestPreVote | MessageKind::RequestPreVoteResponse);
@@ -444,7 +444,7 @@ impl World {
         }
     }
 
-    /// Lets so many milliseconds pass.
+    /// Advances the simulation by `ms` milliseconds.
     pub fn run(&mut self, ms: u64) {
         let end = self.now + ms * MS;
         while let Some(Reverse(Due(at, ..))) = self.queue.peek() {
@@ -463,7 +463,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until something is so; how long it took, in milliseconds.
+    /// Runs until the condition holds, and returns how many milliseconds that took. Panics after `ms`.
     pub fn wait_for(&mut self, ms: u64, what: &str, holds: impl Fn(&Self) -> bool) -> u64 {
         let begun = self.now;
         while !holds(self) {
@@ -495,7 +495,7 @@ impl World {
         self.nodes[&id(node)].published.as_ref().expect("something published")
     }
 
-    /// The node that commands in the newest term, if it runs.
+    /// The running node that is the commander of the newest term.
     pub fn commander(&self) -> Option<u64> {
         let commands = |(node, state): (&NodeId, &Node)| {
             let running = state.machine.is_some() && !state.paused;
@@ -514,7 +514,7 @@ impl World {
         self.nodes.values().filter_map(|state| state.published.as_ref()).map(|p| p.term.0).max().unwrap_or(0)
     }
 
-    /// Proposes at a node; the request's name.
+    /// Proposes a command at a node, and returns the request id.
     pub fn propose(&mut self, node: u64, command: Command) -> u64 {
         self.next_request += 1;
         let request = self.next_request;
@@ -536,7 +536,7 @@ impl World {
         self.outcomes.get(&(id(node), request))
     }
 
-    /// Proposes at whoever commands until it is in the dictionary.
+    /// Proposes a command at the current commander, retrying until it is applied.
     pub fn decide(&mut self, command: &Command) -> Version {
         for _ in 0..20 {
             let commander = self.wait_commander();
@@ -556,7 +556,7 @@ impl World {
         panic!("never decided: {command:?}\n{}", self.picture());
     }
 
-    /// Some change of the dictionary that can be made again and again.
+    /// Commits a dictionary change that differs on every call, and returns the new version.
     pub fn change(&mut self) -> Version {
         let command = self.some_command();
         self.decide(&command)
@@ -581,7 +581,7 @@ impl World {
         });
     }
 
-    /// What an operator's drop of a node that has ended comes to.
+    /// Commits the commands that result when an operator drops a node.
     pub fn drop(&mut self, node: u64) {
         let life = Incarnation(1);
         self.decide(&Command::Bury { node: id(node), incarnation: life, cause: Cause::Dropped(id(node)) });
@@ -596,7 +596,7 @@ impl World {
         self.nodes.iter().filter(|(_, state)| state.machine.is_some()).map(|(node, _)| node.0).collect()
     }
 
-    /// T in milliseconds.
+    /// The failure timeout in milliseconds.
     pub fn t(&self) -> u64 {
         self.timing().failure_timeout.as_millis() as u64
     }
